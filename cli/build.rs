@@ -1,4 +1,5 @@
-//! Sets `BONFIRE_VERSION`, the text of `--version`: the version of the package and, in a checkout, its commit.
+//! Sets `BONFIRE_VERSION`, the text of `--version`: the version of the package and, in a checkout,
+//! its commit.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,8 @@ fn main() {
     println!("cargo:rustc-env=BONFIRE_VERSION={version}{suffix}");
 }
 
-/// The commit of the checkout. Cargo is told to ask again when it changes, but not when files or the index do.
+/// The commit of the checkout. Cargo is told to ask again when it changes, but not when files or
+/// the index do.
 fn commit() -> Option<String> {
     // A packaged or vendored crate may lie in a repository that is not ours.
     if !Path::new("../.git").exists() {
@@ -26,7 +28,8 @@ fn commit() -> Option<String> {
     git(&["rev-parse", "--short=8", "HEAD"])
 }
 
-/// Watches a file of git, and returns whether it exists. For a missing one, Cargo would rebuild every time.
+/// Watches a file of git, and returns whether it exists. For a missing one, Cargo would rebuild
+/// every time.
 fn watch(name: &str) -> bool {
     let path = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).is_file());
     if let Some(path) = &path {

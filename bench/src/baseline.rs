@@ -1,4 +1,5 @@
-//! Installs other programs when a benchmark needs them, and runs the scripts in `bench/peers` that measure them.
+//! Installs other programs when a benchmark needs them, and runs the scripts in `bench/peers` that
+//! measure them.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -23,20 +24,24 @@ pub struct Script {
     pub path: PathBuf,
 }
 
-/// Installs a program or a Python environment with `bench/peers/install.sh`, unless it is there. Returns the path of the program, or of the
-/// environment's Python.
+/// Installs a program or a Python environment with `bench/peers/install.sh`, unless it is there.
+/// Returns the path of the program, or of the environment's Python.
 ///
 /// # Errors
 /// It cannot be installed. The reason is on standard error.
 pub fn install(name: &str) -> anyhow::Result<PathBuf> {
     let mut command = Command::new(Path::new(PEERS).join("install.sh"));
-    let installed = command.arg(name).stderr(Stdio::inherit()).output();
-    let installed = installed.context("cannot start bench/peers/install.sh")?;
+    let installed = command
+        .arg(name)
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot start bench/peers/install.sh")?;
     ensure!(installed.status.success(), "{name} is not installed");
     Ok(String::from_utf8(installed.stdout)?.trim_end().into())
 }
 
-/// Like [`install`], for a program that bonfire is compared with. Without it, bonfire is measured alone.
+/// Like [`install`], for a program that bonfire is compared with. Without it, bonfire is measured
+/// alone.
 pub fn install_peer(name: &str) -> Option<PathBuf> {
     let report = |error: &anyhow::Error| eprintln!("  no comparison: {error:#}");
     install(name).inspect_err(report).ok()
@@ -50,7 +55,8 @@ impl Script {
         }
     }
 
-    /// The script with the packages of `bench/peers/requirements/ENVIRONMENT.txt`. `None` if they cannot be installed.
+    /// The script with the packages of `bench/peers/requirements/ENVIRONMENT.txt`. `None` if they
+    /// cannot be installed.
     pub fn of_peer(environment: &str, name: &str) -> Option<Script> {
         install_peer(environment).map(|python| Script::new(python, name))
     }
@@ -70,7 +76,8 @@ impl Script {
     }
 }
 
-/// Runs a script and reads its result: JSON on the last line of its output, since the measured programs print there, too.
+/// Runs a script and reads its result: JSON on the last line of its output, since the measured
+/// programs print there, too.
 ///
 /// # Errors
 /// The script fails, or its last line is not such a result.

@@ -12,8 +12,8 @@ use crate::steps::{cnn_spec, step_ms, step_program};
 
 /// C1: how much longer steps take, in percent, with a checkpoint every ten steps.
 ///
-/// Limited by copying the weights between two steps, and by the CPU time for hashing and writing them, which training lacks on a machine
-/// with few cores.
+/// Limited by copying the weights between two steps, and by the CPU time for hashing and writing
+/// them, which training lacks on a machine with few cores.
 pub fn overhead(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let specs = Path::new("bench/specs");
     let folder = tempfile::tempdir()?;
@@ -36,11 +36,11 @@ pub fn overhead(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// How long the training loop stops for a checkpoint of 1.2 GB, and how much time training loses until it is synced, compared with
-/// torch.save, which PyTorch waits for.
+/// How long the training loop stops for a checkpoint of 1.2 GB, and how much time training loses
+/// until it is synced, compared with torch.save, which PyTorch waits for.
 ///
-/// The first is limited by copying the weights, and by the next update of moments, which writes to other memory than it reads. The second
-/// is limited by the CPU time for encoding and writing.
+/// The first is limited by copying the weights, and by the next update of moments, which writes to
+/// other memory than it reads. The second is limited by the CPU time for encoding and writing.
 fn large_checkpoint(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let peer = "torch.save with fsync";
     let rows = [

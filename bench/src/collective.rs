@@ -20,9 +20,11 @@ const SECONDS: &str = "0.5";
 /// How long a member waits for the others.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// G1: how long an all-reduce over TCP takes with 2 and with 4 processes: milliseconds for each size, until the slowest process has the sum.
+/// G1: how long an all-reduce over TCP takes with 2 and with 4 processes: milliseconds for each
+/// size, until the slowest process has the sum.
 ///
-/// Limited by copies between the processes and the kernel. On a machine with two cores, 4 processes also share each core.
+/// Limited by copies between the processes and the kernel. On a machine with two cores, 4 processes
+/// also share each core.
 pub fn over_tcp(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     // Connections come from 127.0.0.1, so another address looks like another machine.
     all_reduce(settings, "G1", "127.0.0.2")
@@ -60,7 +62,8 @@ fn all_reduce(settings: &Settings, id: &str, host: &str) -> anyhow::Result<Vec<R
     Ok(rows)
 }
 
-/// Milliseconds for each size. Starts `bonfire-reduce` for each member; the first one prints the times.
+/// Milliseconds for each size. Starts `bonfire-reduce` for each member; the first one prints the
+/// times.
 fn reduce_times(members: usize, host: &str) -> anyhow::Result<[f64; SIZES.len()]> {
     let program = std::env::current_exe()?.with_file_name("bonfire-reduce");
     let start = |number: usize| {
@@ -75,6 +78,7 @@ fn reduce_times(members: usize, host: &str) -> anyhow::Result<[f64; SIZES.len()]
             program.display()
         )
     })?;
+
     let mut outputs = Vec::new();
     let mut addresses = String::new();
     for child in &mut started {
@@ -83,23 +87,28 @@ fn reduce_times(members: usize, host: &str) -> anyhow::Result<[f64; SIZES.len()]
         output.read_line(&mut addresses)?;
         outputs.push(output);
     }
+
     for child in &mut started {
-        let stdin = child.stdin.take();
-        let mut stdin = stdin.context("bonfire-reduce has no standard input")?;
+        let mut stdin = child
+            .stdin
+            .take()
+            .context("bonfire-reduce has no standard input")?;
         stdin.write_all(addresses.as_bytes())?;
     }
+
     let mut text = String::new();
     outputs[0].read_to_string(&mut text)?;
     for child in &mut started {
         ensure!(child.wait()?.success(), "bonfire-reduce failed");
     }
+
     let times: Vec<f64> = text.lines().map(str::parse).collect::<Result<_, _>>()?;
     let times = <[f64; SIZES.len()]>::try_from(times).ok();
     times.with_context(|| format!("bonfire-reduce printed {text:?}"))
 }
 
-/// A process of the measurement: `bonfire-reduce NUMBER SECONDS HOST`. It prints its address and reads those of all members. The first one
-/// prints the times.
+/// A process of the measurement: `bonfire-reduce NUMBER SECONDS HOST`. It prints its address and
+/// reads those of all members. The first one prints the times.
 ///
 /// # Errors
 /// Wrong arguments, a broken group, or a wrong sum.
@@ -108,6 +117,7 @@ pub fn all_reduce_member() -> anyhow::Result<()> {
     let [number, seconds, host] = &arguments[..] else {
         anyhow::bail!("usage: bonfire-reduce NUMBER SECONDS HOST");
     };
+
     let number: usize = number.parse()?;
     let seconds: f64 = seconds.parse()?;
     let listener = TcpListener::bind((host.as_str(), 0))?;
@@ -124,6 +134,7 @@ pub fn all_reduce_member() -> anyhow::Result<()> {
         })
     };
     let members: Vec<Member> = lines.iter().map(member).collect::<anyhow::Result<_>>()?;
+
     let is_over = Box::new(|| false);
     let group = Group::connect(number, &members, &identity, &listener, PATIENCE, is_over)?;
     let mut timer = Timer { group, tag: 0 };
@@ -133,6 +144,7 @@ pub fn all_reduce_member() -> anyhow::Result<()> {
             writeln!(std::io::stdout(), "{time}")?;
         }
     }
+
     Ok(())
 }
 
@@ -160,8 +172,9 @@ impl Timer {
             .map(|_| self.all_reduce_seconds(&mut values))
             .collect();
         let all = self.gather(&times?)?;
-        let slowest = (0..rounds).map(|i| all.iter().map(|times| times[i]).fold(0.0, f64::max));
-        let slowest: Vec<f64> = slowest.collect();
+        let slowest: Vec<f64> = (0..rounds)
+            .map(|i| all.iter().map(|times| times[i]).fold(0.0, f64::max))
+            .collect();
 
         let own = self.group.rank();
         let size = self.group.size();

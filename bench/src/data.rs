@@ -20,9 +20,11 @@ use crate::row::Row;
 
 const ROWS: u32 = 10_000_000;
 
-/// I1: seconds to import a CSV file with 10 million rows and 5 columns, compared with DuckDB's `COPY` to Parquet.
+/// I1: seconds to import a CSV file with 10 million rows and 5 columns, compared with DuckDB's
+/// `COPY` to Parquet.
 ///
-/// Limited by parsing numbers. Each value also goes into the version's digest and into the statistics of its column.
+/// Limited by parsing numbers. Each value also goes into the version's digest and into the
+/// statistics of its column.
 pub fn rows_from_csv(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
     let source = folder.path().join("rows.csv");
@@ -72,7 +74,8 @@ const ENTITIES: u32 = 1_000;
 const DAYS: u32 = 20;
 const DAY_S: u32 = 86_400;
 
-/// J1: seconds to join 17,000 rows with 10 feature views of 100 columns, compared with Feast and with pandas' `merge_asof`.
+/// J1: seconds to join 17,000 rows with 10 feature views of 100 columns, compared with Feast and
+/// with pandas' `merge_asof`.
 ///
 /// Limited by writing the result as a dataset version with statistics for a thousand new columns.
 pub fn features_in_time(settings: &Settings) -> anyhow::Result<Vec<Row>> {
@@ -84,8 +87,9 @@ pub fn features_in_time(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     })?;
     let rows = ENTITIES * DAYS;
     let key = |row: u32| (row / DAYS, row % DAYS * DAY_S + hash(row) % 80_000);
-    let views = (0..VIEWS).map(|view| dataset(folder, rows, view + 1, key));
-    let views = views.collect::<anyhow::Result<Vec<_>>>()?;
+    let views = (0..VIEWS)
+        .map(|view| dataset(folder, rows, view + 1, key))
+        .collect::<anyhow::Result<Vec<_>>>()?;
     let ours = || {
         let start = Instant::now();
         let views: Vec<FeatureView<'_>> = views.iter().map(view).collect();
@@ -101,6 +105,7 @@ pub fn features_in_time(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         let seconds = start.elapsed().as_secs_f64();
         Ok([seconds, seconds])
     };
+
     let name = "J1 point-in-time join";
     let rows = [(name, "s", "Feast"), (name, "s", "pandas")];
     let feast = Script::of_peer("feast", "feast_join.py");

@@ -1,4 +1,5 @@
-//! Measures how fast trials are started, with one worker with two slots and trials that train nothing.
+//! Measures how fast trials are started, with one worker with two slots and trials that train
+//! nothing.
 
 use anyhow::ensure;
 use bonfire_domain::view::TrialStatus;
@@ -14,8 +15,9 @@ const TRIALS: u32 = 1_000;
 /// Number of trials that run for one second.
 const LONG_TRIALS: u32 = 40;
 
-/// D1: trials per second, from the submission of 1,000 trials until a client sees that the last one has ended. Each is created, started,
-/// reported and ended in the synced log. Compared with Ray Tune with reused actors and as many slots.
+/// D1: trials per second, from the submission of 1,000 trials until a client sees that the last one
+/// has ended. Each is created, started, reported and ended in the synced log. Compared with Ray
+/// Tune with reused actors and as many slots.
 ///
 /// Limited by syncing the log, then by the CPU time of the coordinator's loop.
 pub fn trials_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
@@ -50,7 +52,8 @@ fn run_trials(bed: &TestBed) -> anyhow::Result<f64> {
     Ok(f64::from(TRIALS) / seconds)
 }
 
-/// D3: milliseconds from the submission of a single trial to an idle, warm worker until a client sees its result.
+/// D3: milliseconds from the submission of a single trial to an idle, warm worker until a client
+/// sees its result.
 pub fn start_latency(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bed = TestBed::up(SLOTS)?;
     let mut milliseconds = Vec::new();
@@ -64,7 +67,8 @@ pub fn start_latency(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     ])
 }
 
-/// D4: programs as trials: how many that end at once run per second, and how much longer than their own time those of one second take.
+/// D4: programs as trials: how many that end at once run per second, and how much longer than their
+/// own time those of one second take.
 pub fn programs(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bed = TestBed::up(SLOTS)?;
     let run = |trials, seconds_each| {

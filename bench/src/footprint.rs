@@ -12,8 +12,9 @@ use crate::testbed::{NOOP, ONE_NOOP, TestBed, binary};
 /// After this time the coordinator is idle.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// B1: the size of the stripped binary, the resident memory of an idle coordinator, and the time from starting a coordinator with one
-/// worker in an empty directory until a client sees the result of its first trial.
+/// B1: the size of the stripped binary, the resident memory of an idle coordinator, and the time
+/// from starting a coordinator with one worker in an empty directory until a client sees the result
+/// of its first trial.
 pub fn footprint(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bytes = std::fs::metadata(binary()?)?.len();
     let mut resident = Vec::new();
@@ -38,7 +39,8 @@ pub fn footprint(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 /// Finished trials in the log that a restart reads.
 const TRIALS: u32 = 100_000;
 
-/// B2: seconds until a killed coordinator answers again, with 100,000 finished trials in its data directory.
+/// B2: seconds until a killed coordinator answers again, with 100,000 finished trials in its data
+/// directory.
 ///
 /// Limited by reading the newest snapshot and applying the log entries that follow it.
 pub fn restart(settings: &Settings) -> anyhow::Result<Vec<Row>> {

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bonfire_domain::WorkerId;
-use bonfire_domain::order::{SlotInfo, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::{Fleet, SessionReceiver, SessionSender};
 use bonfire_proto::{FromWorker, Token};
@@ -40,15 +41,18 @@ pub fn heartbeats(_: &Settings) -> anyhow::Result<Vec<Row>> {
     let token = Token::parse(&token)?;
     let connecting = Arc::new(Semaphore::new(CONNECTING));
     let _guard = bed.runtime.enter();
+
     for number in 1..=WORKERS {
         let fleet = Fleet::at(&address, &token)?;
         tokio::spawn(idle_worker(fleet, number, connecting.clone()));
     }
+
     let began = Instant::now();
     while bed.get::<FleetDocument>("/v1/fleet")?.workers.len() < WORKERS as usize {
         ensure!(began.elapsed() < CONNECTED_MAX, "workers are missing");
         std::thread::sleep(HEARTBEAT);
     }
+
     eprintln!("  connected after {:.0} s", began.elapsed().as_secs_f64());
     // All workers have sent heartbeats then, so connecting them is not measured.
     std::thread::sleep(2 * HEARTBEAT);

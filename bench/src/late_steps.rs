@@ -1,4 +1,5 @@
-//! Measures the steps early and late in one training on real data. A late step is slower if numbers have become subnormal.
+//! Measures the steps early and late in one training on real data. A late step is slower if numbers
+//! have become subnormal.
 
 use std::ops::Range;
 use std::path::Path;
@@ -9,7 +10,8 @@ use crate::pairs::measure;
 use crate::row::Row;
 use crate::steps::{BLOCK, cnn_spec, mean_step_ms, train};
 
-/// As in `bench/peers/late_steps.py`. The first moment of an idle unit needs about 800 steps to become subnormal.
+/// As in `bench/peers/late_steps.py`. The first moment of an idle unit needs about 800 steps to
+/// become subnormal.
 const EARLY: Range<u64> = 100..500;
 const LATE: Range<u64> = 1_500..1_900;
 
@@ -30,6 +32,7 @@ pub fn compare(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         ("cnn", images, &["train.epochs=68"], &digits),
         ("transformer", text, &["train.epochs=26"], novel),
     ];
+
     let common = [
         "model.dropout=0",
         "schedule={kind: constant, warmup: 0}",
@@ -38,6 +41,7 @@ pub fn compare(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let pytorch = Script::of_peer("torch", "late_steps.py");
     let workers = std::thread::available_parallelism()?.get() as u16;
     let mut rows = Vec::new();
+
     for (name, spec, set, data) in models {
         let ours = || {
             let steps = train(spec, workers, &[set, &common].concat())?;
@@ -56,6 +60,7 @@ pub fn compare(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             |pytorch| pytorch.run(&[Path::new(name), data]),
         )?);
     }
+
     Ok(rows)
 }
 

@@ -1,8 +1,9 @@
-//! Benchmarks: runs of bonfire and of another program in turn, with the median of their ratios and the lower end of its confidence
-//! interval.
+//! Benchmarks: runs of bonfire and of another program in turn, with the median of their ratios and
+//! the lower end of its confidence interval.
 //!
-//! Everything is measured from outside: the release binary is started as a user would start it, and used through its own API. Benchmarks
-//! are not tests, but they check that the work was done, for example that every trial and every point is there.
+//! Everything is measured from outside: the release binary is started as a user would start it, and
+//! used through its own API. Benchmarks are not tests, but they check that the work was done, for
+//! example that every trial and every point is there.
 
 mod baseline;
 mod checkpoint;
@@ -38,7 +39,8 @@ use crate::figure::{Settings, choose};
 #[derive(Debug, Parser)]
 #[command(after_help = "Example:\n  bonfire-bench dispatch D1 --pairs 3")]
 struct Arguments {
-    /// dispatch, training, checkpoint, tracker, serving, data, footprint, collective, replication or search; all if none is named
+    /// dispatch, training, checkpoint, tracker, serving, data, footprint, collective, replication
+    /// or search; all if none is named
     group: Option<String>,
     /// Figures of the group, such as D1; all if none is named
     ids: Vec<String>,

@@ -1,4 +1,5 @@
-//! Runs bonfire and another program in turn, and compares them: medians, and the confidence interval of their ratio.
+//! Runs bonfire and another program in turn, and compares them: medians, and the confidence
+//! interval of their ratio.
 
 use std::fmt::Debug;
 
@@ -19,9 +20,11 @@ pub struct Comparison {
     pub pairs: usize,
 }
 
-/// Runs `ours` in turn with `theirs`, or alone if there is no `baseline`. Each run returns one value for each row.
+/// Runs `ours` in turn with `theirs`, or alone if there is no `baseline`. Each run returns one
+/// value for each row.
 ///
-/// - `rows`: a name, a unit, and the name of the other program. Of rates (`1/s`) and shares more is better, of everything else less.
+/// - `rows`: a name, a unit, and the name of the other program. Of rates (`1/s`) and shares more is
+///   better, of everything else less.
 ///
 /// # Errors
 /// The first error of a run.
@@ -54,7 +57,8 @@ pub fn measure<const N: usize, B>(
     Ok(rows.collect())
 }
 
-/// Runs ours and theirs in turn. The order changes with each pair, so that drifts of the machine affect both.
+/// Runs ours and theirs in turn. The order changes with each pair, so that drifts of the machine
+/// affect both.
 ///
 /// # Errors
 /// The first error of either.
@@ -138,9 +142,11 @@ pub fn quantile(values: &[f64], q: f64) -> f64 {
     low + (high - low) * share
 }
 
-/// The lower end of the 95 % confidence interval of the median, from order statistics. With too few values, the smallest one.
+/// The lower end of the 95 % confidence interval of the median, from order statistics. With too few
+/// values, the smallest one.
 ///
-/// The rank is the largest r for which at most r - 1 of n fair coin flips are heads with probability 0.025 or less.
+/// The rank is the largest r for which at most r - 1 of n fair coin flips are heads with
+/// probability 0.025 or less.
 fn low_end(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -17,8 +17,8 @@ const SUBMISSIONS: usize = 20;
 /// How long the CPU time is measured.
 const MEASURED: Duration = Duration::from_secs(20);
 
-/// D5: a coordinator with 10,000 sweeps that wait for a worker: its use of a core when idle, and the time of a submission compared with
-/// that on a new coordinator.
+/// D5: a coordinator with 10,000 sweeps that wait for a worker: its use of a core when idle, and
+/// the time of a submission compared with that on a new coordinator.
 ///
 /// Limited by the timers of the coordinator, and by syncing the log.
 pub fn waiting_sweeps(settings: &Settings) -> anyhow::Result<Vec<Row>> {

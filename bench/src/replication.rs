@@ -1,4 +1,5 @@
-//! Measures three coordinators on this machine: changes per second, and the time without a leader after one is lost.
+//! Measures three coordinators on this machine: changes per second, and the time without a leader
+//! after one is lost.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::Token;
 use bonfire_proto::client::{ClientError, Fleet, connect};
@@ -25,7 +26,8 @@ const CLIENTS: usize = 256;
 const SECONDS: u64 = 8;
 /// There must be a new leader within this time.
 const ELECTION_MAX: Duration = Duration::from_secs(30);
-/// Between two requests while coordinators start or elect a leader. It limits how exactly the time is measured.
+/// Between two requests while coordinators start or elect a leader. It limits how exactly the time
+/// is measured.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Three coordinators that keep one log.
@@ -111,7 +113,8 @@ impl Coordinators {
         at.with_context(|| format!("the leader has an unknown address: {address}"))
     }
 
-    /// Kills the leader and returns the seconds until a change is confirmed again. Then restarts it.
+    /// Kills the leader and returns the seconds until a change is confirmed again. Then restarts
+    /// it.
     fn kill_leader(&mut self) -> anyhow::Result<f64> {
         let at = self.leader()?;
         self.children[at].kill()?;
@@ -172,7 +175,8 @@ impl Coordinators {
     }
 }
 
-/// The encoded `ControlSweep` request that pauses a sweep. If the sweep is already paused, the answer still comes from the log.
+/// The encoded `ControlSweep` request that pauses a sweep. If the sweep is already paused, the
+/// answer still comes from the log.
 fn pause(sweep: &str) -> anyhow::Result<Vec<u8>> {
     let length = u8::try_from(sweep.len())?;
     let message = [&[0x0a, length], sweep.as_bytes(), &[0x12, 0]].concat();
@@ -206,7 +210,8 @@ async fn change(fleet: &Fleet, sweep: &str) -> bool {
     matches!(answer, Ok(_) | Err(ClientError::Rejected(_)))
 }
 
-/// R1: changes per second with 256 clients and three coordinators. Compared with etcd with as many nodes and the same load generator.
+/// R1: changes per second with 256 clients and three coordinators. Compared with etcd with as many
+/// nodes and the same load generator.
 pub fn changes_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let name = "R1 changes per second, 3 coordinators, 256 clients";
     let h2load = install("h2load")?;
@@ -225,8 +230,9 @@ pub fn changes_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 /// Limited by the one to two seconds that the others wait before they elect a new leader.
 pub fn takeover(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let mut coordinators = Coordinators::start()?;
-    let seconds = (0..10 * settings.pairs).map(|_| coordinators.kill_leader());
-    let seconds: Vec<f64> = seconds.collect::<anyhow::Result<_>>()?;
+    let seconds: Vec<f64> = (0..10 * settings.pairs)
+        .map(|_| coordinators.kill_leader())
+        .collect::<anyhow::Result<_>>()?;
     let name = "R2 loss of the leader to the next change";
     Ok(vec![
         Row::quantile(format!("{name}, p50"), "s", &seconds, 0.5),

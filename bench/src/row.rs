@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use crate::pairs::{self, Comparison};
 
-/// A line of output. `ratio` says how many times better bonfire is: above 1 is better, whatever the unit.
+/// A line of output. `ratio` says how many times better bonfire is: above 1 is better, whatever the
+/// unit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Row {
     /// An id, a space, and a description.
@@ -19,7 +20,8 @@ pub struct Row {
     pub ratio_low: Option<f64>,
     /// Number of runs, or of pairs of runs if there is a `ratio_low`.
     pub runs: usize,
-    /// The load average over one minute, before or after the benchmark, whichever is larger. Set when the benchmark has ended.
+    /// The load average over one minute, before or after the benchmark, whichever is larger. Set
+    /// when the benchmark has ended.
     pub load: f64,
 }
 
@@ -48,7 +50,8 @@ impl Row {
         }
     }
 
-    /// Adds a stored or separately measured value for comparison. Only for units of which less is better.
+    /// Adds a stored or separately measured value for comparison. Only for units of which less is
+    /// better.
     pub fn beside(self, peer: &str, value: f64) -> Row {
         Row {
             peer: Some(peer.to_owned()),

@@ -19,7 +19,8 @@ struct Times {
     batch: f64,
 }
 
-/// M2: milliseconds to log one metric, and to log a batch of 1,000, until the answer confirms that they are on disk.
+/// M2: milliseconds to log one metric, and to log a batch of 1,000, until the answer confirms that
+/// they are on disk.
 ///
 /// Limited by syncing to the disk for each request.
 pub fn logging(settings: &Settings) -> anyhow::Result<Vec<Row>> {

@@ -14,7 +14,8 @@ use crate::pairs::measure;
 use crate::row::Row;
 use crate::testbed::{bonfire, output};
 
-/// The same model as in the script that measures FastAPI: images of 28x28 pixels, and two hidden layers of 512.
+/// The same model as in the script that measures FastAPI: images of 28x28 pixels, and two hidden
+/// layers of 512.
 const SPEC: &str = "kind: sweep
 version: 1
 name: served
@@ -26,9 +27,11 @@ train: { epochs: 1 }
 const PIXELS: u32 = 784;
 const SECONDS: &str = "4";
 
-/// S1: requests of one row per second, over one connection and over 32, compared with FastAPI and the same model in PyTorch in one process.
+/// S1: requests of one row per second, over one connection and over 32, compared with FastAPI and
+/// the same model in PyTorch in one process.
 ///
-/// Limited by reading the model's weights from the processor's outer caches, and by `wrk`, which runs on the same two cores.
+/// Limited by reading the model's weights from the processor's outer caches, and by `wrk`, which
+/// runs on the same two cores.
 pub fn requests_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let wrk = install("wrk")?;
     let folder = tempfile::tempdir()?;
@@ -94,8 +97,8 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server that prints its address. Returns the requests per second and the 99th percentile of their time in milliseconds, over one
-/// connection and over 32.
+/// Starts a server that prints its address. Returns the requests per second and the 99th percentile
+/// of their time in milliseconds, over one connection and over 32.
 fn serve(mut server: Command, wrk: &Path, folder: &Path) -> anyhow::Result<[f64; 4]> {
     server.current_dir(folder).stdout(Stdio::piped());
     let log = folder.join("server.log");
@@ -103,8 +106,7 @@ fn serve(mut server: Command, wrk: &Path, folder: &Path) -> anyhow::Result<[f64;
     let stdout = server.0.stdout.take().context("the server has no output")?;
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line)?;
-    let address = line.split("http://").nth(1);
-    let address = address.with_context(|| {
+    let address = line.split("http://").nth(1).with_context(|| {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         format!("the server did not start:\n{log}")
     })?;

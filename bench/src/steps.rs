@@ -15,14 +15,16 @@ const WARM_STEPS: u64 = 10;
 /// Steps per block. Specs with checkpoints save one each time.
 pub const BLOCK: u64 = 10;
 
-/// The same settings with which the worker starts its executors: glibc keeps its memory and asks for huge pages.
+/// The same settings with which the worker starts its executors: glibc keeps its memory and asks
+/// for huge pages.
 const MALLOC: [(&str, &str); 3] = [
     ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1"),
     ("MALLOC_TRIM_THRESHOLD_", "1000000000000"),
     ("MALLOC_MMAP_MAX_", "0"),
 ];
 
-/// Writes the spec of a CNN, and the digits that it trains on, enlarged to 28x28 pixels. Returns the path of the spec.
+/// Writes the spec of a CNN, and the digits that it trains on, enlarged to 28x28 pixels. Returns
+/// the path of the spec.
 pub fn cnn_spec(folder: &Path) -> anyhow::Result<PathBuf> {
     let text = std::fs::read_to_string("configs/data/digits.csv")?;
     let mut lines = text.lines();
@@ -31,17 +33,20 @@ pub fn cnn_spec(folder: &Path) -> anyhow::Result<PathBuf> {
         .and_then(|head| head.split(',').position(|name| name == "label"));
     let label = label.context("digits.csv has no column named label")?;
     let mut rows = Vec::new();
+
     for line in lines {
         let mut values: Vec<&str> = line.split(',').collect();
         let label = values.remove(label);
         ensure!(values.len() == 64, "{} pixels", values.len());
-        let pixels = (0..28 * 28).map(|i| values[i / 28 * 8 / 28 * 8 + i % 28 * 8 / 28]);
-        let pixels: Vec<&str> = pixels.collect();
+        let pixels: Vec<&str> = (0..28 * 28)
+            .map(|i| values[i / 28 * 8 / 28 * 8 + i % 28 * 8 / 28])
+            .collect();
         rows.push(format!(
             "{{\"label\":{label},\"image\":[{}]}}\n",
             pixels.join(",")
         ));
     }
+
     // Only whole batches, since a smaller last one would shorten the mean step.
     let (train, valid) = rows.split_at(rows.len() / 128 * 128);
     std::fs::write(folder.join("digits.jsonl"), train.concat())?;
@@ -74,8 +79,9 @@ pub fn step_times(metrics: &[Metric]) -> anyhow::Result<Vec<(u64, f64)>> {
     times.collect()
 }
 
-/// Trains once in a new fleet and returns the milliseconds per step. The steps are grouped into blocks with one checkpoint or none each;
-/// the result is the mean of the middle half of the blocks, because other processes on the machine lengthen some.
+/// Trains once in a new fleet and returns the milliseconds per step. The steps are grouped into
+/// blocks with one checkpoint or none each; the result is the mean of the middle half of the
+/// blocks, because other processes on the machine lengthen some.
 pub fn step_ms(spec: &Path, workers: u16, set: &[&str]) -> anyhow::Result<f64> {
     step_ms_in_blocks(spec, workers, set, BLOCK)
 }

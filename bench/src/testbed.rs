@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{check, render_problems};
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus};
 use bonfire_proto::Token;
@@ -23,7 +23,8 @@ const START_MAX: Duration = Duration::from_secs(30);
 /// A process must end within this time after it was asked to.
 const END_MAX: Duration = Duration::from_secs(10);
 
-/// A running coordinator, with workers if requested, and a client for it. Ends the process when dropped.
+/// A running coordinator, with workers if requested, and a client for it. Ends the process when
+/// dropped.
 pub struct TestBed {
     child: Child,
     /// Removed after the process has ended.
@@ -92,7 +93,8 @@ pub fn runtime() -> std::io::Result<Runtime> {
 }
 
 impl TestBed {
-    /// Starts a coordinator and a worker with this many slots, and runs a few trials, so that the executors have started.
+    /// Starts a coordinator and a worker with this many slots, and runs a few trials, so that the
+    /// executors have started.
     ///
     /// # Errors
     /// It does not answer in time.
@@ -103,7 +105,8 @@ impl TestBed {
         Ok(bed)
     }
 
-    /// Starts the binary with these arguments and a data directory, and waits until its coordinator answers.
+    /// Starts the binary with these arguments and a data directory, and waits until its coordinator
+    /// answers.
     ///
     /// # Errors
     /// It ends or does not answer in time. The error contains its output.
@@ -119,7 +122,8 @@ impl TestBed {
         })
     }
 
-    /// Kills the process and starts the binary again in the same directory. Returns the seconds until its coordinator answered.
+    /// Kills the process and starts the binary again in the same directory. Returns the seconds
+    /// until its coordinator answered.
     ///
     /// # Errors
     /// See [`TestBed::start`].
@@ -149,8 +153,8 @@ impl TestBed {
         self.wait(self.fleet.submit(submission(text, &[])?))
     }
 
-    /// Runs a spec, with some of its values replaced, to its end. Returns the sweep's name and the seconds from its submission until a
-    /// client saw that it had ended.
+    /// Runs a spec, with some of its values replaced, to its end. Returns the sweep's name and the
+    /// seconds from its submission until a client saw that it had ended.
     ///
     /// # Errors
     /// The sweep does not complete.
@@ -297,7 +301,7 @@ pub fn submission(text: &str, values: &[(&str, u32)]) -> anyhow::Result<Submit> 
         spec: spec.canonical(),
         dataset: None,
         fixed_name: false,
-        origin: bonfire_domain::origin::Origin::default(),
+        origin: bonfire_domain::model::origin::Origin::default(),
     })
 }
 

@@ -14,8 +14,9 @@ use crate::row::Row;
 use crate::steps::{Metric, cnn_spec, step_ms, step_times};
 use crate::testbed::{TestBed, bonfire, output};
 
-/// G6: samples per second of two workers with one core each, as a share of twice the speed of one. The batch per worker stays the same.
-/// Compared with PyTorch's DistributedDataParallel on the same model.
+/// G6: samples per second of two workers with one core each, as a share of twice the speed of one.
+/// The batch per worker stays the same. Compared with PyTorch's DistributedDataParallel on the same
+/// model.
 pub fn efficiency(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
     let models = [
@@ -50,10 +51,11 @@ fn weak_scaling_efficiency(spec: &Path, batch: u32) -> anyhow::Result<f64> {
     Ok(step(1)? / step(2)?)
 }
 
-/// G5: the longest time between two steps in the five seconds after one of two executors of a trial was killed. Its worker starts another
-/// one, which joins the trial.
+/// G5: the longest time between two steps in the five seconds after one of two executors of a trial
+/// was killed. Its worker starts another one, which joins the trial.
 ///
-/// Limited by the remaining executor, which waits for the new list of members, connects again and agrees on the current step.
+/// Limited by the remaining executor, which waits for the new list of members, connects again and
+/// agrees on the current step.
 pub fn killed(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bed = TestBed::start(&["up", "--workers", "2", "--slots", "1", "--port", "0"])?;
     let submit = ["sweep", "submit", "bench/specs/together.yaml", "-o", "json"];
@@ -64,6 +66,7 @@ pub fn killed(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         .context("the new sweep has no name")?;
     std::thread::sleep(Duration::from_secs(5));
     let mut pauses = Vec::new();
+
     for pair in 0..settings.pairs {
         let executors = children(bed.pid())?;
         ensure!(executors.len() == 2, "{} executors", executors.len());
@@ -79,6 +82,7 @@ pub fn killed(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         eprintln!("  {longest:.0} ms");
         pauses.push(longest);
     }
+
     bed.cancel(name)?;
     Ok(vec![
         Row::median("G5 killed worker to next step, median", "ms", &pauses),

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bonfire_domain::WallMs;
-use bonfire_domain::metric::{Point, ReportBatch};
-use bonfire_domain::order::{Order, StartOrder, WorkerStatus};
+use bonfire_domain::messages::order::{Order, StartOrder, WorkerStatus};
+use bonfire_domain::model::metric::{Point, ReportBatch};
 use bonfire_proto::client::{Fleet, SessionReceiver};
 use bonfire_proto::wire::ToWorker;
 
@@ -22,8 +22,9 @@ const BATCHES: u64 = 500;
 /// If the coordinator does not answer for this long, the benchmark fails.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// M1: points per second, from sending 500 batches of 1,000 points of one trial until the last one is acknowledged, which means synced to
-/// disk. Compared with 100 such batches to an MLflow server with SQLite and one process.
+/// M1: points per second, from sending 500 batches of 1,000 points of one trial until the last one
+/// is acknowledged, which means synced to disk. Compared with 100 such batches to an MLflow server
+/// with SQLite and one process.
 ///
 /// Limited by encoding the points. One sync covers all waiting batches.
 pub fn points_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
@@ -100,14 +101,15 @@ async fn send_batches(fleet: &Fleet, order: &StartOrder) -> anyhow::Result<f64> 
         for batch in batches {
             sender.send(batch).await?;
         }
-        // Returned, so that it is dropped only after the last acknowledgement: dropping it ends the stream.
+        // Returned, so that it is dropped only after the last acknowledgement: dropping it ends the
+        // stream.
         Ok::<_, bonfire_proto::client::ClientError>(sender)
     });
     loop {
         let ack = tokio::time::timeout(ANSWER_MAX, receiver.next())
             .await
-            .context("no acknowledgement came")??;
-        let ack = ack.context("the coordinator ended the report stream")?;
+            .context("no acknowledgement came")??
+            .context("the coordinator ended the report stream")?;
         ensure!(
             ack.trial == order.id.trial && ack.attempt == order.id.attempt,
             "{ack:?} is of another attempt"

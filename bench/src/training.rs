@@ -10,7 +10,8 @@ use crate::pairs::{compare_less, measure};
 use crate::row::Row;
 use crate::steps::{BLOCK, cnn_spec, step_ms_in_blocks, step_program};
 
-/// T1: milliseconds per step, compared with the plain loop. T1b: four virtual shards, compared with one.
+/// T1: milliseconds per step, compared with the plain loop. T1b: four virtual shards, compared with
+/// one.
 ///
 /// The plain loop uses burn's layers and optimiser, and the engine its own.
 pub fn steps(settings: &Settings) -> anyhow::Result<Vec<Row>> {
@@ -23,7 +24,8 @@ pub fn steps(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Multiply-adds for one image in a step of the mlp. Each layer has three products, but the first needs no gradient of its input.
+/// Multiply-adds for one image in a step of the mlp. Each layer has three products, but the first
+/// needs no gradient of its input.
 const MLP: usize = 2 * 784 * 512 + 3 * (512 * 512 + 512 * 10);
 
 /// The same for a cnn with these channels.
@@ -49,8 +51,9 @@ struct Model<'a> {
     multiply_adds: usize,
 }
 
-/// T2: milliseconds per step of a whole trial, compared with eager PyTorch, for each engine of the binary. In f32, also the share of the
-/// processor's peak that the step's matrix products amount to.
+/// T2: milliseconds per step of a whole trial, compared with eager PyTorch, for each engine of the
+/// binary. In f32, also the share of the processor's peak that the step's matrix products amount
+/// to.
 pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
     let images = cnn_spec(folder.path())?;
@@ -61,6 +64,7 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         "train.epochs=20",
     ];
     let wide_cnn = ["model.channels=[64, 128]", "train.epochs=2"];
+
     // About 35 steps of the wide transformer.
     let short = folder.path().join("short.txt");
     let novel = std::fs::read_to_string("configs/data/moby_dick.txt")?;
@@ -77,6 +81,7 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         &["data.text.context=256", "data.batch=4"],
     ]
     .concat();
+
     let models = [
         ("mlp", "0", &*images, &mlp[..], 128 * MLP),
         ("cnn", "0", &images, &[], 64 * cnn(16, 32)),
@@ -99,10 +104,12 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             4 * transformer(4, 384, 256),
         ),
     ];
+
     let pytorch = Script::of_peer("torch", "pytorch.py");
     if !has_bf16() {
         eprintln!("  bf16 is not measured: this processor has no avx512_bf16");
     }
+
     let mut rows = Vec::new();
     for (name, dropout, spec, set, multiply_adds) in models {
         let model = Model {
@@ -128,6 +135,7 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             rows.extend(model.compare(settings, "burn", 2, pytorch.as_ref())?);
         }
     }
+
     Ok(rows)
 }
 
@@ -163,13 +171,16 @@ impl Model<'_> {
             &["checkpoint.every=never", &own[0], &own[1], &own[2]],
         ]
         .concat();
+
         let workers = std::thread::available_parallelism()?.get() as u16 / threads;
-        // Times are stored in milliseconds, which is exact enough for a single step of a wide model.
+        // Times are stored in milliseconds, which is exact enough for a single step of a wide
+        // model.
         let block = if model.starts_with("wide") { 1 } else { BLOCK };
         let ours = || Ok([step_ms_in_blocks(self.spec, workers.max(1), &set, block)?]);
         if engine == "torch" && ours().is_err() {
             return Ok(Vec::new()); // built without it
         }
+
         let threads = threads.to_string();
         let row = [(&name, "ms a step", "PyTorch")];
         let mut rows = measure(settings, row, ours, pytorch, |pytorch| {
@@ -178,6 +189,7 @@ impl Model<'_> {
         if precision != "f32" {
             return Ok(rows);
         }
+
         let peak: f64 = step_program(&["peak"], &threads)?.trim().parse()?;
         let share = |ms: f64| 2.0 * self.multiply_adds as f64 / (ms / 1e3) / peak;
         rows.push(Row {
@@ -187,6 +199,7 @@ impl Model<'_> {
             peer_value: rows[0].peer_value.map(share),
             ..rows[0].clone()
         });
+
         Ok(rows)
     }
 }
@@ -207,7 +220,8 @@ fn steps_of(model: &str, threads: &str, blocks: u32) -> anyhow::Result<[Row; 2]>
     ])
 }
 
-/// Milliseconds of this engine, of the plain loop and of four virtual shards, with one line per block.
+/// Milliseconds of this engine, of the plain loop and of four virtual shards, with one line per
+/// block.
 fn read(text: &str) -> anyhow::Result<Vec<[f64; 3]>> {
     let line = |line: &str| {
         let values: Result<Vec<f64>, _> = line.split(' ').map(str::parse).collect();

@@ -41,6 +41,7 @@ impl File {
         if split_documents(&text).len() > 1 {
             return pipeline::read(path, text, &args.overrides).map(File::Pipeline);
         }
+
         let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
         let kind = FileKind::of(&text).map_err(failure)?;
         let file = match kind {
@@ -120,7 +121,8 @@ async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
     let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
         let mut written = SpecFile::clone(file);
         written.is_outdated = old_rows::for_apply(&front.link, file, false).await?;
-        // The spec has got other rows than those of its file, which an earlier `apply` may still have used.
+        // The spec has got other rows than those of its file, which an earlier `apply` may still
+        // have used.
         if written.is_outdated
             && let Some(row) = resume::find_exact(front, &written).await?
         {
@@ -139,7 +141,8 @@ async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
     run::submit_file(global, file, local).await
 }
 
-/// Checks a file. A sweep is also checked against its data, and so is the one that a deployment runs after an alert.
+/// Checks a file. A sweep is also checked against its data, and so is the one that a deployment
+/// runs after an alert.
 ///
 /// # Errors
 /// All problems with their positions.

@@ -73,7 +73,8 @@ pub struct Cli {
 /// Flags of all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Address of the coordinator: HOST:PORT, or its URL. If there are several, separate them by commas
+    /// Address of the coordinator: HOST:PORT, or its URL. If there are several, separate them by
+    /// commas
     #[arg(
         long,
         global = true,
@@ -83,8 +84,8 @@ pub struct Global {
     )]
     #[arg(help_heading = "Fleet")]
     pub coordinator: Vec<String>,
-    /// Access token, used instead of --token-file. Other users of this machine can see it in the list of processes, so prefer --token-file
-    /// or the environment variable BONFIRE_TOKEN
+    /// Access token, used instead of --token-file. Other users of this machine can see it in the
+    /// list of processes, so prefer --token-file or the environment variable BONFIRE_TOKEN
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Fleet")]
     pub token: Option<String>,
     /// File with the access token [default: the file token in the data directory]
@@ -214,7 +215,8 @@ pub enum Command {
     Import(ImportCommand),
     /// Free the space of what was deleted
     ///
-    /// Permanently removes runs, logged models and experiments that were deleted, and the prepared rows, logs and metrics of deleted sweeps
+    /// Permanently removes runs, logged models and experiments that were deleted, and the prepared
+    /// rows, logs and metrics of deleted sweeps
     #[command(after_help = "Examples:\n  bonfire gc --dry-run\n  bonfire gc --older-than 30d")]
     Gc(Gc),
     /// Predict the rows of a file
@@ -297,13 +299,16 @@ pub struct Run {
     pub console: ConsoleArgs,
     #[command(flatten)]
     pub local: LocalArgs,
-    /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first, and after its end also change ranges or add search.confirm
+    /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first,
+    /// and after its end also change ranges or add search.confirm
     #[arg(long, conflicts_with_all = ["interactive", "tty"])]
     pub resume: bool,
-    /// Train on a cluster such as Slurm, with the [[pools]] of this file (TOML). The jobs end with this command
+    /// Train on a cluster such as Slurm, with the [[pools]] of this file (TOML). The jobs end with
+    /// this command
     #[arg(long, value_name = "FILE", conflicts_with_all = ["workers", "slots"])]
     pub pool: Option<PathBuf>,
-    /// Keep datasets and checkpoints in object storage, such as s3://bucket/fleet. The results folder remembers it
+    /// Keep datasets and checkpoints in object storage, such as s3://bucket/fleet. The results
+    /// folder remembers it
     #[arg(long, value_name = "ADDRESS", value_parser = bonfire_coordinator::parse_store_address)]
     pub store: Option<String>,
 }
@@ -311,10 +316,12 @@ pub struct Run {
 /// Settings of the local workers, if no fleet is given.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LocalArgs {
-    /// Number of workers to start on this machine; they share its cores. Cannot be combined with a running fleet [default: 1]
+    /// Number of workers to start on this machine; they share its cores. Cannot be combined with a
+    /// running fleet [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
-    /// Number of slots of each of these workers. A slot runs one trial, with an equal share of the cores [default: cores / workers]
+    /// Number of slots of each of these workers. A slot runs one trial, with an equal share of the
+    /// cores [default: cores / workers]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub slots: Option<u16>,
 }
@@ -333,7 +340,8 @@ pub struct Validate {
     /// Print the spec with its defaults filled in, except for those of a deployment's resources
     #[arg(long)]
     pub resolved: bool,
-    /// Run a trial of a program on this machine, kill it after a checkpoint, and check that it continues in another folder
+    /// Run a trial of a program on this machine, kill it after a checkpoint, and check that it
+    /// continues in another folder
     #[arg(long, conflicts_with = "resolved")]
     pub rehearse: bool,
     /// Time for each of the three starts of a rehearsal
@@ -427,6 +435,7 @@ mod tests {
         check("bonfire init", false);
         check("bonfire init a.csv --example digits", false);
         check("bonfire run a.yaml --workers 0", false);
+
         check("bonfire -o json sweep list --data x", true);
         check("bonfire sweep list -o xml", false);
         // BONFIRE_TOKEN_FILE counts like the flag, so a token must be accepted beside it.
@@ -441,6 +450,7 @@ mod tests {
             "bonfire trial tell a/1 --attempt 1 --failed --reason x",
             true,
         );
+
         check("bonfire trial tell a/1 --value 1", false);
         check("bonfire trial tell a/1 --attempt 1", false);
         check("bonfire trial tell a/1 --attempt 1 --at 2", false);
@@ -453,6 +463,7 @@ mod tests {
             false,
         );
         check("bonfire trial tell a/1 --attempt 1 --value one", false);
+
         check("bonfire trial tell a/1 --attempt 1 --failed --at 3", false);
         check(
             "bonfire trial tell a/1 --attempt 1 --failed --metric m=3",
@@ -465,6 +476,7 @@ mod tests {
             "bonfire worker --coordinator a:1,b:2 --token-file t --slots auto --labels zone=a,kind=b",
             true,
         );
+
         check("bonfire worker --slots none", false);
         check(
             "bonfire sim a.yaml --table t.parquet --workers 512 --mtbf 2h -o json",

@@ -1,5 +1,5 @@
-//! Connects a command to its fleet: the one at a given address, or that of the data directory. If no coordinator is running there, the
-//! command starts one in its own process.
+//! Connects a command to its fleet: the one at a given address, or that of the data directory. If
+//! no coordinator is running there, the command starts one in its own process.
 
 pub mod console;
 pub mod identity;
@@ -30,7 +30,8 @@ use crate::connect::local::{
 };
 use crate::output::{REPORTER, error};
 
-/// Environment variables for a token, and for its file. Other users cannot see the environment in the list of processes.
+/// Environment variables for a token, and for its file. Other users cannot see the environment in
+/// the list of processes.
 pub const TOKEN: &str = "BONFIRE_TOKEN";
 const TOKEN_FILE: &str = "BONFIRE_TOKEN_FILE";
 
@@ -61,7 +62,8 @@ pub struct Link {
     restore: u32,
 }
 
-/// The coordinator that this process has started for a command, if there is one. Dropping this value stops the coordinator.
+/// The coordinator that this process has started for a command, if there is one. Dropping this
+/// value stops the coordinator.
 struct Local(Option<LocalCoordinator>);
 
 impl Drop for Local {
@@ -126,7 +128,8 @@ impl Link {
     /// Connects to the fleet.
     ///
     /// # Errors
-    /// Exit 4 if it cannot be reached, 3 if there is no such data directory, 2 for a missing or wrong token.
+    /// Exit 4 if it cannot be reached, 3 if there is no such data directory, 2 for a missing or
+    /// wrong token.
     pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Error> {
         let addresses = global.addresses();
         let data = global.data_dir();
@@ -150,8 +153,8 @@ impl Link {
         Link::new(global, fleet, local, location).await
     }
 
-    /// Reconnects after the coordinator has ended. `may_open`: this process may open the data directory itself if nobody else uses it,
-    /// unless it belonged to `up` or `coordinator`.
+    /// Reconnects after the coordinator has ended. `may_open`: this process may open the data
+    /// directory itself if nobody else uses it, unless it belonged to `up` or `coordinator`.
     ///
     /// # Errors
     /// As [`Link::open`].
@@ -163,7 +166,8 @@ impl Link {
             Location::Directory(_) if self.local().is_some() => {
                 return Err(Error::failed("the coordinator in this process ended"));
             }
-            // A fleet that was stopped has removed its mark, but could not restart while this process holds the directory.
+            // A fleet that was stopped has removed its mark, but could not restart while this
+            // process holds the directory.
             Location::Directory(data)
                 if may_open && ![self.owner, Owner::of(data)].contains(&Owner::Fleet) =>
             {
@@ -180,10 +184,12 @@ impl Link {
         Ok(())
     }
 
-    /// Reconnects after the coordinator has ended, and waits until that is possible. A coordinator that was part of a command such as `run`
-    /// is not restarted, so this process then starts one itself.
+    /// Reconnects after the coordinator has ended, and waits until that is possible. A coordinator
+    /// that was part of a command such as `run` is not restarted, so this process then starts one
+    /// itself.
     ///
-    /// - `sweep`: the sweep that this command shows. If another command runs it, that command starts the coordinator.
+    /// - `sweep`: the sweep that this command shows. If another command runs it, that command
+    ///   starts the coordinator.
     /// - `runs_sweep`: whether this command runs the sweep.
     ///
     /// # Errors
@@ -216,15 +222,16 @@ impl Link {
         self.local.0.as_ref()
     }
 
-    /// Lets other commands use the coordinator in this process, if there is one. This command should then run until it is stopped.
+    /// Lets other commands use the coordinator in this process, if there is one. This command
+    /// should then run until it is stopped.
     pub fn share(&self) {
         if let Some(local) = self.local() {
             local.share();
         }
     }
 
-    /// Whether trials only run if this command starts workers: the coordinator belongs to this command, or to another one that has no
-    /// workers, such as `serve`.
+    /// Whether trials only run if this command starts workers: the coordinator belongs to this
+    /// command, or to another one that has no workers, such as `serve`.
     ///
     /// # Errors
     /// The coordinator does not answer.
@@ -239,7 +246,8 @@ impl Link {
         }
     }
 
-    /// Reserves the data directory for workers of this command. `None`: another command has workers there.
+    /// Reserves the data directory for workers of this command. `None`: another command has workers
+    /// there.
     pub fn reserve_workers(&self) -> Option<Workers> {
         match &self.location {
             Location::Remote { .. } => None,
@@ -264,7 +272,8 @@ impl Link {
         self.owner
     }
 
-    /// Whether a sweep continues without this command. The workers of another command, such as `run`, only stay until its own sweep ends.
+    /// Whether a sweep continues without this command. The workers of another command, such as
+    /// `run`, only stay until its own sweep ends.
     pub fn runs_elsewhere(&self, sweep: &str) -> bool {
         self.owner == Owner::Fleet || self.is_sweep_locked(sweep)
     }
@@ -275,8 +284,8 @@ impl Link {
     }
 }
 
-/// Connects to the running coordinator of a data directory, or starts one in this process. Waits if another short command is using the
-/// directory.
+/// Connects to the running coordinator of a data directory, or starts one in this process. Waits if
+/// another short command is using the directory.
 async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local), Error> {
     let began = Instant::now();
     loop {
@@ -286,6 +295,7 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
         {
             return Ok((fleet, Local(None)));
         }
+
         let started = LocalCoordinator::for_command(data, None, only_reads).await;
         // The directory belongs to one of several coordinators. It runs, but they have no leader.
         let lacks_leader = started.is_err() && is_listening(data).await;
@@ -300,6 +310,7 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
             Err(_) if lacks_leader => START_MORE,
             Err(failure) => return Err(failure),
         };
+
         if !is_patient {
             local::check_not_elsewhere(data)?;
             let place = marked_machine(data).map_or_else(String::new, |host| format!(" on {host}"));
@@ -309,6 +320,7 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
             );
             return Err(Error::unreachable(text).hint(hint));
         }
+
         // The coordinator may be starting or ending.
         tokio::time::sleep(RETRY_PAUSE).await;
     }

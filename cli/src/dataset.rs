@@ -62,6 +62,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         unreadable_max: args.unreadable_max,
         ..ImportOptions::default()
     };
+
     let address = args.source.to_string_lossy();
     if remote::is_url(&address) {
         let remote = Remote {
@@ -81,11 +82,13 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         };
         return add_remote(global, args.name.as_deref(), &source, false).await;
     }
+
     if args.table.is_some() || args.query.is_some() || args.incremental {
         let text =
             format!("{address} is not a database: leave --table, --query and --incremental out");
         return Err(Error::invalid(text));
     }
+
     // Errors in the first rows are reported before anything else is done.
     let mut progress = show_progress(REPORTER, address.to_string(), stop_token());
     bonfire_data::peek_with_progress(&args.source, &options, &mut progress)?;
@@ -99,6 +102,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         let text = format!("{problem}, which these rows would replace");
         return Err(Error::invalid(text).hint("choose another name with --name"));
     }
+
     let before = newest_version(&link, &name).await?;
     let import = Import {
         source: &args.source,
@@ -146,6 +150,7 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
     if let Some(view) = stored.as_ref().filter(|stored| is_view(stored)) {
         return feature::update(&link, name, view).await;
     }
+
     let newest = newest_of_any_kind(&link, name).await?;
     if newest.as_ref().is_some_and(|newest| newest.tree.is_some()) {
         let source = text::quoted(&documents::dataset(&link.fleet, name).await?.source);
@@ -156,20 +161,24 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
         let text = format!("{name} has unchanged files, which are updated by adding them again");
         return Err(Error::invalid(text).hint_command(hint));
     }
+
     if stored.is_none() && newest.is_none() {
         let text = format!("no dataset is named {name}");
         return Err(Error::not_found(text).hint_command("see bonfire dataset list"));
     }
+
     let Some(stored) = stored else {
         let text = format!("the source of the dataset {name} is not known");
         return Err(Error::not_found(text).hint(hint_without_source(&link, name).await?));
     };
+
     let update = Update {
         name,
         accept: args.accept.as_deref(),
         run_command: args.run_command,
         all: args.all,
     };
+
     let source = match consent::check(&link, &update, stored).await? {
         Consent::Given(source) => source,
         Consent::Missing {
@@ -182,6 +191,7 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
             return Err(refusal);
         }
     };
+
     // `add_remote` opens the data directory again, which is not possible twice at a time.
     drop(link);
     add_remote(global, Some(name), &source, args.all).await
@@ -206,7 +216,8 @@ async fn hint_without_source(link: &Link, name: &str) -> Result<String, Error> {
     })
 }
 
-/// Updates the feature views that read a dataset after a change. Shows it, and what has changed compared with the previous version.
+/// Updates the feature views that read a dataset after a change. Shows it, and what has changed
+/// compared with the previous version.
 async fn show_added(
     link: &Link,
     name: &str,
@@ -219,6 +230,7 @@ async fn show_added(
     let mut result = serde_json::to_value(&document).unwrap_or_default();
     result["changes"] = json!(lines);
     result["views"] = json!(update_readers(link, name).await?);
+
     print_result(&result, || {
         let mut out = format!(
             "{selector}: {}, {}, {}\n",
@@ -287,8 +299,8 @@ async fn show(global: &Global, name: &str) -> Outcome {
     // Read-only tokens may not see sources.
     let source = stored_source(&link, &document.name)
         .await
-        .unwrap_or_default();
-    let source = source.and_then(|source| serde_json::from_value::<DatasetSource>(source).ok());
+        .unwrap_or_default()
+        .and_then(|source| serde_json::from_value::<DatasetSource>(source).ok());
     let state = source
         .as_ref()
         .and_then(|source| source.state(&document.version));
@@ -310,13 +322,19 @@ async fn show(global: &Global, name: &str) -> Outcome {
 }
 
 fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
-    let newest = document.versions.iter().rev().take(VERSIONS_MAX);
-    let newest: Vec<&str> = newest.map(|v| v.get(..12).unwrap_or(v)).collect();
+    let newest: Vec<&str> = document
+        .versions
+        .iter()
+        .rev()
+        .take(VERSIONS_MAX)
+        .map(|v| v.get(..12).unwrap_or(v))
+        .collect();
     let versions = format!(
         "{}, newest first: {}",
         document.versions.len(),
         newest.join(" ")
     );
+
     let (count, bytes) = document
         .tree
         .map_or((document.files, document.bytes), |tree| {
@@ -342,6 +360,7 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
         );
         return table::facts(&facts);
     }
+
     let top = |c: &Column| {
         let top: Vec<&str> = c.top.iter().take(3).map(|(v, _)| v.as_str()).collect();
         text::cut(&top.join(" "), 16)
@@ -369,6 +388,7 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
     for check in checks {
         out.push_str(&format!("\ncheck: {}", check.text()));
     }
+
     out
 }
 
@@ -386,11 +406,13 @@ async fn verify(global: &Global, name: &str) -> Outcome {
         fetched
     })
     .await?;
+
     if let Some(tree) = manifest.tree.clone().filter(|tree| tree.place.is_some()) {
         let source =
             bonfire_sources::tree::open(&link, &manifest.source, "".as_ref(), true).await?;
         bonfire_client::dataset::tree::verify_in_place(&link, tree, source).await?;
     }
+
     let (files, bytes) = match &manifest.tree {
         Some(tree) => (tree.files, tree.bytes),
         None => (manifest.files.len() as u64, files::total_bytes(&manifest)),

@@ -26,7 +26,8 @@ use crate::output::{note, print_result, warn_always};
 pub use self::needs::prepare_for;
 pub use self::retrain::sweep_file;
 
-/// `apply` gives up if no server has become ready or ended for this long, or if a new one has failed this often.
+/// `apply` gives up if no server has become ready or ended for this long, or if a new one has
+/// failed this often.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
 const FAILURES_MAX: u32 = 3;
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -68,7 +69,8 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
     Ok(Exit::Done)
 }
 
-/// Checks that a fleet is running, since a coordinator that was opened for a command has no workers to spare.
+/// Checks that a fleet is running, since a coordinator that was opened for a command has no workers
+/// to spare.
 ///
 /// - `what`: what the workers should do.
 ///
@@ -123,7 +125,8 @@ fn describe(document: &DeploymentDocument) -> String {
     }
 }
 
-/// Shows the progress until the servers are as wanted. The leader does the work, and goes on if this command ends.
+/// Shows the progress until the servers are as wanted. The leader does the work, and goes on if
+/// this command ends.
 async fn watch(
     link: &Link,
     new: &DeploymentSpec,
@@ -136,6 +139,7 @@ async fn watch(
     let mut shown = String::new();
     let mut most = (0, 0);
     let mut changed = Instant::now();
+
     loop {
         let status = &document.status;
         if document.deployment.spec != spec {
@@ -144,12 +148,14 @@ async fn watch(
         if status.done || link.local().is_some() {
             return Ok(document);
         }
+
         let text = describe(&document);
         let progress = (status.ready, first.old.saturating_sub(status.old));
         if progress > most {
             most = progress;
             changed = Instant::now();
         }
+
         if status.failures >= first.failures + FAILURES_MAX || changed.elapsed() > PROGRESS_TIMEOUT
         {
             let failure = Error::failed(text).context(name);
@@ -161,6 +167,7 @@ async fn watch(
                 None => failure.hint(hint),
             });
         }
+
         show_if_new(text, &mut shown);
         tokio::time::sleep(POLL_PAUSE).await;
         document = loop {

@@ -30,7 +30,8 @@ use crate::output::{is_json, note, print, print_result};
 
 /// Maximum time for removing a coordinator.
 const LEAVE_MAX: Duration = Duration::from_secs(30);
-/// Time between two requests while the coordinators elect a leader or start without the removed one. There is no event to wait for.
+/// Time between two requests while the coordinators elect a leader or start without the removed
+/// one. There is no event to wait for.
 const LEAVE_PAUSE: Duration = Duration::from_millis(300);
 
 pub async fn run(global: &Global, command: &FleetCommand) -> Outcome {
@@ -79,6 +80,7 @@ async fn status(global: &Global, all: bool) -> Outcome {
             table::workers(&listed) + &pools(&document.pools)
         }
     };
+
     let nodes_and_workers = || {
         // The only coordinator runs in this process, and ends with it.
         if link.local().is_some() {
@@ -94,17 +96,20 @@ async fn status(global: &Global, all: bool) -> Outcome {
         );
         format!("{nodes}\n{}", workers())
     };
+
     if all {
         print_result(&document, nodes_and_workers)?;
     } else {
         print_result(&listed, workers)?;
     }
+
     if !is_json() {
         document.notices.iter().for_each(|notice| note(notice));
     }
     if !is_json() && link.local().is_some() {
         note("no coordinator is running; this is the saved state");
     }
+
     Ok(Exit::Done)
 }
 
@@ -137,7 +142,8 @@ fn pools(pools: &[PoolDocument]) -> String {
     format!("\n{table}{}", lines.collect::<String>())
 }
 
-/// Repeats the request until the coordinator is removed. A leader hands over its role at the first request, and is removed by a later one.
+/// Repeats the request until the coordinator is removed. A leader hands over its role at the first
+/// request, and is removed by a later one.
 async fn leave(global: &Global, address: &str) -> Outcome {
     let began = Instant::now();
     let mut was_requested = false;

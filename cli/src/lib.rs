@@ -16,7 +16,8 @@ mod sweep;
 mod trial;
 
 /// For custom models, see `docs/reference/your-own-model.md`.
-// In a project with its own model, this dependency keeps Cargo from passing over our patch for a newer version.
+// In a project with its own model, this dependency keeps Cargo from passing over our patch for a
+// newer version.
 #[cfg(feature = "cuda")]
 use cubecl_llvm as _;
 
@@ -27,7 +28,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bonfire_client::Error;
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use clap::CommandFactory;
 
 use args::{Cli, Command, CoordinatorCommand, ImportCommand, OutputForm, WorkerCommand};
@@ -37,7 +38,8 @@ use output::errors::{Exit, Outcome};
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 /// Workers and commands mostly wait, so they need no thread for each core of a large machine.
 const ASYNC_THREADS_MAX: usize = 8;
-/// Threads for blocking calls take turns. With tokio's 10 seconds, the checks of an idle worker would keep dozens of them alive.
+/// Threads for blocking calls take turns. With tokio's 10 seconds, the checks of an idle worker
+/// would keep dozens of them alive.
 const THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs the command line.
@@ -83,8 +85,8 @@ fn report_arguments(error: &clap::Error) -> ExitCode {
     ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid.code()))
 }
 
-/// `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their own messages, so the
-/// coordinator and the workers in their process only log errors.
+/// `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their
+/// own messages, so the coordinator and the workers in their process only log errors.
 fn start_logging(command: &Command) {
     output::log::start(match command {
         Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) => "warn,bonfire=info",
@@ -108,8 +110,8 @@ fn run_command(cli: &Cli) -> Outcome {
     let runtime = builder
         .thread_keep_alive(THREAD_IDLE_MAX)
         .enable_all()
-        .build();
-    let runtime = runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))?;
+        .build()
+        .map_err(|e| Error::failed(format!("cannot start: {e}")))?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     outcome

@@ -1,6 +1,7 @@
 //! `import mlflow`: imports runs from an MLflow server, or from its folder.
 //!
-//! Runs keep their ids, and existing points are not duplicated. So after an interruption, the same command continues.
+//! Runs keep their ids, and existing points are not duplicated. So after an interruption, the same
+//! command continues.
 
 mod folder;
 pub mod gc;
@@ -10,7 +11,7 @@ use std::path::Path;
 
 use bonfire_client::api::{self, Api, artifact_path, mlflow_path};
 use bonfire_client::{Error, ErrorKind, text};
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bytes::Bytes;
 use http::Method;
@@ -152,9 +153,11 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
             "{source} has no experiment {unknown:?}"
         )));
     }
+
     if !args.experiment.is_empty() {
         experiments.retain(|experiment| args.experiment.contains(&experiment.name));
     }
+
     let link = Link::open(global, IfMissing::Create).await?;
     import_runs(&link.api(), &source, &experiments, &mut counts).await?;
     print_result(&counts, || {
@@ -166,14 +169,17 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
             text::count(counts.files, "file")
         )
     })?;
+
     if counts.left_out > 0 {
         let parts = text::count(counts.left_out, "part");
         let failure = Error::failed(format!("{parts} could not be imported, see above"));
         return Err(failure.hint("after you have removed the cause, repeat the command"));
     }
+
     if !is_json() {
         note("show them with: bonfire open");
     }
+
     Ok(Exit::Done)
 }
 
@@ -192,13 +198,15 @@ async fn import_runs(
         let mut transfer = Transfer::new(format!("importing {}", experiment.name), "runs");
         for (done, run) in (0..).zip(&runs) {
             transfer.update(done, Some(runs.len() as u64));
-            let imported = import_run(api, source, &id, run, counts).await;
-            let imported = imported.map_err(|failure| {
-                failure.context(format!("the run {} of {}", run_id(run), experiment.name))
-            });
+            let imported = import_run(api, source, &id, run, counts)
+                .await
+                .map_err(|failure| {
+                    failure.context(format!("the run {} of {}", run_id(run), experiment.name))
+                });
             let imported = match imported {
                 Err(failure) if failure.kind != ErrorKind::Invalid => return Err(failure),
-                // Only this run may be refused, for example because it was deleted after an earlier import.
+                // Only this run may be refused, for example because it was deleted after an earlier
+                // import.
                 imported => counts.accept(imported)?,
             };
             counts.runs += u64::from(imported.is_some());
@@ -250,6 +258,7 @@ async fn import_run(
         api.change(Method::POST, &mlflow_path("runs/log-batch"), &body)
             .await
     };
+
     for what in ["params", "tags"] {
         for items in data[what]
             .as_array()
@@ -259,6 +268,7 @@ async fn import_run(
             log(what, items).await?;
         }
     }
+
     // A request may contain points of several metrics.
     let mut points = Vec::new();
     for metric in data["metrics"].as_array().into_iter().flatten() {
@@ -272,23 +282,28 @@ async fn import_run(
             points = rest;
         }
     }
+
     if !points.is_empty() {
         log("metrics", &points).await?;
         counts.points += points.len() as u64;
     }
+
     let folder = &created.run.info.artifact_uri;
     let folder = folder.trim_start_matches("mlflow-artifacts:/");
     let files = counts.accept(source.files(run).await)?;
     for file in files.unwrap_or_default() {
         let path = artifact_path(&format!("{folder}/{file}"));
-        let content = source.read(run, &file).await;
-        let content = content.map_err(|failure| failure.context(&file));
+        let content = source
+            .read(run, &file)
+            .await
+            .map_err(|failure| failure.context(&file));
         let Some(content) = counts.accept(content)? else {
             continue;
         };
         api.send_body(Method::PUT, &path, content).await?;
         counts.files += 1;
     }
+
     let end =
         json!({ "run_id": run_id(run), "status": info["status"], "end_time": info["end_time"] });
     api.change(Method::POST, &mlflow_path("runs/update"), &end)

@@ -38,7 +38,8 @@ pub use explain::explain;
 pub use predict::predict;
 pub use registry::{store_files, time};
 
-/// Prepares the deployments of an alias for another version. It gets the model, the version and the alias.
+/// Prepares the deployments of an alias for another version. It gets the model, the version and the
+/// alias.
 pub trait Prepare: AsyncFn(&Link, &str, &str, &str) -> Result<(), Error> {}
 
 impl<F: AsyncFn(&Link, &str, &str, &str) -> Result<(), Error>> Prepare for F {}
@@ -58,7 +59,8 @@ pub async fn run(global: &Global, command: &ModelCommand, prepare: impl Prepare)
     }
 }
 
-/// Finds a model: an exported file, or one in the fleet. Also returns the fleet, unless the model is a file.
+/// Finds a model: an exported file, or one in the fleet. Also returns the fleet, unless the model
+/// is a file.
 ///
 /// # Errors
 /// There is none, or it cannot be read.
@@ -70,7 +72,8 @@ pub async fn find(global: &Global, name: &str) -> Result<(TrainedModel, Option<L
     Ok((TrainedModel::from_fleet(&link, name).await?, Some(link)))
 }
 
-/// The file from which a model reads the rows of `file`: that one, or a temporary one with its feature views joined.
+/// The file from which a model reads the rows of `file`: that one, or a temporary one with its
+/// feature views joined.
 ///
 /// # Errors
 /// As [`TrainedModel::join_features`].

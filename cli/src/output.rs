@@ -1,4 +1,5 @@
-//! Output: results on stdout, progress and errors on stderr. With `-o jsonl`, all of them are lines of JSON on stdout.
+//! Output: results on stdout, progress and errors on stderr. With `-o jsonl`, all of them are lines
+//! of JSON on stdout.
 
 pub mod confirmation;
 pub mod drift;
@@ -82,13 +83,14 @@ pub fn print(text: &str) {
     write(&[text, end]);
 }
 
-/// Writes a part of the result to stdout, as it is; JSON must come from [`json::part`] or [`json::List`]. Returns whether the reader is
-/// still there.
+/// Writes a part of the result to stdout, as it is; JSON must come from [`json::part`] or
+/// [`json::List`]. Returns whether the reader is still there.
 pub fn write(parts: &[&str]) -> bool {
     let mut out = io::stdout().lock();
     let mut parts = parts.iter();
-    let written = parts.try_for_each(|part| out.write_all(part.as_bytes()));
-    let written = written.and_then(|()| out.flush());
+    let written = parts
+        .try_for_each(|part| out.write_all(part.as_bytes()))
+        .and_then(|()| out.flush());
     if let Err(error) = &written
         && error.kind() != io::ErrorKind::BrokenPipe
     {
@@ -159,12 +161,14 @@ pub fn error(failure: &Error) {
     send(&failure.into(), &text, Passwords::Hide);
 }
 
-/// Like [`note`], also with `--quiet`. Messages may quote what the user wrote, so all of these functions hide passwords.
+/// Like [`note`], also with `--quiet`. Messages may quote what the user wrote, so all of these
+/// functions hide passwords.
 pub fn say(text: &str) {
     send(&MessageKind::Note, text, Passwords::Hide);
 }
 
-/// Like [`say`], but hides nothing. For a text that the user must judge, whose author could make any part look like a password.
+/// Like [`say`], but hides nothing. For a text that the user must judge, whose author could make
+/// any part look like a password.
 pub fn say_whole(text: &str) {
     send(&MessageKind::Note, text, Passwords::Show);
 }

@@ -17,6 +17,7 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     if args.health_check {
         return server::check_health(args.listen).await.map(|()| Exit::Done);
     }
+
     let mut signals = Signals::watch()?;
     let (trained, fleet) = find_model(global, &args.model, args.threshold).await?;
     notices(trained.threshold_note().as_slice());
@@ -38,18 +39,21 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         "{} {description} is served at http://{address}",
         args.model
     ));
+
     let example = if listening.takes_images {
         "--data-binary @IMAGE.jpg"
     } else {
         r#"-d '{"rows": [{...}]}'"#
     };
     note(&format!("try: curl http://{address}/v1/predict {example}"));
+
     if let Some(token) = &listening.new_token {
         // Also with --quiet, because nothing else shows it.
         say(&format!(
             "requests need the header Authorization: Bearer {token}"
         ));
     }
+
     let end = async {
         signals.next().await;
         if signals.is_sigterm() {
@@ -71,6 +75,7 @@ async fn find_model(
         trained.set_threshold(None, threshold).await?;
         return Ok((trained, None));
     }
+
     if global.addresses().is_empty()
         && let Some(api) = Api::of_trial()
     {
@@ -86,6 +91,7 @@ async fn find_model(
             }),
         ));
     }
+
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut trained = TrainedModel::from_fleet(&link, name).await?;
     trained.set_threshold(Some(&link), threshold).await?;
@@ -93,6 +99,7 @@ async fn find_model(
     if trained.version.is_some() {
         trained.check_views(&link.api()).await?;
     }
+
     trained.fetch_image(&link.api(), Some(&link)).await?;
     let fleet = trained.version.is_some().then(|| {
         link.share();

@@ -29,9 +29,9 @@ use bonfire_client::repair::losses_of_pause;
 use bonfire_client::sweep::{baseline, own};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::command::SweepAction;
-use bonfire_domain::origin::GitRevision;
-use bonfire_domain::select::DEPLOYMENT;
+use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::model::origin::GitRevision;
+use bonfire_domain::spec::DEPLOYMENT_TAG;
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialRow, TrialStatus};
 use serde_json::json;
 
@@ -76,14 +76,16 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
     }
 }
 
-/// Whether the trials of a sweep run a program with files. The sweep keeps the files that were submitted with it.
+/// Whether the trials of a sweep run a program with files. The sweep keeps the files that were
+/// submitted with it.
 pub async fn has_files(link: &Link, sweep: &str) -> bool {
     let spec = documents::spec(&link.fleet, sweep).await;
     let program = spec.ok().and_then(|spec| spec.program);
     program.is_some_and(|program| program.archive.is_some())
 }
 
-/// Says that the GPUs of a sweep were mostly idle. `None` if they were not, or the fleet does not answer.
+/// Says that the GPUs of a sweep were mostly idle. `None` if they were not, or the fleet does not
+/// answer.
 pub async fn idle_gpus(link: &Link, sweep: &str) -> Option<String> {
     // All metrics of the trials must be read for it.
     if documents::spec(&link.fleet, sweep)
@@ -99,7 +101,8 @@ pub async fn idle_gpus(link: &Link, sweep: &str) -> Option<String> {
     usage::idle_gpus(&documents::get(&link.fleet, &path).await.ok()?)
 }
 
-/// Says that the best value of a completed search is optimistic. `None` if the sweep has `search.confirm`, or cannot have it.
+/// Says that the best value of a completed search is optimistic. `None` if the sweep has
+/// `search.confirm`, or cannot have it.
 pub async fn optimism(link: &Link, document: &SweepDocument) -> Option<String> {
     let compared = document.trials.iter().filter(|t| t.value.is_some()).count();
     if document.state != SweepStatus::Completed || compared < 2 {
@@ -167,6 +170,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         json::print(&document);
         return Ok(Exit::Done);
     }
+
     let metrics = table::metrics(&document);
     let trials = &document.trials[..document.trials.len().min(TRIALS_MAX)];
     let mut facts = vec![("started", table::short_time(&document.started))];
@@ -174,37 +178,48 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         facts.insert(0, ("objective", table::objectives(&document)));
         facts.insert(1, ("best", best(&document)));
     }
+
     if let Some(baseline) = baseline::describe(&link, &document).await {
         facts.insert(facts.len() - 1, ("baseline", baseline));
     }
     if let Some(test) = test_metrics(&document) {
         facts.insert(facts.len() - 1, ("test rows", test));
     }
+
     facts.extend(bonfire_client::sweep::space::describe(&document).map(|space| ("space", space)));
     if let Some(git) = document.origin.as_ref().and_then(|o| o.git.as_ref()) {
         facts.push(("commit", revision(git)));
     }
+
     facts.extend(document.step.iter().flat_map(pipeline::neighbours));
     for change in &document.history {
         let what = format!("{} by {}", change.what, change.by);
         facts.push(("", format!("{what}, {}", table::short_time(&change.time))));
     }
+
     // The Python module keeps digests in these.
     let is_digest = |key: &str| matches!(key, "bonfire.call" | "bonfire.function");
-    let tags = document.tags.iter().filter(|(key, _)| !is_digest(key));
-    let tags: Vec<_> = tags.map(|(key, value)| format!("{key}={value}")).collect();
+    let tags: Vec<_> = document
+        .tags
+        .iter()
+        .filter(|(key, _)| !is_digest(key))
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     if !tags.is_empty() {
         facts.push(("tags", tags.join(" ")));
     }
+
     print(&format!(
         "{}{}\n{}",
         summary(&document),
         table::facts(&facts),
         table::trials(trials, &metrics)
     ));
+
     for warning in &document.warnings {
         print(&format!("\nwarning: {}", text::visible(&warning.line())));
     }
+
     if let Some(confirmation) = confirmation::describe(&document) {
         print(&format!("\n{confirmation}"));
     }
@@ -214,12 +229,14 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     if let Some(hint) = optimism(&link, &document).await {
         print(&format!("\n{hint}"));
     }
+
     if let Some(hint) = unfinished::hint(&document, link.flags()) {
         print(&format!("\n{hint}"));
     }
     if let Some(hint) = idle_gpus(&link, &document.sweep).await {
         print(&format!("\n{hint}"));
     }
+
     if document.trials.len() > trials.len() {
         note(&format!(
             "and {} more trials; export all with: bonfire sweep export {} FILE",
@@ -227,6 +244,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
             document.sweep
         ));
     }
+
     Ok(Exit::Done)
 }
 
@@ -252,8 +270,10 @@ fn best(document: &SweepDocument) -> String {
 /// For example `1f3c09b on main, with changes`.
 fn revision(git: &GitRevision) -> String {
     let short = git.commit.get(..7).unwrap_or(&git.commit);
-    let branch = git.branch.as_ref();
-    let branch = branch.map_or_else(String::new, |branch| format!(" on {branch}"));
+    let branch = git
+        .branch
+        .as_ref()
+        .map_or_else(String::new, |branch| format!(" on {branch}"));
     let changes = if git.dirty { ", with changes" } else { "" };
     format!("{short}{branch}{changes}")
 }
@@ -272,8 +292,11 @@ async fn top(global: &Global, args: &Top) -> Outcome {
         .number
         .unwrap_or(if args.pareto { usize::MAX } else { BEST_MAX });
     let is_wanted = |trial: &&TrialRow| !args.pareto || trial.pareto == Some(true);
-    let ranked = rank(&document).into_iter().filter(is_wanted);
-    let ranked: Vec<&TrialRow> = ranked.take(number).collect();
+    let ranked: Vec<&TrialRow> = rank(&document)
+        .into_iter()
+        .filter(is_wanted)
+        .take(number)
+        .collect();
     print_result(&ranked, || {
         if args.pareto {
             let front = table::leaderboard(&ranked, &table::metrics(&document));
@@ -323,24 +346,27 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let is_local = link.local().is_some();
     let row = own::find_sweep(&link.fleet, selector).await?;
     let sweep = &row.sweep;
-    let deployment = row.tags.get(DEPLOYMENT);
+    let deployment = row.tags.get(DEPLOYMENT_TAG);
     let losses = match action {
         SweepAction::Pause => losses_of_pause(&link.fleet, sweep).await,
         _ => Vec::new(),
     };
-    let name = documents::control(&link.fleet, sweep, action).await;
-    let name = name.map_err(|error| {
-        let failure = Error::from(error).context(sweep);
-        let command = match deployment {
-            Some(deployment) => format!("bonfire deployment delete {deployment}"),
-            None => format!("bonfire sweep cancel {sweep}"),
-        };
-        if deletes && row.state.is_open() {
-            failure.hint(format!("{command}{}", link.flags()))
-        } else {
-            failure
-        }
-    })?;
+
+    let name = documents::control(&link.fleet, sweep, action)
+        .await
+        .map_err(|error| {
+            let failure = Error::from(error).context(sweep);
+            let command = match deployment {
+                Some(deployment) => format!("bonfire deployment delete {deployment}"),
+                None => format!("bonfire sweep cancel {sweep}"),
+            };
+            if deletes && row.state.is_open() {
+                failure.hint(format!("{command}{}", link.flags()))
+            } else {
+                failure
+            }
+        })?;
+
     losses
         .iter()
         .for_each(|loss| crate::output::warn_always(loss));
@@ -352,21 +378,25 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
         let document = json!({ "sweep": name, "deleted": true });
         return print_result(&document, || format!("{name} is deleted"));
     }
+
     if is_local && cancels {
-        // The coordinator ends with this command. If the sweep ends before that, the next command can delete it. If the time is over,
-        // the document shows that the sweep has not ended.
+        // The coordinator ends with this command. If the sweep ends before that, the next command
+        // can delete it. If the time is over, the document shows that the sweep has not ended.
         let _ = tokio::time::timeout(CANCELLED_MAX, wait_for_end(&link, &name)).await;
     }
+
     let document = if is_local || is_json() {
         documents::sweep(&link.fleet, &name).await.map(Some)
     } else {
         Ok(None)
     };
-    // The sweep has changed. Without JSON, the document is only needed for a warning, so an error is ignored.
+    // The sweep has changed. Without JSON, the document is only needed for a warning, so an error
+    // is ignored.
     let document = match document {
         Err(failure) if is_json() => return Err(failure),
         document => document.unwrap_or_default(),
     };
+
     print_result(&document, || {
         if cancels {
             format!("{name} is cancelled")
@@ -374,11 +404,13 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
             format!("{name} is paused; running trials are told to save and end")
         }
     })?;
+
     if let Some(deployment) = deployment {
         note(&format!(
             "the fleet starts new servers for the deployment {deployment}; to end them for good: bonfire deployment delete {deployment}"
         ));
     }
+
     let trials = document.iter().flat_map(|document| &document.trials);
     let running = trials
         .filter(|trial| trial.state == TrialStatus::Running)
@@ -389,6 +421,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
             "{trials} may still be running on workers that are not connected; they stop when these reach a coordinator again"
         ));
     }
+
     Ok(Exit::Done)
 }
 

@@ -15,7 +15,7 @@ use bonfire_client::documents::{self, MetricPoint};
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::DROPPED;
-use bonfire_domain::command::TrialAction;
+use bonfire_domain::messages::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json};
 use bonfire_proto::wire::{Action, ControlTrial, Fork};
@@ -73,6 +73,7 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
     let header = ["metric", "step", "epoch", "value", "time"];
     let mut list = json::List::default();
     let mut table = LongTable::new(&header, &[1, 2, 3]);
+
     let row = |p: MetricPoint| {
         let time = p.time.as_deref();
         vec![
@@ -83,6 +84,7 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
             time.map_or_else(|| "-".to_owned(), table::short_time),
         ]
     };
+
     let mut is_first = true;
     while let Some(batch) = points.next().await? {
         let text = if is_json() {
@@ -95,11 +97,13 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
         }
         is_first = false;
     }
+
     if is_json() {
         list.finish();
     } else if is_first {
         print(&table.next([]));
     }
+
     Ok(Exit::Done)
 }
 
@@ -154,6 +158,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
             format!("{path}: only the workers, the device and the virtual shards can change here");
         return Err(Error::invalid(text).hint("bonfire trial fork changes parameters"));
     }
+
     let epochs = args.epochs;
     own::check(&front.link.fleet, &args.trial).await?;
     let before = documents::trial(&front.link.fleet, &args.trial).await?;
@@ -163,6 +168,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     if let Some(risk) = risk {
         crate::output::warn_always(risk);
     }
+
     match before.row.state {
         TrialStatus::Paused if epochs.is_some() || risk.is_some() => {}
         TrialStatus::Pending if epochs.is_none() && !placement.is_empty() => {
@@ -188,6 +194,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         }
         _ => {}
     }
+
     let trained = before.row.epochs;
     if !placement.is_empty() && epochs.is_some_and(|epochs| u64::from(epochs) <= trained) {
         let text = format!(
@@ -196,6 +203,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         );
         return Err(Error::invalid(text));
     }
+
     let action = match epochs {
         Some(epochs) => TrialAction::TrainTo { epochs },
         None => TrialAction::Resume,
@@ -214,6 +222,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
             "to start it now: bonfire trial resume {name}{flags}"
         )));
     }
+
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is resumed").await
 }
@@ -235,6 +244,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         }
         None => (args.trial.as_str(), None),
     };
+
     own::check(&front.link.fleet, selector).await?;
     let parent = documents::trial(&front.link.fleet, selector).await?;
     let spec = documents::spec(&front.link.fleet, sweep_of(&parent)).await?;
@@ -246,6 +256,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         let error = Error::invalid("a fork reads the same data.files as its parent");
         return Err(error.hint("export the checkpoint, and start a new sweep with the other files"));
     }
+
     if parent.checkpoints.is_empty() {
         let text = format!("{} has no checkpoint to fork from", parent.row.trial);
         let hint = if parent.row.checkpoints_dropped {
@@ -259,6 +270,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         };
         return Err(Error::not_found(text).hint(hint));
     }
+
     let sweep = find_sweep(front, &parent).await?;
     let fork = Fork {
         request_id: documents::random_id()?,
@@ -266,6 +278,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         step,
         parameters,
     };
+
     let name =
         placement::change_with(&front.link, &sweep.sweep, placement, Action::Fork(fork)).await?;
     let document = documents::trial(&front.link.fleet, &name).await?;
@@ -281,8 +294,8 @@ fn sweep_of(document: &TrialDocument) -> &str {
         .map_or(document.row.trial.as_str(), |(sweep, _)| sweep)
 }
 
-/// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever. Its pools are
-/// used from now on.
+/// The sweep of a trial that should train. A paused one is refused, because the trial would wait
+/// forever. Its pools are used from now on.
 async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Error> {
     let row = documents::find_sweep(&front.link.fleet, sweep_of(document)).await?;
     if row.state == SweepStatus::Paused {
@@ -297,8 +310,8 @@ async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<
     Ok(row)
 }
 
-/// Starts local workers if the trials need them. This may pause other sweeps, so call it only after the coordinator has accepted the
-/// request.
+/// Starts local workers if the trials need them. This may pause other sweeps, so call it only after
+/// the coordinator has accepted the request.
 async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), Error> {
     if sweep.external {
         Ok(())
@@ -307,7 +320,8 @@ async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), E
     }
 }
 
-/// Shows the trial. If neither a fleet nor another command runs its sweep, follows the sweep to its end first.
+/// Shows the trial. If neither a fleet nor another command runs its sweep, follows the sweep to its
+/// end first.
 ///
 /// - `done`: what was done with the trial.
 async fn follow_to_end(front: &mut Foreground, document: TrialDocument, done: &str) -> Outcome {
@@ -327,7 +341,8 @@ async fn follow_to_end(front: &mut Foreground, document: TrialDocument, done: &s
     }
 }
 
-/// The parameters of the parent with overrides. A real number stays one, even if the new value is written as an integer.
+/// The parameters of the parent with overrides. A real number stays one, even if the new value is
+/// written as an integer.
 fn override_parameters(parent: &TrialDocument, overrides: &[(String, String)]) -> Assignment {
     let parent_values = parent
         .row

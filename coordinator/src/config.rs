@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::LeaderConfig;
-use bonfire_domain::leader::WorkerTimeouts;
+use bonfire_domain::model::worker_timeouts::WorkerTimeouts;
 use bonfire_domain::spec::Notify;
 use bonfire_proto::{Token, address};
 use rustls::pki_types::ServerName;
@@ -32,29 +32,36 @@ const CERTIFICATE_NAMES_MAX: usize = 100;
 pub struct CoordinatorConfig {
     /// The data directory. Created if it does not exist.
     pub data: PathBuf,
-    /// The object store for blobs, such as `s3://bucket/fleet`. By default the one that the data directory had before, if any.
+    /// The object store for blobs, such as `s3://bucket/fleet`. By default the one that the data
+    /// directory had before, if any.
     pub store: Option<String>,
     /// The folders, and the prefixes of buckets, below which datasets may stay in place.
     pub in_place: Vec<String>,
     /// The address to listen on. Port 0 chooses a free one.
     pub listen: SocketAddr,
-    /// Do not encrypt connections from other machines, although the token is then sent in plain text.
+    /// Do not encrypt connections from other machines, although the token is then sent in plain
+    /// text.
     pub insecure: bool,
     /// Encrypt connections even if the coordinator only listens on this machine.
     pub encrypt: bool,
-    /// Files with a certificate chain and its key, for browsers and other programs. By default, these also get a certificate of the fleet's
-    /// own authority.
+    /// Files with a certificate chain and its key, for browsers and other programs. By default,
+    /// these also get a certificate of the fleet's own authority.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Further host names and IP addresses for which the certificate of the fleet's own authority is valid.
+    /// Further host names and IP addresses for which the certificate of the fleet's own authority
+    /// is valid.
     pub certificate_names: Vec<String>,
-    /// The workers ran in the same process as the previous coordinator and have ended with it, so this one does not wait for them.
+    /// The workers ran in the same process as the previous coordinator and have ended with it, so
+    /// this one does not wait for them.
     pub workers_gone: bool,
-    /// Those of these workers that have left no process behind, so that their jobs in place may start again.
+    /// Those of these workers that have left no process behind, so that their jobs in place may
+    /// start again.
     pub ended_workers: Vec<bonfire_domain::WorkerId>,
-    /// The coordinator is part of a command that has opened the data directory itself. Clients of external trials can do the same at any
-    /// time, so the deadlines of these trials also pass while no coordinator runs.
+    /// The coordinator is part of a command that has opened the data directory itself. Clients of
+    /// external trials can do the same at any time, so the deadlines of these trials also pass
+    /// while no coordinator runs.
     pub for_command: bool,
-    /// That command changes nothing. The store stays with its owner, which may be the original of this data directory.
+    /// That command changes nothing. The store stays with its owner, which may be the original of
+    /// this data directory.
     pub only_reads: bool,
     /// Addresses of all coordinators, including this one. Empty if there is only one.
     pub join: Vec<String>,
@@ -94,13 +101,15 @@ impl Default for QueueConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Maximum number of open connections. Further ones are refused. A worker has two, and more while it transfers files.
+    /// Maximum number of open connections. Further ones are refused. A worker has two, and more
+    /// while it transfers files.
     pub connections_max: usize,
     /// Maximum number of open streams on one connection.
     pub streams_max: u32,
     /// Maximum size of a blob.
     pub blob_bytes_max: u64,
-    /// The most outputs that are stored of one attempt of a program, unless its spec has `keep`. The rest stays on the worker.
+    /// The most outputs that are stored of one attempt of a program, unless its spec has `keep`.
+    /// The rest stays on the worker.
     pub output_bytes_max: u64,
     /// `limits.time` of specs that have none, and the highest one that specs may have.
     pub trial_seconds_default: Option<std::num::NonZeroU32>,
@@ -117,15 +126,18 @@ pub struct Limits {
     pub journal_bytes_max: u64,
     /// Time for a new connection to send its first bytes.
     pub first_bytes_ms: u64,
-    /// A connection that is silent for this long gets a ping, and is closed if there is no answer in the same time.
+    /// A connection that is silent for this long gets a ping, and is closed if there is no answer
+    /// in the same time.
     pub ping_ms: u64,
     /// A worker that is silent for this long is lost, and its trials start elsewhere.
     pub worker_timeout_seconds: Option<u64>,
-    /// Maximum time until a gRPC call is answered or, for a stream, until it is open. HTTP requests have no such limit.
+    /// Maximum time until a gRPC call is answered or, for a stream, until it is open. HTTP requests
+    /// have no such limit.
     pub call_seconds_max: u64,
     /// Time for open calls to finish at shutdown.
     pub drain_ms: u64,
-    /// Maximum number of orders that wait to be sent to a worker. Further ones are dropped, and sent again after its next heartbeat.
+    /// Maximum number of orders that wait to be sent to a worker. Further ones are dropped, and
+    /// sent again after its next heartbeat.
     pub orders_max: usize,
     /// A snapshot is taken when the log entries since the last one have this total size.
     pub snapshot_log_bytes: u64,
@@ -141,7 +153,7 @@ impl Default for Limits {
             trial_seconds_default: None,
             trial_seconds_max: None,
             interactive_idle_seconds: None,
-            output_keep_seconds: bonfire_domain::outputs::KEEP_SECONDS,
+            output_keep_seconds: bonfire_domain::model::outputs::KEEP_SECONDS,
             blob_orphan_seconds: 3_600,
             backup_keep_seconds: 7 * 24 * 3_600,
             journal_bytes_max: 8 << 20,
@@ -258,7 +270,8 @@ impl Default for ConfigFile {
 }
 
 impl CoordinatorConfig {
-    /// The default configuration for a data directory: listens on port 7400 of the loopback address.
+    /// The default configuration for a data directory: listens on port 7400 of the loopback
+    /// address.
     pub fn new(data: impl Into<PathBuf>) -> CoordinatorConfig {
         let file = ConfigFile::default();
         CoordinatorConfig {
@@ -303,10 +316,12 @@ impl CoordinatorConfig {
         self.encrypt || (!self.listen.ip().is_loopback() && !self.insecure)
     }
 
-    /// Parses a configuration file. Missing settings get their defaults. The templates of pools are relative to `base`, the folder of the file.
+    /// Parses a configuration file. Missing settings get their defaults. The templates of pools are
+    /// relative to `base`, the folder of the file.
     ///
     /// # Errors
-    /// [`ConfigError`] for unknown keys, wrong types, an incomplete certificate, invalid names or addresses, and limits that are too small.
+    /// [`ConfigError`] for unknown keys, wrong types, an incomplete certificate, invalid names or
+    /// addresses, and limits that are too small.
     pub fn from_toml(text: &str, base: &Path) -> Result<CoordinatorConfig, ConfigError> {
         let file: ConfigFile = toml::from_str(text)?;
         let limits = &file.limits;
@@ -335,11 +350,13 @@ impl CoordinatorConfig {
                 });
             }
         }
+
         let certificate = (file.certificate, file.certificate_key);
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         if is_set(&certificate.0) != is_set(&certificate.1) {
             return Err(ConfigError::IncompleteCertificate);
         }
+
         let names = file.certificate_names;
         if names.len() > CERTIFICATE_NAMES_MAX {
             return Err(ConfigError::TooManyNames(names.len()));
@@ -347,6 +364,7 @@ impl CoordinatorConfig {
         if let Some(name) = names.iter().find(|name| !is_valid_name(name)) {
             return Err(ConfigError::CertificateName(name.clone()));
         }
+
         let join = file.join.into_iter().map(|address| {
             parse_join_address(&address).map_err(|problem| ConfigError::Join { address, problem })
         });
@@ -354,6 +372,7 @@ impl CoordinatorConfig {
         if !file.notify.is_empty() && !["http://", "https://"].iter().any(has_scheme) {
             return Err(ConfigError::Notify);
         }
+
         let store = (!file.store.is_empty()).then(|| parse_store_address(&file.store));
         if file
             .in_place
@@ -362,6 +381,7 @@ impl CoordinatorConfig {
         {
             return Err(ConfigError::InPlace);
         }
+
         Ok(CoordinatorConfig {
             in_place: file.in_place,
             store: store.transpose().map_err(ConfigError::Store)?,
@@ -390,15 +410,17 @@ impl CoordinatorConfig {
 /// What is expected instead.
 pub fn parse_join_address(text: &str) -> Result<String, String> {
     let address = address::of_coordinator(text);
-    let parts = address.rsplit_once(':');
-    let parts = parts.filter(|(host, _)| !host.is_empty() && !host.contains('/'));
+    let parts = address
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.is_empty() && !host.contains('/'));
     match parts.and_then(|(_, port)| port.parse().ok()) {
         Some(1..=65_534_u16) => Ok(address),
         _ => Err("expected HOST:PORT, with a port from 1 to 65534".to_owned()),
     }
 }
 
-/// Whether a certificate can have this name: an IP address, or a host name whose first part may be `*`.
+/// Whether a certificate can have this name: an IP address, or a host name whose first part may be
+/// `*`.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }

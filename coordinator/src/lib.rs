@@ -1,7 +1,8 @@
-//! The coordinator process: its main loop, the gRPC and HTTP servers, the storage of metrics (tracker), and the blob store.
+//! The coordinator process: its main loop, the gRPC and HTTP servers, the storage of metrics
+//! (tracker), and the blob store.
 //!
-//! The `domain` crate makes all decisions. This crate adds the clock, connections and disks. It does not read the content of datasets or
-//! tensors.
+//! The `domain` crate makes all decisions. This crate adds the clock, connections and disks. It
+//! does not read the content of datasets or tensors.
 
 mod access;
 mod api;
@@ -9,7 +10,7 @@ mod app;
 mod backups;
 mod blobs;
 mod config;
-mod duties;
+mod controllers;
 mod observe;
 mod peers;
 mod replication;
@@ -57,13 +58,15 @@ use server::disk::Disk;
 use server::leader_services::{LeaderServices, LeaderServicesParts};
 use server::listen::{bind, log_listening, publish_address};
 
-/// Starts a coordinator. When this returns, a single coordinator has applied its log and accepts requests. One of several coordinators may
-/// still be waiting for the others.
+/// Starts a coordinator. When this returns, a single coordinator has applied its log and accepts
+/// requests. One of several coordinators may still be waiting for the others.
 ///
-/// Cancel `shutdown` to end it: workers get a farewell message, open calls finish, and the log is written.
+/// Cancel `shutdown` to end it: workers get a farewell message, open calls finish, and the log is
+/// written.
 ///
 /// # Errors
-/// [`StartError::InUse`] if another coordinator uses the data directory; otherwise the problem and the file.
+/// [`StartError::InUse`] if another coordinator uses the data directory; otherwise the problem and
+/// the file.
 pub async fn start(
     config: CoordinatorConfig,
     shutdown: CancellationToken,
@@ -75,8 +78,8 @@ pub async fn start(
     if is_joined(&config.data) {
         return Err(StartError::Joined { data: config.data });
     }
-    // For a new data directory, the port is opened first, so that no directory is created if the port is in use. For an existing one, the
-    // lock is checked first.
+    // For a new data directory, the port is opened first, so that no directory is created if the
+    // port is in use. For an existing one, the lock is checked first.
     let early_listener = match config.data.try_exists() {
         Ok(false) => Some(bind(config.listen).await?),
         _ => None,
@@ -90,7 +93,8 @@ pub async fn start(
     });
     let (mut disk, (log, recovered)) = opened.await.map_err(|_| RunError::Panicked)??;
     disk.attach_store(&config).await?;
-    // One of several coordinators only deletes old files, because its database may lack the last changes in the log.
+    // One of several coordinators only deletes old files, because its database may lack the last
+    // changes in the log.
     disk.runs.delete_unused_files(Duration::ZERO).await;
     let listener = match early_listener {
         Some(listener) => listener,
@@ -123,7 +127,8 @@ pub async fn start(
     match ready.await {
         Ok(Ok(())) => {}
         Ok(Err(disk_full)) => {
-            // The main loop must end before `disk` releases the lock of the directory, because it writes there.
+            // The main loop must end before `disk` releases the lock of the directory, because it
+            // writes there.
             let _ = app.send(Input::Stop).await;
             let _ = end.await;
             return Err(StartError::Log(disk_full));

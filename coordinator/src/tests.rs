@@ -1,4 +1,5 @@
-//! Tests of the whole coordinator in this process, with real connections and a real data directory. The tests act as workers.
+//! Tests of the whole coordinator in this process, with real connections and a real data directory.
+//! The tests act as workers.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,10 +18,11 @@ mod serving;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{
-    Order, SlotInfo, StartOrder, WorkerEvent, WorkerInfo, WorkerStatus as RunningAttempts,
+use bonfire_domain::messages::order::{
+    Order, StartOrder, WorkerEvent, WorkerStatus as RunningAttempts,
 };
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{WorkerId, spec};
 use bonfire_proto::client::{self, Fleet, SessionReceiver, SessionSender};
@@ -147,7 +149,7 @@ fn noops(name: &str, values: &[f64]) -> Submit {
         spec: checked.canonical(),
         dataset: None,
         fixed_name: true,
-        origin: bonfire_domain::origin::Origin::default(),
+        origin: bonfire_domain::model::origin::Origin::default(),
     }
 }
 

@@ -12,8 +12,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|ending| ending == "py") {
-                // Cargo does not watch the folders, because Python writes its caches there. So a new file is only found after the next
-                // change of a known file, such as the line that imports the new one.
+                // Cargo does not watch the folders, because Python writes its caches there. So a
+                // new file is only found after the next change of a known file, such as the line
+                // that imports the new one.
                 println!("cargo:rerun-if-changed={}", path.display());
                 let name = path.strip_prefix("python")?;
                 let text = fs::read_to_string(&path)?;

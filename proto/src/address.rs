@@ -19,8 +19,8 @@ pub fn of_coordinator(address: &str) -> String {
     }
 }
 
-/// `HOST:PORT` of an address that may be copied from a browser, such as `https://m1:7400/sweeps`. The scheme is ignored, because the token
-/// decides whether connections are encrypted.
+/// `HOST:PORT` of an address that may be copied from a browser, such as `https://m1:7400/sweeps`.
+/// The scheme is ignored, because the token decides whether connections are encrypted.
 pub fn normalize(address: &str) -> String {
     let address = address.trim();
     let is_http = |scheme: &str| matches!(&*scheme.to_ascii_lowercase(), "http" | "https");

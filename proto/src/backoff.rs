@@ -21,7 +21,8 @@ impl Pauses {
     }
 }
 
-/// Goes through [`Pauses`] with random variation, so that many clients do not return at the same time.
+/// Goes through [`Pauses`] with random variation, so that many clients do not return at the same
+/// time.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     pauses: Pauses,
@@ -57,7 +58,8 @@ impl Backoff {
         self.next = 0;
     }
 
-    /// A random number in [0, 1). SplitMix64, Steele, Lea and Flood 2014, <https://doi.org/10.1145/2660193.2660195>.
+    /// A random number in [0, 1). SplitMix64, Steele, Lea and Flood 2014,
+    /// <https://doi.org/10.1145/2660193.2660195>.
     fn random(&mut self) -> f64 {
         self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random_state;

@@ -1,6 +1,6 @@
-//! Uploads and downloads blobs over HTTP/1.1, which is faster than HTTP/2 for large data. Interrupted transfers continue where they
-//! stopped, and both sides verify the digest. If the coordinator has an object store, the bytes go directly to and from that
-//! where they can.
+//! Uploads and downloads blobs over HTTP/1.1, which is faster than HTTP/2 for large data.
+//! Interrupted transfers continue where they stopped, and both sides verify the digest. If the
+//! coordinator has an object store, the bytes go directly to and from that where they can.
 
 pub mod claim;
 mod detour;
@@ -39,15 +39,18 @@ use crate::client::{ClientError, root_cause};
 use crate::tls::{Connector, base_url};
 use crate::{Token, WireError};
 
-/// Maximum time without progress in a download. An upload may take this time in total, and one more second for each MiB.
+/// Maximum time without progress in a download. An upload may take this time in total, and one more
+/// second for each MiB.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of bytes that are read from a file at a time.
 const READ_BYTES: usize = 256 << 10;
-/// Blobs up to this size are uploaded without asking first whether the coordinator already has them.
+/// Blobs up to this size are uploaded without asking first whether the coordinator already has
+/// them.
 const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of an error message in a response.
 const ERROR_BYTES_MAX: usize = 4 << 10;
-/// Number of blobs that should be transferred at a time if there is a store, whose single connections are slow.
+/// Number of blobs that should be transferred at a time if there is a store, whose single
+/// connections are slow.
 const STORE_TRANSFERS: usize = 8;
 const COORDINATOR_TRANSFERS: usize = 4;
 /// Response header with the number of bytes that the coordinator has from an interrupted upload.
@@ -55,7 +58,8 @@ const OFFSET_HEADER: &str = "upload-offset";
 
 type Body = BoxBody<Bytes, std::io::Error>;
 
-/// Sends HTTP requests to a coordinator, such as uploads and downloads of blobs. Cheap to clone; clones share their connections.
+/// Sends HTTP requests to a coordinator, such as uploads and downloads of blobs. Cheap to clone;
+/// clones share their connections.
 #[derive(Clone)]
 pub struct HttpClient {
     address: String,
@@ -121,7 +125,8 @@ impl HttpClient {
         }
     }
 
-    /// A client that calls `on_progress` with the position that a transfer has reached in its blob. A repeated one goes back.
+    /// A client that calls `on_progress` with the position that a transfer has reached in its blob.
+    /// A repeated one goes back.
     #[must_use]
     pub fn with_progress(&self, on_progress: Arc<dyn Fn(u64) + Send + Sync>) -> HttpClient {
         HttpClient {
@@ -143,12 +148,14 @@ impl HttpClient {
         Ok((length, BodyExt::boxed(body.map_frame(count))))
     }
 
-    /// Whether the coordinator keeps blobs in an object store. False until it has responded to a request for a blob.
+    /// Whether the coordinator keeps blobs in an object store. False until it has responded to a
+    /// request for a blob.
     pub fn has_store(&self) -> bool {
         self.store.is_offered.load(Ordering::Relaxed)
     }
 
-    /// The number of blobs that should be transferred at a time. It may rise after the first transfer.
+    /// The number of blobs that should be transferred at a time. It may rise after the first
+    /// transfer.
     pub fn transfers_max(&self) -> usize {
         if self.has_store() {
             STORE_TRANSFERS
@@ -165,17 +172,20 @@ impl HttpClient {
         })
     }
 
-    /// Uploads bytes and returns their digest. Large blobs are only sent if the coordinator does not have them.
+    /// Uploads bytes and returns their digest. Large blobs are only sent if the coordinator does
+    /// not have them.
     pub async fn put(&self, bytes: Bytes) -> Result<Digest, ClientError> {
         let digest = Digest::of(&bytes);
         self.upload(digest, Content::Bytes(bytes)).await?;
         Ok(digest)
     }
 
-    /// Uploads a file whose digest is known. Large files are only sent if the coordinator does not have them.
+    /// Uploads a file whose digest is known. Large files are only sent if the coordinator does not
+    /// have them.
     ///
     /// # Errors
-    /// [`ClientError::Local`] if the file cannot be read; [`ClientError::InvalidRequest`] if its content does not match the digest.
+    /// [`ClientError::Local`] if the file cannot be read; [`ClientError::InvalidRequest`] if its
+    /// content does not match the digest.
     pub async fn put_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
         self.put_range(digest, path, 0..u64::MAX).await
     }
@@ -213,8 +223,8 @@ impl HttpClient {
         }
     }
 
-    /// Uploads a blob, and continues after a lost connection. Small blobs are sent at once; for others, it first asks how much of them the
-    /// coordinator has.
+    /// Uploads a blob, and continues after a lost connection. Small blobs are sent at once; for
+    /// others, it first asks how much of them the coordinator has.
     async fn upload(&self, digest: Digest, content: Content) -> Result<(), ClientError> {
         if !self.has_store() {
             let complete = content.body(0).await?;
@@ -225,6 +235,7 @@ impl HttpClient {
                 }
             }
         }
+
         let mut retries = Retries::default();
         loop {
             let result = if self.has_store() {
@@ -252,6 +263,7 @@ impl HttpClient {
                     Err(error) => Err(error),
                 }
             };
+
             match result {
                 Ok(()) => return Ok(()),
                 Err(error) => retries.pause(self, error).await?,
@@ -278,7 +290,8 @@ impl HttpClient {
         Err(self.response_error(response).await)
     }
 
-    /// Appends the body of a response to `bytes`. Returns false as soon as there would be more than `bytes_max` bytes.
+    /// Appends the body of a response to `bytes`. Returns false as soon as there would be more than
+    /// `bytes_max` bytes.
     async fn read(
         &self,
         response: Response<Incoming>,
@@ -331,7 +344,8 @@ impl HttpClient {
         }
         let (length, body) = body.unwrap_or_else(|| (0, full_body(Bytes::new())));
         if length > 0 {
-            // With this header, the server can refuse the upload before the body is sent, and the connection stays usable.
+            // With this header, the server can refuse the upload before the body is sent, and the
+            // connection stays usable.
             request = request
                 .header(header::CONTENT_LENGTH, length)
                 .header(header::EXPECT, "100-continue");
@@ -357,15 +371,16 @@ impl HttpClient {
     ) -> Result<Response<Incoming>, ClientError> {
         let uri = format!("{}{path}", self.base_url).parse::<Uri>();
         *request.uri_mut() = uri.map_err(|e| ClientError::InvalidRequest(e.to_string()))?;
-        let bearer = self.token.bearer().parse();
-        let bearer = bearer.map_err(|_| {
+        let bearer = self.token.bearer().parse().map_err(|_| {
             ClientError::InvalidRequest("the token cannot be sent in a header".to_owned())
         })?;
         request.headers_mut().insert(header::AUTHORIZATION, bearer);
         // A file is sent as a stream, whose length only the header has.
-        let length = request.headers().get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        let length = length.or(hyper::body::Body::size_hint(request.body()).exact());
+        let length = request
+            .headers()
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok())
+            .or(hyper::body::Body::size_hint(request.body()).exact());
         let response = tokio::time::timeout(timeout, self.http.request(request));
         match self
             .unless_silent(length.unwrap_or(u64::MAX), response)
@@ -455,7 +470,8 @@ fn full_body(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-/// The content of a file from an offset, with its length. Small files are read at once, because tokio uses another thread for each read.
+/// The content of a file from an offset, with its length. Small files are read at once, because
+/// tokio uses another thread for each read.
 async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, Body)> {
     let path = path.to_path_buf();
     let open_file = move || {

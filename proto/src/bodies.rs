@@ -1,10 +1,11 @@
-//! The JSON bodies of the HTTP requests and responses that the command line uses. The documents of sweeps, trials and datasets are in
-//! `bonfire_domain::view`.
+//! The JSON bodies of the HTTP requests and responses that the command line uses. The documents of
+//! sweeps, trials and datasets are in `bonfire_domain::view`.
 //!
-//! Field names do not change once they are released. A new field of a response needs a default, because earlier coordinators do not send it.
+//! Field names do not change once they are released. A new field of a response needs a default,
+//! because earlier coordinators do not send it.
 
-use bonfire_domain::admit::Notices;
-use bonfire_domain::deployment::Status;
+use bonfire_domain::admission::Notices;
+use bonfire_domain::leader::deployment::Status;
 use bonfire_domain::spec::Problem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -257,7 +258,8 @@ pub struct BackupSpace {
     pub freed_bytes: u64,
 }
 
-/// Responses of MLflow's API. Its requests have no types, because MLflow's clients send the same arguments in several forms.
+/// Responses of MLflow's API. Its requests have no types, because MLflow's clients send the same
+/// arguments in several forms.
 pub mod mlflow {
     use serde::{Deserialize, Serialize};
 
@@ -315,10 +317,11 @@ pub struct StepBody {
     pub name: String,
     pub spec: String,
     pub dataset: Option<bonfire_domain::Digest>,
-    pub origin: bonfire_domain::origin::Origin,
+    pub origin: bonfire_domain::model::origin::Origin,
 }
 
-/// `POST /v1/steps/NAME/rows`: what the hand-over job of a step has imported, and the canonical spec that the job has completed.
+/// `POST /v1/steps/NAME/rows`: what the hand-over job of a step has imported, and the canonical
+/// spec that the job has completed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StepRows {
     /// The digest of the spec from which the job has begun.
@@ -335,7 +338,8 @@ mod tests {
 
     use super::*;
 
-    /// Reads a response of an earlier release, and checks that writing it again keeps each of its values.
+    /// Reads a response of an earlier release, and checks that writing it again keeps each of its
+    /// values.
     #[track_caller]
     fn check<T: Serialize + DeserializeOwned>(released: &Value) {
         let read: T = serde_json::from_str(&released.to_string()).unwrap();

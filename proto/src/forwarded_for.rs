@@ -1,4 +1,5 @@
-//! The header with which a worker says for which attempt it forwards a request. The request then has the permissions of that attempt.
+//! The header with which a worker says for which attempt it forwards a request. The request then
+//! has the permissions of that attempt.
 
 use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
 use http::HeaderValue;

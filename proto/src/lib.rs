@@ -1,6 +1,8 @@
-//! The network protocol: `.proto` files, generated code, conversions between messages and domain types, and typed clients.
+//! The network protocol: `.proto` files, generated code, conversions between messages and domain
+//! types, and typed clients.
 //!
-//! `TryFrom` validates received messages; a [`WireError`] names the invalid field. Generated types are never stored on disk.
+//! `TryFrom` validates received messages; a [`WireError`] names the invalid field. Generated types
+//! are never stored on disk.
 
 pub mod address;
 pub mod backoff;
@@ -15,7 +17,8 @@ use tonic_prost as _; // only the generated code uses it
 mod token;
 pub mod wire;
 
-/// Generated messages, clients and servers. Only this crate, the coordinator's `grpc/` and the worker's `link.rs` may use them.
+/// Generated messages, clients and servers. Only this crate, the coordinator's `grpc/` and the
+/// worker's `link.rs` may use them.
 #[allow(clippy::all, clippy::pedantic, missing_docs, rust_2018_idioms)]
 pub mod pb {
     include!(concat!(env!("OUT_DIR"), "/bonfire.v1.rs"));

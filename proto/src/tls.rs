@@ -1,5 +1,6 @@
-//! Encrypted connections. A fleet on several machines has its own certificate authority, whose fingerprint is part of the token. With the
-//! token, clients can verify a coordinator at any address.
+//! Encrypted connections. A fleet on several machines has its own certificate authority, whose
+//! fingerprint is part of the token. With the token, clients can verify a coordinator at any
+//! address.
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 /// Connects to a coordinator. Encrypts if the scheme is `https`.
 pub(crate) type Connector = BoxCloneSyncService<Uri, Stream, BoxError>;
 
-/// The start of a coordinator's URLs. The scheme is `https` if the token contains the fingerprint of an authority.
+/// The start of a coordinator's URLs. The scheme is `https` if the token contains the fingerprint
+/// of an authority.
 pub(crate) fn base_url(address: &str, token: &Token) -> String {
     let scheme = token.authority().map_or("http", |_| "https");
     format!("{scheme}://{address}")
@@ -69,8 +71,9 @@ pub(crate) fn connector(token: &Token, protocol: &str) -> Result<Connector, Erro
 async fn connect(
     connecting: impl Future<Output = Result<Stream, BoxError>>,
 ) -> Result<Stream, BoxError> {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, connecting).await;
-    let connected = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, connecting)
+        .await
+        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
     connected.map_err(explain_error)
 }
 

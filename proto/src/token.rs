@@ -1,9 +1,11 @@
-//! The fleet's token: 256 random bits, sent with each request. It has no `Display`, and `Debug` does not show it.
+//! The fleet's token: 256 random bits, sent with each request. It has no `Display`, and `Debug`
+//! does not show it.
 
 use std::fmt;
 use std::path::Path;
 
-/// A token. As text it has 64 hexadecimal digits. If the fleet encrypts, a dot and the fingerprint of its certificate authority follow.
+/// A token. As text it has 64 hexadecimal digits. If the fleet encrypts, a dot and the fingerprint
+/// of its certificate authority follow.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     secret: String,
@@ -77,7 +79,8 @@ impl Token {
         self.authority.as_deref()
     }
 
-    /// The part before the dot, which must stay secret: it must not appear in logs, errors or pages.
+    /// The part before the dot, which must stay secret: it must not appear in logs, errors or
+    /// pages.
     pub fn expose(&self) -> &str {
         &self.secret
     }

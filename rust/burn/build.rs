@@ -1,11 +1,13 @@
-//! Refuses a project that has another version of burn. Cargo would build both versions, and report many types that do not match.
+//! Refuses a project that has another version of burn. Cargo would build both versions, and report
+//! many types that do not match.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const THIS_CRATE: &str = "bonfire-burn";
 
-/// An entry of a lock file. A dependency only has a version after its name if the project has several versions.
+/// An entry of a lock file. A dependency only has a version after its name if the project has
+/// several versions.
 struct LockedPackage<'a> {
     name: &'a str,
     dependencies: Vec<&'a str>,
@@ -31,7 +33,8 @@ fn main() {
     }
 }
 
-/// Cargo does not tell a build script which project is built. The project is around Cargo's working directory, or around `target`.
+/// Cargo does not tell a build script which project is built. The project is around Cargo's working
+/// directory, or around `target`.
 fn lock_file() -> Option<PathBuf> {
     let of_cargo = format!("/proc/{}/cwd", std::os::unix::process::parent_id());
     let starts = [

@@ -1,4 +1,5 @@
-//! A loop with the parts beneath `OwnLoop`. The loop continues exactly after any step, on any number of workers.
+//! A loop with the parts beneath `OwnLoop`. The loop continues exactly after any step, on any
+//! number of workers.
 
 use bonfire_trial::{Error, Group, Order, Position, Trial};
 use burn::data::dataloader::batcher::Batcher;

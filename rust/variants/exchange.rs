@@ -1,4 +1,5 @@
-//! For the benchmark L3: the time that `gradients` takes for 25 million values in 160 tensors, without computing them.
+//! For the benchmark L3: the time that `gradients` takes for 25 million values in 160 tensors,
+//! without computing them.
 
 use std::time::Instant;
 
@@ -22,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map(|_| Param::from_tensor(filled(0.0, &device.clone().autodiff())))
         .collect();
     let mut seconds = Vec::new();
+
     for batch in Order::new(2 * STEPS, 2).batches(trial, 1, 0)? {
         let mut own = GradientsParams::new();
         // Zeros would be pages that nobody has touched yet, unlike a computed gradient.
@@ -41,9 +43,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "the mean of two workers is wrong"
         );
     }
+
     seconds.sort_by(f64::total_cmp);
     if trial.rank() == 0 {
         println!("seconds: {}", seconds[STEPS / 2]);
     }
+
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The example's Learner for tests and benchmarks. Each argument switches something on, such as `frozen`, or `plain` for burn alone.
+//! The example's Learner for tests and benchmarks. Each argument switches something on, such as
+//! `frozen`, or `plain` for burn alone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

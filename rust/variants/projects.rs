@@ -1,4 +1,5 @@
-//! What projects do around their training, for tests. Each argument switches something on. With `loop`, the loop is hand-written.
+//! What projects do around their training, for tests. Each argument switches something on. With
+//! `loop`, the loop is hand-written.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -166,6 +167,7 @@ impl Training {
             .metrics((LossMetric::new(),))
             .with_default_checkpointers()
             .num_epochs(epochs);
+
         if is_on("two-devices") {
             let strategy = ExecutionStrategy::multi(
                 vec![Device::flex(); 2],
@@ -173,11 +175,13 @@ impl Training {
             );
             training = training.with_training_strategy(strategy.into());
         }
+
         if is_on("recompute") {
             training = training
                 .with_training_strategy(ExecutionStrategy::single(Device::flex()).into())
                 .gradient_checkpointing();
         }
+
         let learner = Learner::new(model, self.optimizer(), self.settings.lr);
         let result = if is_last {
             training.launch_trial(learner)?
@@ -187,6 +191,7 @@ impl Training {
         if !is_on("best") {
             return Ok(result.model);
         }
+
         let losses = &LearnerSummary::new(folder, &["Loss"])?.metrics.valid[0].entries;
         println!("epochs in the summary: {}", losses.len());
         let best = losses
@@ -199,7 +204,8 @@ impl Training {
             .try_load_file(format!("{folder}/checkpoint/model-{}.bpk", best.step))?)
     }
 
-    /// The rival runs in each pass of the model, as the generator of a GAN does. With `rival`, the rival also learns in every second step.
+    /// The rival runs in each pass of the model, as the generator of a GAN does. With `rival`, the
+    /// rival also learns in every second step.
     fn with_loop(&self, mut model: Model, epochs: usize, is_last: bool) -> Result<Model, Failure> {
         let [train, valid] = loaders(&self.settings, &self.device);
         let mut rival = self.settings.model.init(&self.device);
@@ -215,6 +221,7 @@ impl Training {
         if !is_last {
             run = run.stage();
         }
+
         while let Some(epoch) =
             run.next_epoch(state!(model, rival, *of_model, *of_rival, schedule, scale))?
         {
@@ -273,12 +280,14 @@ impl Training {
                 run.end_early();
             }
         }
+
         if is_last {
             println!("checksum of the rival: {}", rival.checksum());
         }
         if is_on("keep-first") {
             model = model.try_load_file("first.bpk")?;
         }
+
         Ok(model.valid())
     }
 }
@@ -307,10 +316,12 @@ fn main() -> Result<(), Failure> {
     if is_on("own-folder") {
         more.folder = bonfire_burn::own_folder(&more.folder)?;
     }
+
     let mut device = Device::flex().autodiff();
     if is_on("recomputing-model") {
         device = device.gradient_checkpointing();
     }
+
     device.seed(1);
     let mut model = settings.model.init(&device);
     let mut epochs = settings.epochs;
@@ -329,12 +340,14 @@ fn main() -> Result<(), Failure> {
         model = train(&training, model, 2, is_on("unmarked"))?
             .train()
             .unfreeze();
-        // The code between the stages must get the same model and the same random numbers after a restart.
+        // The code between the stages must get the same model and the same random numbers after a
+        // restart.
         let drawn: f32 =
             Tensor::<1>::random([1], Default::default(), &training.device).into_scalar();
         model.dropout.prob = f64::from(drawn) / 4.0 + (model.checksum() % 100) as f64 / 400.0;
         epochs -= 2;
     }
+
     println!(
         "checksum of the weights: {}",
         train(&training, model, epochs, true)?.checksum()

@@ -60,8 +60,10 @@ fn the_sweeps_in_the_manual_load() {
     let is_page =
         |path: &str| path == "README.md" || (path.starts_with("docs/") && path.ends_with(".md"));
     for page in tree::files().iter().filter(|file| is_page(&file.path)) {
-        let blocks = page.text.split("```yaml\n");
-        let blocks = blocks.filter_map(|rest| rest.split("```").next());
+        let blocks = page
+            .text
+            .split("```yaml\n")
+            .filter_map(|rest| rest.split("```").next());
         for text in blocks
             .filter(|text| text.starts_with("kind: sweep\n"))
             .flat_map(|text| text.split("---\n"))

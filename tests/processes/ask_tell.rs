@@ -70,7 +70,8 @@ pub fn post(fleet: &Fleet, path: &str, body: &str) -> (u16, Value) {
     )
 }
 
-/// Runs a sweep to its end without a fleet: each command opens the data directory, and everything is kept.
+/// Runs a sweep to its end without a fleet: each command opens the data directory, and everything
+/// is kept.
 #[test]
 fn trials_are_asked_for_and_told_in_a_directory() {
     let fleet = Fleet::new();
@@ -85,6 +86,7 @@ fn trials_are_asked_for_and_told_in_a_directory() {
     let names: Vec<_> = parameters.keys().map(String::as_str).collect();
     assert_eq!(names, ["kind", "layers", "rate"]);
     assert!(parameters["layers"].is_i64() && parameters["rate"].is_f64());
+
     assert!(asked["deadline"].as_str().unwrap().ends_with('Z'));
     let answer = tell(&fleet, &asked, &["--at", "1", "--value", "-0.5"], 0);
     assert_eq!(
@@ -98,6 +100,7 @@ fn trials_are_asked_for_and_told_in_a_directory() {
     );
     let again = tell(&fleet, &asked, &["--value", "-0.75"], 0);
     assert_eq!(again["repeated"], json!(true));
+
     let refused = tell(&fleet, &asked, &["--value", "1"], 1);
     assert!(refused.as_str().unwrap().contains("completed"), "{refused}");
     tell(&fleet, &asked, &["--value", "nan"], 2);
@@ -110,6 +113,7 @@ fn trials_are_asked_for_and_told_in_a_directory() {
         .map(|p| &p["value"])
         .collect();
     assert_eq!(values, [&json!(-0.5), &json!(-0.75)]);
+
     assert_eq!(points[0]["key"], "loss");
     let failed = ask(&fleet, &sweep);
     tell(&fleet, &failed, &["--failed", "--reason", "out of luck"], 0);
@@ -122,6 +126,7 @@ fn trials_are_asked_for_and_told_in_a_directory() {
     ]);
     let shown = shown.exits(0).json();
     assert_eq!(shown["state"], "failed");
+
     assert!(shown["reason"].as_str().unwrap().contains("out of luck"));
     let last = ask(&fleet, &sweep);
     let nothing = ask(&fleet, &sweep);
@@ -134,6 +139,7 @@ fn trials_are_asked_for_and_told_in_a_directory() {
     fleet.run(["sweep", "pause", &sweep]).exits(0);
     assert_eq!(ask(&fleet, &sweep)["state"], "paused");
     fleet.run(["sweep", "resume", &sweep]).exits(0);
+
     tell(&fleet, &last, &["--value", "3"], 0);
     let document = fleet.sweep(&sweep);
     assert_eq!(document["state"], "completed");
@@ -155,7 +161,8 @@ fn the_fleets_own_trials_are_not_asked_for() {
     fleet.stop();
 }
 
-/// After `kill -9`, everything that was answered is still there: the trial, the request that got it, and all values.
+/// After `kill -9`, everything that was answered is still there: the trial, the request that got
+/// it, and all values.
 #[test]
 fn a_killed_coordinator_forgets_neither_a_trial_nor_a_value() {
     let mut fleet = Fleet::start(1, 1);
@@ -170,6 +177,7 @@ fn a_killed_coordinator_forgets_neither_a_trial_nor_a_value() {
     let tell_path = format!("/v1/trials/{}/tell", first["trial"].as_str().unwrap());
     let (status, told) = post(&fleet, &tell_path, r#"{"attempt": 1, "value": 0.5}"#);
     assert_eq!((status, &told["repeated"]), (200, &json!(false)), "{told}");
+
     fleet.kill_coordinator();
     let (status, told) = post(&fleet, &tell_path, r#"{"attempt": 1, "value": 0.5}"#);
     assert_eq!((status, &told["repeated"]), (200, &json!(true)), "{told}");
@@ -182,6 +190,7 @@ fn a_killed_coordinator_forgets_neither_a_trial_nor_a_value() {
     let document = fleet.finished(&sweep, LIMIT);
     assert_eq!(document["state"], "completed");
     assert_eq!(document["best"]["value"], 0.25);
+
     // A worker was there all the time and got no external trial.
     let trials = document["trials"].as_array().unwrap();
     assert!(
@@ -260,6 +269,7 @@ fn a_program_of_ten_lines_searches() {
         folder.join("tune.yaml").to_str().unwrap(),
     ]);
     let sweep = submitted.exits(0).stdout.trim().to_owned();
+
     let start = |program: &Path| {
         let mut command = Command::new("python3");
         command
@@ -274,6 +284,7 @@ fn a_program_of_ten_lines_searches() {
     for mut program in programs {
         assert!(program.wait().unwrap().success());
     }
+
     let document = fleet.finished(&sweep, LIMIT);
     assert_eq!(document["state"], "completed");
     let trials = document["trials"].as_array().unwrap();
@@ -287,5 +298,6 @@ fn a_program_of_ten_lines_searches() {
         let told = trial["value"].as_f64().unwrap();
         assert!((told - height).abs() <= 1e-9 * height.max(1.0), "{trial}");
     }
+
     fleet.stop();
 }

@@ -98,8 +98,8 @@ fn a_log_that_is_gone_is_not_an_empty_fleet() {
     assert_eq!(fleet.blobs(), before);
 }
 
-/// A torn end of the log was never acknowledged and is cut off. A file that was closed completely and is now shorter is reported as
-/// damaged.
+/// A torn end of the log was never acknowledged and is cut off. A file that was closed completely
+/// and is now shorter is reported as damaged.
 #[test]
 fn an_end_that_is_gone_is_refused_by_name() {
     let fleet = Fleet::new();
@@ -110,6 +110,7 @@ fn an_end_that_is_gone_is_refused_by_name() {
     let metrics = ["trial", "metrics", "last/0", "-o", "json"];
     let before = fleet.run(metrics).exits(0).json();
     assert!(!before.as_array().unwrap().is_empty());
+
     let in_folder = |folder: &str, extension: &str| {
         let entries = std::fs::read_dir(fleet.data().join(folder)).unwrap();
         let mut paths = entries.map(|entry| entry.unwrap().path());

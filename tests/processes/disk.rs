@@ -1,7 +1,8 @@
-//! Full disks, each a small file system: they are reported clearly, nothing is lost or damaged, and work continues when there is space
-//! again.
+//! Full disks, each a small file system: they are reported clearly, nothing is lost or damaged, and
+//! work continues when there is space again.
 //!
-//! Each test runs again in a mount namespace, where it may mount file systems. On a system that does not allow this, the tests are skipped.
+//! Each test runs again in a mount namespace, where it may mount file systems. On a system that
+//! does not allow this, the tests are skipped.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -130,7 +131,8 @@ fn empty_caches(fleet: &Fleet) {
     }
 }
 
-/// Trains, fills the disk, trains the same again until `stuck`, and frees the disk. Checks that the results are equal.
+/// Trains, fills the disk, trains the same again until `stuck`, and frees the disk. Checks that the
+/// results are equal.
 #[track_caller]
 fn check(part: &str, stuck: impl Fn(&Fleet, &str) -> bool) {
     let (fleet, disk) = fleet(part);

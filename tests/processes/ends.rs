@@ -84,7 +84,8 @@ fn ctrl_c_pauses_a_run_and_resume_goes_on() {
     assert_eq!(other.series("last/0"), fleet.series("last/0"));
 }
 
-/// The coordinator of a server has no workers, so `run` starts its own. They continue when the server ends.
+/// The coordinator of a server has no workers, so `run` starts its own. They continue when the
+/// server ends.
 #[test]
 fn a_run_beside_a_server_has_its_own_workers() {
     let fleet = Fleet::new();
@@ -120,7 +121,8 @@ fn a_run_beside_a_server_has_its_own_workers() {
     fleet.nothing_left();
 }
 
-/// Three runs share the workers of the first one. When it is paused, the others continue, and commands that watch it end.
+/// Three runs share the workers of the first one. When it is paused, the others continue, and
+/// commands that watch it end.
 #[test]
 fn a_paused_run_stops_no_other() {
     let fleet = Fleet::new();

@@ -1,4 +1,5 @@
-//! Every kind of model and optimiser continues with exactly the same results after its executor was killed.
+//! Every kind of model and optimiser continues with exactly the same results after its executor was
+//! killed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,6 +25,7 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
     let data = repository().join("configs/data");
     let digits = data.join("digits.csv").display().to_string();
     let images = data.join("digits-images.parquet").display().to_string();
+
     let diabetes = data.join("diabetes.parquet").display().to_string();
     let classes = "task: classification\n";
     vec![
@@ -109,6 +111,7 @@ fn every_kind_of_model_goes_on_bit_for_bit_after_a_kill() {
         let hold = fleet.hold(steps * 5 / 8);
         let killed = submit(&fleet, kind, &text);
         hold.wait_for(1);
+
         wait_for("a checkpoint", FINISHED, || {
             (checkpoints(&fleet, &killed) > 0).then_some(())
         });
@@ -122,10 +125,12 @@ fn every_kind_of_model_goes_on_bit_for_bit_after_a_kill() {
             attempts[1]["from_step"].as_u64() > Some(0),
             "{kind}: {attempts}"
         );
+
         let (weights, points) = outcome(&fleet, &killed);
         assert!(weights == expected.0, "{kind}: other weights");
         assert_eq!(points, expected.1, "{kind}");
     }
+
     fleet.stop();
 }
 

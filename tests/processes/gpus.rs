@@ -1,4 +1,5 @@
-//! Which GPUs a worker offers, and which of them programs get. `tests/soak/gpu/README.md` lists the tests of built-in models on GPUs.
+//! Which GPUs a worker offers, and which of them programs get. `tests/soak/gpu/README.md` lists the
+//! tests of built-in models on GPUs.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -18,7 +19,8 @@ fn build_stand_in(fleet: &Fleet) {
     assert!(compiler.status().unwrap().success());
 }
 
-/// A worker that connects to a coordinator. It finds only the GPUs that `variables` describe to the stand-in for NVIDIA's library.
+/// A worker that connects to a coordinator. It finds only the GPUs that `variables` describe to the
+/// stand-in for NVIDIA's library.
 fn worker(fleet: &Fleet, flags: &[&str], variables: &[(&str, &str)]) -> Child {
     build_stand_in(fleet);
     let address = fleet.address();
@@ -85,6 +87,7 @@ fn programs_get_the_visible_gpus_by_uuid() {
     let labels = &listed[0]["labels"];
     let shown = ["gpu", "gpu-memory", "gpu-driver"].map(|label| labels[label].as_str().unwrap());
     assert_eq!(shown, ["Stand-in 80", "16 GiB", "570.1"]);
+
     // This build has no GPU support, and says so instead of training on the CPU.
     let problem = "built-in models cannot use cuda:1, cuda:2: this build of bonfire trains built-in models on CPUs only";
     let listed = fleet.run(["fleet", "list"]).exits(0).stdout;
@@ -102,6 +105,7 @@ fn programs_get_the_visible_gpus_by_uuid() {
         why.contains("build it with `--features cuda`")
             .then_some(())
     });
+
     worker.kill().unwrap();
     worker.wait().unwrap();
     fleet.stop();

@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use crate::programs::{folder, log_of};
 
-/// Runs a program with four processes, one of which is killed when the file `FLAG` exists. Creates this file as soon as the trial can
-/// continue from its second epoch or a later one. Returns the document of the sweep.
+/// Runs a program with four processes, one of which is killed when the file `FLAG` exists. Creates
+/// this file as soon as the trial can continue from its second epoch or a later one. Returns the
+/// document of the sweep.
 fn run_with_kill(fleet: &Fleet, name: &str, script: &str, metric: &str) -> Value {
     let flag = fleet.dir.path().join("kill");
     let script = script.replace("FLAG", &format!("{:?}", flag.to_str().unwrap()));
@@ -36,8 +37,8 @@ fn run_with_kill(fleet: &Fleet, name: &str, script: &str, metric: &str) -> Value
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Four processes add up numbers through the first one, which listens at the address in torchrun's variables. In the third epoch the last
-/// one is killed and the first hangs.
+/// Four processes add up numbers through the first one, which listens at the address in torchrun's
+/// variables. In the third epoch the last one is killed and the first hangs.
 const TOGETHER: &str = r#"
 import os, pathlib, signal, socket, time
 import bonfire
@@ -95,7 +96,8 @@ fn several_workers_run_one_program() {
     assert_eq!(points.as_array().unwrap().len(), 6, "{points}");
 }
 
-/// Each process saves its own file in a shared folder. After the fourth epoch the last one is killed.
+/// Each process saves its own file in a shared folder. After the fourth epoch the last one is
+/// killed.
 const SHARDS: &str = r#"
 import os, pathlib, signal, time
 import bonfire
@@ -166,7 +168,8 @@ fn more_workers_than_there_is_room_for_are_refused() {
     );
 }
 
-/// Prints the arguments, and the variables from which torchrun takes the defaults of its options. `scripts/soak.sh ddp` runs the real one.
+/// Prints the arguments, and the variables from which torchrun takes the defaults of its options.
+/// `scripts/soak.sh ddp` runs the real one.
 const LAUNCHER: &str = "echo \"node $PET_NODE_RANK of $PET_NNODES with $PL_TRAINER_DEVICES: $*\"\necho \"meets at $PET_MASTER_ADDR:$PET_MASTER_PORT\"\n";
 
 #[test]
@@ -181,16 +184,21 @@ fn each_worker_is_a_node_of_torchrun() {
         );
         fleet.run(["run", &spec]).exits(0);
         let lines = log_of(&fleet, "last");
-        let addresses = lines.iter().filter_map(|line| line.split_once("meets at "));
-        let addresses: Vec<SocketAddr> = addresses.map(|(_, at)| at.parse().unwrap()).collect();
+        let addresses: Vec<SocketAddr> = lines
+            .iter()
+            .filter_map(|line| line.split_once("meets at "))
+            .map(|(_, at)| at.parse().unwrap())
+            .collect();
         assert!(addresses.iter().all(|at| at.port() != 29_500), "{lines:?}");
         (lines, addresses)
     };
     let (lines, addresses) = run("resources: { workers: 2 }\n");
+
     for rank in 0..2 {
         let line = format!("[{rank}] node {rank} of 2 with 2: --nproc-per-node=2 a.py");
         assert!(lines.contains(&line), "{lines:?}");
     }
+
     assert_eq!(addresses, [addresses[0]; 2]);
     let (lines, addresses) = run("");
     assert!(

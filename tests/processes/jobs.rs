@@ -15,7 +15,8 @@ use crate::programs::folder;
 const LIMIT: Duration = Duration::from_secs(120);
 const HANDED_OVER: &str = "saved and yielded its slot";
 
-/// Saves at SIGTERM, and then ends with exit code 0. A second signal would end it before it has saved.
+/// Saves at SIGTERM, and then ends with exit code 0. A second signal would end it before it has
+/// saved.
 const SAVES_AT_SIGTERM: &str = r#"
 trap 'trap - TERM; sleep 0.3; echo 1 > state; echo "{\"step\": 1, \"checkpoint\": \"state\"}" >> "$BONFIRE_METRICS"; exit 0' TERM
 echo "ready $$"
@@ -151,6 +152,7 @@ fn a_worker_offers_what_its_job_has_and_hands_over_in_time() {
         ("CUDA_VISIBLE_DEVICES", ""),
     ];
     let mut worker = Worker::start(&fleet, &fleet.address(), &[], &variables);
+
     submit_program(&fleet);
     let listed = &json_of(&fleet, "fleet list")[0];
     assert_eq!(
@@ -159,6 +161,7 @@ fn a_worker_offers_what_its_job_has_and_hands_over_in_time() {
     );
     assert_eq!(worker.exit_code(), Some(0));
     check_saved(&fleet, "last");
+
     // Other nodes may have the same home folder.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     assert!(

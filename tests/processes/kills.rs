@@ -1,4 +1,5 @@
-//! `kill -9` at random moments: nothing acknowledged is lost, and the results of trials do not change.
+//! `kill -9` at random moments: nothing acknowledged is lost, and the results of trials do not
+//! change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use serde_json::Value;
 
 /// A round must end within this time.
 const FINISHED: Duration = Duration::from_secs(600);
-/// Files that remain when the sweep is deleted: the dataset's file, and one each for prepared train and valid.
+/// Files that remain when the sweep is deleted: the dataset's file, and one each for prepared train
+/// and valid.
 const DATA_BLOBS: usize = 3;
 
 /// Six trials of a small network with ten epochs and a checkpoint per epoch.
@@ -107,7 +109,8 @@ fn kills_lose_nothing_and_change_nothing() {
     fleet.stop();
 }
 
-/// On a slow machine, three kills may hit one epoch of a trial. They rightly pass for a lack of memory, and a user would resume the trial.
+/// On a slow machine, three kills may hit one epoch of a trial. They rightly pass for a lack of
+/// memory, and a user would resume the trial.
 fn finish(fleet: &Fleet, name: &str) -> Value {
     for trial in fleet.finished(name, FINISHED)["trials"].as_array().unwrap() {
         let reason = trial["reason"].as_str().unwrap_or_default();
@@ -121,7 +124,8 @@ fn finish(fleet: &Fleet, name: &str) -> Value {
     fleet.finished(name, FINISHED)
 }
 
-/// Kills processes at random moments until the sweep has ended or `kills` is used up. Returns how many are left.
+/// Kills processes at random moments until the sweep has ended or `kills` is used up. Returns how
+/// many are left.
 fn harass(fleet: &mut Fleet, name: &str, rng: &mut ChaCha8Rng, mut kills: u64) -> u64 {
     while kills > 0 {
         // A random moment, independent of what is running.

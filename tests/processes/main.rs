@@ -1,4 +1,5 @@
-//! Tests with real fleets: the binary in `BONFIRE_BIN` as coordinator, workers and executors, and kills.
+//! Tests with real fleets: the binary in `BONFIRE_BIN` as coordinator, workers and executors, and
+//! kills.
 #![allow(clippy::unwrap_used)]
 
 mod ask_tell;

@@ -10,8 +10,12 @@ fn divided(fleet: &Fleet) -> (String, String) {
     let text = std::fs::read_to_string(repository().join("configs/data/digits.csv")).unwrap();
     let (header, rows) = text.split_once('\n').unwrap();
     let part = |keep: fn(usize) -> bool| {
-        let rows = rows.lines().enumerate().filter(|(at, _)| keep(*at));
-        let rows: Vec<&str> = rows.map(|(_, row)| row).collect();
+        let rows: Vec<&str> = rows
+            .lines()
+            .enumerate()
+            .filter(|(at, _)| keep(*at))
+            .map(|(_, row)| row)
+            .collect();
         format!("{header}\n{}\n", rows.join("\n"))
     };
     let write = |name: &str, text: String| {
@@ -57,7 +61,8 @@ fn a_model_answers_as_it_did_in_training() {
         std::fs::read_to_string(&valid).unwrap().lines().count()
     );
 
-    // The registered model remains when its sweep is deleted, and an alias only moves if it points where the caller expects.
+    // The registered model remains when its sweep is deleted, and an alias only moves if it points
+    // where the caller expects.
     fleet
         .run([
             "model",
@@ -152,6 +157,7 @@ fn a_language_model_continues_texts() {
     fleet
         .run(["run", spec.to_str().unwrap(), "--quiet"])
         .exits(0);
+
     let starts = write(
         "starts.csv",
         "id,text\n1,the s\n2,the sun rose the sun rose\n",

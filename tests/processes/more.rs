@@ -41,12 +41,14 @@ fn an_ended_sweep_goes_on_with_raised_limits() {
         before.as_array().unwrap()[..],
         after.as_array().unwrap()[..4]
     );
+
     let longer = resume(
         &fleet,
         &NOOP.replace("trials: 4", "trials: 6"),
         "train.epochs=5",
     );
     assert_eq!(epochs(&longer.exits(0).json()), [5; 6]);
+
     // Limits cannot be lowered, and any other change makes another spec.
     let lowered = resume(&fleet, NOOP, "").exits(2);
     assert!(
@@ -63,7 +65,8 @@ fn an_ended_sweep_goes_on_with_raised_limits() {
     fleet.nothing_left();
 }
 
-/// A trial that trains longer follows the learning rate of the longer schedule and starts with its own weights.
+/// A trial that trains longer follows the learning rate of the longer schedule and starts with its
+/// own weights.
 #[test]
 fn a_trained_model_trains_on() {
     let fleet = Fleet::new();
@@ -87,6 +90,7 @@ fn a_trained_model_trains_on() {
     ];
     let longer = fleet.run(arguments).exits(0).json();
     assert_eq!(epochs(&longer), [4]);
+
     let shown = fleet
         .run(["trial", "show", "last", "-o", "json"])
         .exits(0)
@@ -97,10 +101,14 @@ fn a_trained_model_trains_on() {
     let rates = fleet.run(["trial", "metrics", "last", "--key", "lr", "-o", "json"]);
     let rates = rates.exits(0).json();
     let at = |epoch: f64| {
-        let points = rates.as_array().unwrap().iter();
-        let mut points = points.filter(|p| p["epoch"].as_f64().unwrap() > epoch);
+        let mut points = rates
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|p| p["epoch"].as_f64().unwrap() > epoch);
         points.next().unwrap()["value"].as_f64().unwrap()
     };
+
     assert!(
         at(1.9) < at(2.0),
         "it rises again where the schedule became longer"
@@ -124,6 +132,7 @@ fn the_best_model_of_a_sweep_is_exported_by_the_sweep() {
     let document = document.exits(0).json();
     let best = document["best"]["trial"].as_str().unwrap();
     assert!(best.ends_with("/1"), "{document}");
+
     let file = fleet.dir.path().join("model.safetensors");
     for of in ["last", document["sweep"].as_str().unwrap()] {
         let verb = [
@@ -139,5 +148,6 @@ fn the_best_model_of_a_sweep_is_exported_by_the_sweep() {
         let checkpoint = exported["checkpoint"].as_str().unwrap();
         assert!(checkpoint.starts_with(&format!("{best}@")), "{exported}");
     }
+
     fleet.nothing_left();
 }

@@ -1,5 +1,5 @@
-//! Runs a test again in a namespace, where it may mount file systems or change the network. On a system that does not allow this, the test
-//! is skipped.
+//! Runs a test again in a namespace, where it may mount file systems or change the network. On a
+//! system that does not allow this, the test is skipped.
 
 use std::fs::File;
 use std::io::Write;
@@ -41,11 +41,13 @@ pub fn is_inside(test: &str, kind: &str, probe: &[&str]) -> bool {
     false
 }
 
-/// Adds a test to the list of skipped ones that `scripts/test.sh` prints. Rust's tests can only pass or fail, so without that list, it fails.
+/// Adds a test to the list of skipped ones that `scripts/test.sh` prints. Rust's tests can only
+/// pass or fail, so without that list, it fails.
 #[track_caller]
 fn skip(test: &str, reason: &str) {
-    let names = include_str!("../may-skip.txt").lines();
-    let mut names = names.filter_map(|line| line.split_whitespace().next());
+    let mut names = include_str!("../may-skip.txt")
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     assert!(
         !is_ci || names.any(|name| test.starts_with(name)),

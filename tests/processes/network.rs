@@ -1,4 +1,5 @@
-//! Connections between workers. Each test has a network namespace with nothing but a loopback interface, so all ports are free.
+//! Connections between workers. Each test has a network namespace with nothing but a loopback
+//! interface, so all ports are free.
 
 use std::time::Duration;
 

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// A worker with one slot and its own flags, which gets its token from the environment. It is killed when it is dropped.
+/// A worker with one slot and its own flags, which gets its token from the environment. It is
+/// killed when it is dropped.
 pub struct Worker {
     process: Child,
     log: PathBuf,

@@ -3,8 +3,9 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use bonfire_domain::metric::{Point, REPORT_POINTS_MAX, ReportBatch};
-use bonfire_domain::order::{Order, SlotInfo, StartOrder, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::order::{Order, StartOrder, WorkerStatus};
+use bonfire_domain::model::metric::{Point, REPORT_POINTS_MAX, ReportBatch};
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::{WallMs, WorkerId};
 use bonfire_proto::client::{Fleet as Client, connect};
 use bonfire_proto::{ToWorker, Token};
@@ -15,8 +16,8 @@ use nix::sys::resource::{UsageWho, getrusage};
 
 const KEYS: [&str; 2] = ["train.learning_rate", "train.loss"];
 const STEPS: u64 = 500_000;
-/// Most memory that reading may add to the coordinator, and that a command may use. A million points take 130 MB as text and several times
-/// as much as objects.
+/// Most memory that reading may add to the coordinator, and that a command may use. A million
+/// points take 130 MB as text and several times as much as objects.
 const MEMORY_MB_MAX: u64 = 100;
 
 /// Takes the sweep's only trial as a worker would, and reports all its points.
@@ -76,8 +77,9 @@ fn lines_with(fleet: &Fleet, arguments: &[&str], text: &str) -> u64 {
     let mut command = fleet.command(arguments);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let found = lines.filter(|line| line.as_ref().unwrap().contains(text));
-    let found = found.count() as u64;
+    let found = lines
+        .filter(|line| line.as_ref().unwrap().contains(text))
+        .count() as u64;
     assert!(child.wait().unwrap().success());
     found
 }
@@ -85,7 +87,8 @@ fn lines_with(fleet: &Fleet, arguments: &[&str], text: &str) -> u64 {
 #[test]
 fn a_million_points_are_read_in_bounded_memory() {
     let mut fleet = Fleet::new();
-    // glibc keeps freed memory for each thread, so the peak would depend on which threads happen to get the requests.
+    // glibc keeps freed memory for each thread, so the peak would depend on which threads happen to
+    // get the requests.
     fleet.start_coordinator_with("MALLOC_ARENA_MAX", "1");
     let text = "kind: sweep\nversion: 1\nname: long\nmodel: { kind: noop, x: 0.5 }\n";
     let path = spec_file(fleet.dir.path(), "long.yaml", text);
@@ -98,6 +101,7 @@ fn a_million_points_are_read_in_bounded_memory() {
         let client = connect(&[fleet.address()], &token).await.unwrap();
         report(&client).await;
     });
+
     let before = memory_peak(fleet.coordinator()) >> 20;
     let json = ["trial", "metrics", "last/0", "-o", "json"];
     assert_eq!(lines_with(&fleet, &json, "\"step\": "), 2 * STEPS);
@@ -107,6 +111,7 @@ fn a_million_points_are_read_in_bounded_memory() {
     let table = std::fs::read_to_string(fleet.dir.path().join("all.csv")).unwrap();
     let last = ((STEPS - 1) as f64 / 8.0).to_string();
     assert_eq!(table.matches(&last).count(), 2, "{table}");
+
     // In kilobytes, for the largest command that has ended.
     let client = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap().max_rss() as u64 >> 10;
     let after = memory_peak(fleet.coordinator()) >> 20;

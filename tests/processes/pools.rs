@@ -1,4 +1,5 @@
-//! Pools of the kind `command`, whose workers are processes of this machine. `scripts/soak.sh` has Slurm and Kubernetes.
+//! Pools of the kind `command`, whose workers are processes of this machine. `scripts/soak.sh` has
+//! Slurm and Kubernetes.
 
 use std::fs;
 use std::time::Duration;

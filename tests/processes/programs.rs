@@ -14,7 +14,8 @@ use cluster_tests::fleet::spec_file;
 use cluster_tests::procs::wait_for;
 use serde_json::Value;
 
-/// Creates a folder with a spec, which has `rest` for its `command` and other keys, and with more files.
+/// Creates a folder with a spec, which has `rest` for its `command` and other keys, and with more
+/// files.
 pub fn folder(fleet: &Fleet, rest: &str, files: &[(&str, &str)]) -> String {
     let folder = fleet.dir.path().join("project");
     for (name, text) in files {
@@ -166,7 +167,8 @@ fn wait_for_checkpoint(fleet: &Fleet, trial: &str) {
     });
 }
 
-/// The process is killed in its fourth epoch together with the processes it started. The trial continues from the checkpoint.
+/// The process is killed in its fourth epoch together with the processes it started. The trial
+/// continues from the checkpoint.
 #[test]
 fn a_killed_program_goes_on_from_what_it_saved() {
     let fleet = Fleet::new();
@@ -181,6 +183,7 @@ fn a_killed_program_goes_on_from_what_it_saved() {
     wait_for_checkpoint(&fleet, "last");
     first.kill().unwrap();
     first.wait().unwrap();
+
     fleet.nothing_left();
     fs::write(&flag, "").unwrap();
     fs::write(Path::new(&spec).with_file_name("new.py"), "").unwrap();
@@ -194,6 +197,7 @@ fn a_killed_program_goes_on_from_what_it_saved() {
     assert_eq!(document["state"], "completed", "{document}");
     let log = log_of(&fleet, "last");
     assert!(log.contains(&"begins at 4".to_owned()), "{log:?}");
+
     let points = fleet
         .run(["trial", "metrics", "last", "-o", "json"])
         .exits(0)
@@ -237,11 +241,13 @@ fn failures_have_clear_reasons() {
         &[],
         &["BONFIRE_NO_SUCH"],
     );
+
     check_failure(
         "command: ['true']\nsetup: echo nothing to be had; exit 5\n",
         &[],
         &["setup", "exit code 5"],
     );
+
     for (metric, part) in [
         ("los=1", "it reported los"),
         (
@@ -330,6 +336,7 @@ fn files_are_sent_as_gitignore_says() {
     ];
     let spec = folder(&fleet, rest, &files);
     fleet.run(["run", &spec]).exits(0);
+
     let log = log_of(&fleet, "last");
     let found: Vec<&String> = log.iter().filter(|line| line.starts_with("./")).collect();
     let expected = [

@@ -116,6 +116,7 @@ fn failed_trials_run_again_with_the_corrected_script() {
         &fleet.run(other_search).exits(2).stderr,
         "search.objective of project/own.yaml differs",
     );
+
     folder(&fleet, &rest, &[("a.sh", REPORT)]);
     let outcome = fleet.run(["sweep", "retry", "last", "-o", "json"]).exits(0);
     check_contains(&outcome.stderr, "from project/own.yaml: new files");
@@ -128,6 +129,7 @@ fn failed_trials_run_again_with_the_corrected_script() {
         .exits(0)
         .json();
     assert_eq!((&best["number"], &best["value"]), (&0.into(), &1.0.into()));
+
     check_contains(
         &fleet.run(["sweep", "retry", "last"]).exits(1).stderr,
         "has failed",
@@ -222,6 +224,7 @@ fn a_hanging_trial_shows_its_stacks_and_what_it_uses() {
             .is_sorted(),
         "{stacks}"
     );
+
     assert_eq!(stacks.matches("exchange").count(), 1, "{stacks}");
     let show = || {
         fleet
@@ -229,6 +232,7 @@ fn a_hanging_trial_shows_its_stacks_and_what_it_uses() {
             .exits(0)
             .json()
     };
+
     let peak = wait_for("a measurement", PATIENCE, || {
         show()["system"]["system.memory_bytes"]["peak"].as_f64()
     });
@@ -241,6 +245,7 @@ fn a_hanging_trial_shows_its_stacks_and_what_it_uses() {
         &fleet.run(["trial", "show", "last"]).stdout,
         "system.memory_bytes",
     );
+
     let metrics = ["trial", "metrics", "last", "-o", "json"];
     assert_eq!(fleet.run(metrics).exits(0).json(), Value::Array(vec![]));
     let selected = fleet.run(metrics.into_iter().chain(["--key=system.memory_bytes"]));

@@ -103,6 +103,7 @@ fn a_wrong_token_is_refused_and_no_token_is_shown() {
         wrong.to_str().unwrap(),
     ];
     let outcome = fleet.run(arguments).exits(2);
+
     let arguments = [
         "worker",
         "--coordinator",
@@ -116,11 +117,13 @@ fn a_wrong_token_is_refused_and_no_token_is_shown() {
     let token = token.trim().to_owned();
     let seen = |text: &str| text.contains(&token);
     assert!(!seen(&outcome.stderr) && !seen(&outcome.stdout));
+
     let dir = fleet.dir.path().to_path_buf();
     let logs = std::fs::read_dir(&dir).unwrap().filter_map(Result::ok);
     for entry in logs.filter(|e| e.path().extension().is_some_and(|x| x == "log")) {
         let text = std::fs::read_to_string(entry.path()).unwrap();
         assert!(!seen(&text), "{:?} holds the token", entry.path());
     }
+
     fleet.stop();
 }

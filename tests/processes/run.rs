@@ -45,7 +45,8 @@ fn run_prints_one_document_and_leaves_a_directory_that_can_be_asked() {
     );
     let listed = fleet.run(["sweep", "list", "-o", "json"]).exits(0).json();
     assert_eq!(listed[0]["sweep"], name.as_str());
-    // Running the same spec again starts another sweep. With --resume it shows the finished one and runs nothing.
+    // Running the same spec again starts another sweep. With --resume it shows the finished one and
+    // runs nothing.
     let resumed = fleet.run(["run", spec.to_str().unwrap(), "--resume", "-o", "json"]);
     let resumed = resumed.exits(0).json();
     assert_eq!(resumed["sweep"], document["sweep"]);
@@ -96,7 +97,8 @@ fn a_trained_model_can_be_exported() {
     fleet.nothing_left();
 }
 
-/// Each member, or a fork in its place, trains to the end. A fork continues from the weights of another trial.
+/// Each member, or a fork in its place, trains to the end. A fork continues from the weights of
+/// another trial.
 #[test]
 fn a_population_forks_its_best() {
     let fleet = Fleet::new();
@@ -112,12 +114,14 @@ fn a_population_forks_its_best() {
     let trials = document["trials"].as_array().unwrap();
     let in_state = |state: &str| trials.iter().filter(|t| t["state"] == state).count();
     assert_eq!(in_state("completed"), 3, "{document}");
+
     assert_eq!(in_state("pruned"), trials.len() - 3, "{document}");
     let forks: Vec<_> = trials.iter().filter(|t| !t["parent"].is_null()).collect();
     assert!(
         !forks.is_empty() && forks.len() == trials.len() - 3,
         "{document}"
     );
+
     for fork in forks {
         let shown = fleet.run([
             "trial",
@@ -136,6 +140,7 @@ fn a_population_forks_its_best() {
         );
         assert!(trials.iter().any(|t| t["trial"] == parent), "{shown}");
     }
+
     fleet.nothing_left();
 }
 
@@ -160,6 +165,7 @@ fn files_can_be_attached_to_a_trial() {
         .map(|a| &a["name"])
         .collect();
     assert_eq!(names, ["specs/tiny.yaml", "tiny.yaml"]);
+
     assert_eq!(listed[0]["bytes"], NOOP.len());
     let get = [
         "trial",
@@ -173,6 +179,7 @@ fn files_can_be_attached_to_a_trial() {
     fleet.run(get).exits(0);
     let copy = std::fs::read_to_string(fleet.dir.path().join("copy.yaml")).unwrap();
     assert_eq!(copy, NOOP);
+
     assert_eq!(std::fs::read_to_string(neighbour).unwrap(), "mine");
     fleet
         .run(["trial", "artifact", "get", "last/0", "nothing"])
@@ -203,7 +210,8 @@ fn a_failed_run_names_the_command_for_more_trials_only_if_some_remain() {
     }
 }
 
-/// An executor logs and then reports its end through two pipes. The last line still belongs to its attempt.
+/// An executor logs and then reports its end through two pipes. The last line still belongs to its
+/// attempt.
 #[test]
 fn the_last_line_of_each_trial_is_kept() {
     let fleet = Fleet::new();
@@ -227,7 +235,8 @@ fn the_last_line_of_each_trial_is_kept() {
     }
 }
 
-/// A killed `run` takes its workers with it, so its sweep can be cancelled at once. The next `run` pauses it and says so.
+/// A killed `run` takes its workers with it, so its sweep can be cancelled at once. The next `run`
+/// pauses it and says so.
 #[test]
 fn what_a_killed_run_left_can_be_set_aside_cancelled_and_deleted() {
     let fleet = Fleet::new();

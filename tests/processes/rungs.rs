@@ -36,7 +36,8 @@ fn programs_that_save_can_pause_at_rungs() {
     fleet.nothing_left();
 }
 
-/// Never notices that it should pause, and always trains to its end. Saves every `EVERY` epochs, and after the last one.
+/// Never notices that it should pause, and always trains to its end. Saves every `EVERY` epochs,
+/// and after the last one.
 const FAST: &str = r#"
 import pathlib, signal, bonfire
 signal.signal(signal.SIGTERM, signal.SIG_IGN)

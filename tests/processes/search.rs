@@ -29,6 +29,7 @@ fn several_objectives_give_a_front() {
     );
     let document = run(&fleet, "small", &text, 0);
     assert_eq!(document["objectives"][1]["metric"], "model.parameters");
+
     assert_eq!(document["objectives"][1]["goal"], "minimize");
     let trials = document["trials"].as_array().unwrap();
     let mut on_front = 0;
@@ -44,6 +45,7 @@ fn several_objectives_give_a_front() {
         assert_eq!(trial["values"][1], parameters);
         on_front += usize::from(trial["pareto"] == true);
     }
+
     assert!(on_front > 0);
     let front = fleet.run(["sweep", "top", "last", "--pareto", "-o", "json"]);
     let front = front.exits(0).json();
@@ -58,11 +60,13 @@ fn several_objectives_give_a_front() {
     let table = fleet.dir.path().join("trials.json");
     let exported = fleet.run(["sweep", "export", "last", table.to_str().unwrap()]);
     exported.exits(0);
+
     let table: Value = serde_json::from_slice(&std::fs::read(&table).unwrap()).unwrap();
     for (row, trial) in table.as_array().unwrap().iter().zip(trials) {
         assert_eq!(row["objective.model.parameters"], trial["values"][1]);
         assert_eq!(row["pareto"], trial["pareto"]);
     }
+
     let shown = fleet.run(["sweep", "top", "last"]).exits(0);
     assert!(
         shown.stdout.contains("model.parameters") && shown.stdout.contains("completed, front"),
@@ -114,12 +118,14 @@ fn what_comes_next_is_said_before_it_comes() {
     let spec = spec_file(fleet.dir.path(), "ext.yaml", text);
     let submitted = fleet.run(["sweep", "submit", spec.to_str().unwrap(), "-o", "json"]);
     submitted.exits(0);
+
     let suggest = || {
         fleet
             .run(["sweep", "suggest", "last", "-o", "json"])
             .exits(0)
             .json()
     };
+
     for number in 0..13 {
         let said = suggest();
         assert_eq!(said["reason"], Value::Null);
@@ -142,12 +148,14 @@ fn what_comes_next_is_said_before_it_comes() {
                 assert_eq!(said["neighbours"].as_array().unwrap().len(), 3);
             }
         }
+
         let x = asked["parameters"]["x"].as_f64().unwrap();
         let value = format!("{}", 5.0 - (x - 0.4) * (x - 0.4));
         let trial = asked["trial"].as_str().unwrap();
         let told = fleet.run(["trial", "tell", trial, "--attempt", "1", "--value", &value]);
         told.exits(0);
     }
+
     let after = suggest();
     assert_eq!(after["reason"], "the sweep has ended (completed)");
     fleet.run(["sweep", "suggest", "nobody"]).exits(3);

@@ -38,7 +38,8 @@ fn a_fleet_can_be_encrypted() {
     fleet.stop();
 }
 
-/// The certificate is for browsers and other programs. Workers and commands trust the fleet's own authority, which their token identifies.
+/// The certificate is for browsers and other programs. Workers and commands trust the fleet's own
+/// authority, which their token identifies.
 #[test]
 fn a_certificate_of_ones_own_is_shown() {
     let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -53,8 +54,10 @@ fn a_certificate_of_ones_own_is_shown() {
         "import ssl, urllib.request as r\nc = ssl.create_default_context(cafile={certificate:?})\n\
          print(r.urlopen('https://{address}/healthz', context=c).status)"
     );
-    let found = Command::new("python3").args(["-c", &script]).output();
-    let found = found.unwrap();
+    let found = Command::new("python3")
+        .args(["-c", &script])
+        .output()
+        .unwrap();
     let errors = String::from_utf8_lossy(&found.stderr);
     assert_eq!(found.stdout, b"200\n", "{errors}");
     let spec = "kind: sweep\nversion: 1\nname: one\nmodel: { kind: noop, x: 0.5 }\n";
@@ -72,6 +75,7 @@ fn tokens_have_roles() {
             .exits(0);
         made.stdout.trim().to_owned()
     };
+
     let address = fleet.address();
     let call = |token: &str, arguments: &[&str]| {
         let named = ["--coordinator", &address, "--token", token];
@@ -84,6 +88,7 @@ fn tokens_have_roles() {
     );
     let submit = ["sweep", "submit", spec.to_str().unwrap()];
     let user = create("ann", "user");
+
     let reader = create("board", "read");
     let worker = create("rack", "worker");
     call(&user, &submit).exits(0);
@@ -97,6 +102,7 @@ fn tokens_have_roles() {
         "{}",
         listed.stdout
     );
+
     fleet.run(["token", "revoke", "ann"]).exits(0);
     fleet.run(["token", "revoke", "ann"]).exits(3);
     wait_for("the token to be refused", Duration::from_secs(10), || {
@@ -121,6 +127,7 @@ fn a_backup_of_a_live_fleet_can_be_restored() {
     fleet
         .run(["coordinator", "backup", file.to_str().unwrap()])
         .exits(0);
+
     fleet.finished(name.trim(), Duration::from_secs(60));
     let last = kept.path().join("last.backup");
     fleet
@@ -132,6 +139,7 @@ fn a_backup_of_a_live_fleet_can_be_restored() {
         .json();
     let series = fleet.series(&format!("{}/7", name.trim()));
     fleet.stop();
+
     for (file, is_whole) in [(&file, false), (&last, true)] {
         let other = Fleet::new();
         other

@@ -1,4 +1,5 @@
-//! Sweeps that are edited and interrupted while they run, and whose best trials are repeated with other seeds.
+//! Sweeps that are edited and interrupted while they run, and whose best trials are repeated with
+//! other seeds.
 
 use std::time::Duration;
 
@@ -86,8 +87,8 @@ fn a_sweep_that_is_narrowed_limited_and_overtaken_ends_with_the_same_weights() {
     let document = fleet.sweep(&name);
     let interrupted = trials(&document, "pending")
         .into_iter()
-        .find(|trial| !trial["reason"].is_null());
-    let interrupted = interrupted.unwrap_or_else(|| panic!("{document}"))["trial"]
+        .find(|trial| !trial["reason"].is_null())
+        .unwrap_or_else(|| panic!("{document}"))["trial"]
         .as_str()
         .unwrap();
     let why = fleet.run(["trial", "why", interrupted]).exits(0).stdout;
@@ -134,6 +135,7 @@ fn a_sweep_is_edited_over_http_and_wrong_edits_change_nothing() {
         post(&fleet, &path, body),
         (200, json!({ "sweep": name, "changes": changes }))
     );
+
     assert_eq!(post(&fleet, &path, body).1["changes"], json!([]));
     assert_eq!(post(&fleet, "/v1/sweeps/other/edit", body).0, 404);
     assert_eq!(post(&fleet, &path, r#"{"resources.priority": 5}"#).0, 400);
@@ -151,6 +153,7 @@ fn a_sweep_is_edited_over_http_and_wrong_edits_change_nothing() {
         error.contains("model.x: cannot be changed after submission"),
         "{error}"
     );
+
     assert_eq!(fleet.sweep(&name)["history"].as_array().unwrap().len(), 1);
     fleet.stop();
 }

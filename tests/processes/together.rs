@@ -10,7 +10,8 @@ use cluster_tests::procs::wait_for;
 
 const FINISHED: Duration = Duration::from_secs(300);
 
-/// An epoch has 23 steps. Includes batch normalisation and dropout, whose results must not depend on which worker computes them.
+/// An epoch has 23 steps. Includes batch normalisation and dropout, whose results must not depend
+/// on which worker computes them.
 fn cnn(workers: u16, epochs: u32) -> String {
     let images = repository().join("configs/data/digits-images.parquet");
     format!(
@@ -111,13 +112,15 @@ fn a_worker_may_end_in_any_phase_of_a_step() {
         assert!(found.0 == expected.0, "{phase}: other weights");
         assert_eq!(found.1, expected.1, "{phase}");
         let logs = fleet.run(["trial", "logs", &format!("{name}/0")]);
-        // Three workers log it at the start. The survivors log it again, with two workers or with a replacement.
+        // Three workers log it at the start. The survivors log it again, with two workers or with a
+        // replacement.
         assert!(
             logs.stdout.matches("workers train it").count() > 3,
             "{phase}: {}",
             logs.stdout
         );
     }
+
     fleet.stop();
 }
 

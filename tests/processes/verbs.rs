@@ -76,6 +76,7 @@ fn checkpoints_can_be_compared_exported_and_deleted() {
     let same = fleet.run(["checkpoint", "diff", ids[0], ids[0]]).exits(0);
     let other = fleet.run(["checkpoint", "diff", ids[0], ids[1]]).exits(1);
     assert_ne!(same.stdout, other.stdout);
+
     // The best trial is the one with the sweep's best value.
     let value = shown(&fleet, "trial show last/0")["value"].clone();
     let best = shown(&fleet, "checkpoint show last/0 --best");
@@ -89,6 +90,7 @@ fn checkpoints_can_be_compared_exported_and_deleted() {
             "--best",
         ])
         .exits(0);
+
     let beside = std::fs::read_to_string(fleet.dir.path().join("best.json")).unwrap();
     let beside: Value = serde_json::from_str(&beside).unwrap();
     assert_eq!(beside["step"], best["step"], "{beside}");
@@ -101,6 +103,7 @@ fn checkpoints_can_be_compared_exported_and_deleted() {
         refused.stderr.contains("your file rows.json"),
         "{refused:?}"
     );
+
     assert_eq!(std::fs::read_to_string(rows).unwrap(), r#"[{"x": 1}]"#);
     fleet.run(["checkpoint", "delete", ids[0]]).exits(0);
     fleet.run(["checkpoint", "show", ids[0]]).exits(3);

@@ -23,8 +23,9 @@ pub fn bonfire() -> PathBuf {
     PathBuf::from(path)
 }
 
-/// The root of the repository, found from the working directory, which is the package's folder in tests. The path at compile time may be
-/// that of another checkout, because checkouts can share a target folder.
+/// The root of the repository, found from the working directory, which is the package's folder in
+/// tests. The path at compile time may be that of another checkout, because checkouts can share a
+/// target folder.
 ///
 /// # Panics
 /// The working directory does not exist.
@@ -116,7 +117,8 @@ impl Fleet {
         Fleet::prepared(text, workers, slots, |_| {})
     }
 
-    /// Same as [`Fleet::configured`], but calls `prepare` with the path of the data directory first.
+    /// Same as [`Fleet::configured`], but calls `prepare` with the path of the data directory
+    /// first.
     pub fn prepared(text: &str, workers: usize, slots: u16, prepare: impl FnOnce(&Path)) -> Fleet {
         let mut fleet = Fleet::new();
         prepare(&fleet.data());
@@ -211,7 +213,8 @@ impl Fleet {
         format!("127.0.0.1:{}", self.port.unwrap_or(0))
     }
 
-    /// Starts the worker with the index `at`. Its executors end at a given phase and step (`HalfSent@30`), as if they were killed.
+    /// Starts the worker with the index `at`. Its executors end at a given phase and step
+    /// (`HalfSent@30`), as if they were killed.
     pub fn start_failing_worker(&mut self, at: usize, point: &str) {
         self.variable = Some(("BONFIRE_FAILPOINT", point.to_owned()));
         self.start_worker(at);
@@ -274,7 +277,8 @@ impl Fleet {
         self.start_worker(at);
     }
 
-    /// Kills an executor of a worker with `kill -9`: number `which`, counted in a circle. Returns false if there is none.
+    /// Kills an executor of a worker with `kill -9`: number `which`, counted in a circle. Returns
+    /// false if there is none.
     pub fn kill_executor(&self, at: usize, which: usize) -> bool {
         let Some(worker) = &self.workers[at] else {
             return false;
@@ -311,7 +315,7 @@ impl Fleet {
         let mut all = BTreeMap::new();
         for point in found.json().as_array().expect("a list") {
             let key = point["key"].as_str().unwrap_or_default().to_owned();
-            if !bonfire_domain::metric::measures_time(&key) {
+            if !bonfire_domain::model::metric::measures_time(&key) {
                 let step = point["step"].as_u64().expect("a step");
                 let old = all.insert((key.clone(), step), point["value"].to_string());
                 assert_eq!(old, None, "{trial} has {key} at {step} twice");

@@ -1,4 +1,5 @@
-//! Stops the built-in models of a fleet at a known step, so that a kill or a signal cannot come after the end of their training.
+//! Stops the built-in models of a fleet at a known step, so that a kill or a signal cannot come
+//! after the end of their training.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Functions for tests with real processes: they start, kill and query coordinators, workers and executors.
+//! Functions for tests with real processes: they start, kill and query coordinators, workers and
+//! executors.
 
 pub mod fleet;
 pub mod hold;

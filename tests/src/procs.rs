@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// Maximum time for a process to start or end. Long enough for a machine that is very slow for a while.
+/// Maximum time for a process to start or end. Long enough for a machine that is very slow for a
+/// while.
 pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -57,8 +58,8 @@ pub fn children(pid: i32) -> Vec<i32> {
         .collect()
 }
 
-/// Living processes with `key=value` in their environment, or with a metrics file below the folder `value`, which is the only mark that
-/// users' programs get.
+/// Living processes with `key=value` in their environment, or with a metrics file below the folder
+/// `value`, which is the only mark that users' programs get.
 pub fn marked(key: &str, value: &str) -> Vec<i32> {
     let wanted = format!("{key}={value}").into_bytes();
     let metrics = format!("BONFIRE_METRICS={value}/").into_bytes();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::job::{JOB_LABEL, Lifetime};
+use bonfire_domain::model::allocation::{JOB_LABEL, Lifetime};
 use bonfire_launch::ports::PortRange;
 use bonfire_proto::{Token, TokenError};
 use bonfire_runtime::machine::slurm::SlurmJob;
@@ -18,7 +18,8 @@ use crate::launch::Launch;
 pub struct WorkerConfig {
     /// `host:port`, tried in this order.
     pub coordinators: Vec<String>,
-    /// A file with the address of the current coordinator. While it exists, it is used instead of `coordinators`.
+    /// A file with the address of the current coordinator. While it exists, it is used instead of
+    /// `coordinators`.
     pub address_file: Option<PathBuf>,
     pub token: Token,
     /// Name for users; `None`: the host name and four random digits.
@@ -43,10 +44,12 @@ pub struct WorkerConfig {
     pub data_dir: PathBuf,
     /// Maximum size of the cache.
     pub cache_bytes_max: u64,
-    /// Maximum size of metrics and log lines that the coordinator has not stored yet. When it is reached, executors have to wait.
+    /// Maximum size of metrics and log lines that the coordinator has not stored yet. When it is
+    /// reached, executors have to wait.
     pub report_bytes_max: u64,
     pub heartbeat: Duration,
-    /// After the worker was told to end: how long it goes on without progress in saving and reporting.
+    /// After the worker was told to end: how long it goes on without progress in saving and
+    /// reporting.
     pub drain_max: Duration,
     /// It ends after this time without work or without a coordinator; `None`: it waits.
     pub idle: Option<Duration>,
@@ -112,8 +115,8 @@ pub struct ExecutorConfig {
     pub cores: Option<usize>,
 }
 
-/// Longest allowed interval between heartbeats. Three heartbeats must fit into the ten seconds of silence after which a worker counts as
-/// lost.
+/// Longest allowed interval between heartbeats. Three heartbeats must fit into the ten seconds of
+/// silence after which a worker counts as lost.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(3);
 
 /// Why a configuration is invalid.
@@ -222,7 +225,8 @@ impl WorkerConfig {
         }
     }
 
-    /// If this process is part of a Slurm job, marks the worker as a job and finds out when that ends.
+    /// If this process is part of a Slurm job, marks the worker as a job and finds out when that
+    /// ends.
     pub async fn detect_job(&mut self) {
         if let Some(job) = SlurmJob::current() {
             let left = job.time_left().await;
@@ -261,6 +265,7 @@ impl WorkerConfig {
         if coordinators.is_empty() {
             return Err(invalid("coordinators", "must have at least one address"));
         }
+
         let mut config = WorkerConfig::new(coordinators, token, data_dir);
         config.name = raw.name;
         config.accounts = raw.accounts;
@@ -271,6 +276,7 @@ impl WorkerConfig {
         let ports = raw.ports.map(|text| text.parse::<PortRange>());
         config.ports = ports.transpose().map_err(|e| invalid("ports", &e))?;
         set(&mut config.programs, raw.programs);
+
         config.gpus = match raw.gpus {
             None => Gpus::Auto,
             Some(RawGpus::Text(text)) if text == "auto" => Gpus::Auto,
@@ -282,12 +288,14 @@ impl WorkerConfig {
                 ));
             }
         };
+
         config.slots = match raw.slots {
             None => None,
             Some(RawSlots::Text(text)) if text == "auto" => None,
             Some(RawSlots::Count(count)) if count > 0 => Some(count),
             Some(_) => return Err(invalid("slots", "must be \"auto\" or at least 1")),
         };
+
         set(&mut config.cache_bytes_max, raw.cache_bytes_max);
         set(&mut config.report_bytes_max, raw.report_bytes_max);
         set(
@@ -298,9 +306,11 @@ impl WorkerConfig {
             &mut config.drain_max,
             raw.drain_ms_max.map(Duration::from_millis),
         );
+
         if raw.check.as_ref().is_some_and(|it| it.trim().is_empty()) {
             return Err(invalid("check", "must be a command"));
         }
+
         let check = &mut config.check;
         check.command = raw.check;
         for (key, time, ms) in [
@@ -316,12 +326,14 @@ impl WorkerConfig {
             }
             set(time, ms.map(Duration::from_millis));
         }
+
         set(&mut config.executor.nice, raw.executor.nice);
         set(&mut config.executor.trials_max, raw.executor.trials_max);
         set(
             &mut config.executor.resident_bytes_max,
             raw.executor.resident_bytes_max,
         );
+
         if config.heartbeat < Duration::from_millis(100) {
             return Err(invalid("heartbeat_ms", "must be at least 100"));
         }
@@ -331,9 +343,11 @@ impl WorkerConfig {
         if !(0..=19).contains(&config.executor.nice) {
             return Err(invalid("executor.nice", "must be from 0 to 19"));
         }
+
         if config.executor.trials_max == 0 {
             return Err(invalid("executor.trials_max", "must be at least 1"));
         }
+
         Ok(config)
     }
 }

@@ -1,10 +1,10 @@
-//! Finds the GPUs of this worker, and selects them for programs. A GPU has a number in the fleet, but processes get its UUID, because
-//! each library numbers GPUs in its own way.
+//! Finds the GPUs of this worker, and selects them for programs. A GPU has a number in the fleet,
+//! but processes get its UUID, because each library numbers GPUs in its own way.
 
 mod amd;
 mod cache;
 pub mod check;
-mod found;
+mod discovery;
 mod monitor;
 mod nvidia;
 mod probe;
@@ -22,7 +22,7 @@ use bonfire_runtime::machine::slurm::SlurmJob;
 use bonfire_runtime::protocol::frames::LocalGpu;
 use probe::Probe;
 
-pub use found::{Found, current_variables};
+pub use discovery::{Found, current_variables};
 pub use monitor::{Answer, GpuMonitor, Reading};
 pub use nvidia::library::reload as reload_library;
 pub use task::{TASK_ARGUMENT, task_main};
@@ -41,7 +41,8 @@ pub enum Gpus {
     /// All GPUs that the drivers report and this process may use.
     #[default]
     Auto,
-    /// Only these: a number or name as in `CUDA_VISIBLE_DEVICES`, or a name in the fleet such as `rocm:0`.
+    /// Only these: a number or name as in `CUDA_VISIBLE_DEVICES`, or a name in the fleet such as
+    /// `rocm:0`.
     These(Vec<String>),
 }
 
@@ -120,7 +121,8 @@ impl Gpu {
         }
     }
 
-    /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` means this GPU: by its number, or by the start of its UUID.
+    /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` means this GPU: by its number, or
+    /// by the start of its UUID.
     fn has_name(&self, name: &str) -> bool {
         let (number, uuid) = self.card.clone().unzip();
         let is_start = |uuid: &String| name.contains('-') && uuid.starts_with(name);
@@ -131,7 +133,8 @@ impl Gpu {
     }
 }
 
-/// Finds the GPUs of this worker, and tests them for built-in models. `folder`: for compiled kernels.
+/// Finds the GPUs of this worker, and tests them for built-in models. `folder`: for compiled
+/// kernels.
 ///
 /// # Errors
 /// The configuration names a GPU that the driver does not have.
@@ -200,7 +203,8 @@ fn visible(all: Vec<Gpu>, variable: impl Fn(&str) -> Option<String>) -> Vec<Gpu>
     }
 }
 
-/// The GPUs that a list names, in its order. As in CUDA, the list ends at the first name without a GPU.
+/// The GPUs that a list names, in its order. As in CUDA, the list ends at the first name without a
+/// GPU.
 fn select(mut all: Vec<Gpu>, list: Option<String>) -> Vec<Gpu> {
     let Some(list) = list else {
         return all;
@@ -273,7 +277,8 @@ pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
     let ids: Vec<&str> = devices.iter().filter_map(gpu).map(|g| &*g.id).collect();
     let numbers: Vec<String> = (0..ids.len()).map(|number| number.to_string()).collect();
     let variables = if !all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
-        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest one.
+        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest
+        // one.
         vec![
             (CUDA_VISIBLE, ids.join(",")),
             ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
@@ -382,8 +387,8 @@ mod tests {
             ("gpu", "MIG 1g, MIG 2g"),
             ("device.cuda:1g.model", "MIG 1g"),
             ("device.cuda:2g.model", "MIG 2g"),
-        ];
-        let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        ]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(labels(&slices), BTreeMap::from(expected));
     }
 
@@ -391,9 +396,9 @@ mod tests {
     fn programs_see_only_their_gpus() {
         let shown = |devices: &[&str], kind: &str| {
             let variables = variables(devices, &three(kind)).into_iter();
-            let visible = variables.filter(|(name, _)| name.ends_with("_VISIBLE_DEVICES"));
-            let visible =
-                visible.map(|(name, value)| format!("{}={value}", &name[..name.len() - 16]));
+            let visible = variables
+                .filter(|(name, _)| name.ends_with("_VISIBLE_DEVICES"))
+                .map(|(name, value)| format!("{}={value}", &name[..name.len() - 16]));
             visible.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(shown(&["cuda:1", "cuda:2"], "cuda"), "CUDA=GPU-1a,GPU-2a");

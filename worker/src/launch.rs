@@ -46,8 +46,9 @@ impl Launch {
         command
             .arg0("bonfire")
             .args(&self.args)
-            // By default, glibc returns the memory of large tensors to the system and allocates it again in each step. With these settings
-            // it keeps the memory, and the executor returns it between trials.
+            // By default, glibc returns the memory of large tensors to the system and allocates it
+            // again in each step. With these settings it keeps the memory, and the executor returns
+            // it between trials.
             .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
             .env("MALLOC_MMAP_MAX_", "0")
             .env(THREADS_VARIABLE, self.threads.to_string())
@@ -60,15 +61,19 @@ impl Launch {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
-        // glibc then asks for huge pages, and grows the heap by whole ones. With pages of 4 KiB they have 2 MiB, but with the 16 or 64 KiB
-        // of some systems on ARM they have 32 or 512 MiB, which would count against `resources.memory`.
+
+        // glibc then asks for huge pages, and grows the heap by whole ones. With pages of 4 KiB
+        // they have 2 MiB, but with the 16 or 64 KiB of some systems on ARM they have 32 or 512
+        // MiB, which would count against `resources.memory`.
         if sysconf(SysconfVar::PAGE_SIZE) == Ok(Some(4_096)) {
             command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         }
+
         if bonfire_engine::HAS_GPU && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
             // If it is not set, graphics drivers print a warning for each trial.
             command.env("XDG_RUNTIME_DIR", std::env::temp_dir());
         }
+
         command
     }
 }

@@ -1,4 +1,5 @@
-//! Measures the cost of a search: one suggestion by TPE and taking in its result, in process, after many finished trials.
+//! Measures the cost of a search: one suggestion by TPE and taking in its result, in process, after
+//! many finished trials.
 
 use std::time::Instant;
 
@@ -13,8 +14,9 @@ use crate::footprint::resident_bytes;
 use crate::pairs::{measure, median};
 use crate::row::Row;
 
-/// H2: ten real parameters, compared with Optuna's TPE; both take in the results of their suggestions. Also how the time grows with the
-/// number of trials, for TPE and for the Gaussian process.
+/// H2: ten real parameters, compared with Optuna's TPE; both take in the results of their
+/// suggestions. Also how the time grows with the number of trials, for TPE and for the Gaussian
+/// process.
 ///
 /// # Errors
 /// The space is refused, the search ends, or Optuna fails.
@@ -43,7 +45,8 @@ pub fn ask(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The median time in milliseconds for a suggestion and its result, after so many finished random trials.
+/// The median time in milliseconds for a suggestion and its result, after so many finished random
+/// trials.
 ///
 /// - `asks`: the number of suggestions.
 fn ask_tell_ms(kind: SamplerKind, space: &Space, finished: u32, asks: u32) -> anyhow::Result<f64> {

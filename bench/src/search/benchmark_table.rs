@@ -1,4 +1,5 @@
-//! Benchmark tables, which have the result of each configuration. `bench/peers/write_tables.py` writes them from a Python package.
+//! Benchmark tables, which have the result of each configuration. `bench/peers/write_tables.py`
+//! writes them from a Python package.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! H5: compares the scheduler `auto` with other schedulers and with Optuna's pruners, on learning curves of real networks.
+//! H5: compares the scheduler `auto` with other schedulers and with Optuna's pruners, on learning
+//! curves of real networks.
 
 use std::path::Path;
 
@@ -31,8 +32,9 @@ struct Method {
     regrets: Vec<[f64; TRAININGS.len()]>,
 }
 
-/// H5: mean normalised regret after the epochs of 5, 10 and 30 full trainings on one worker. For each pair, bonfire searches each table
-/// with three seeds, and Optuna with one. There are no rows if [`FOLDER`] is not set.
+/// H5: mean normalised regret after the epochs of 5, 10 and 30 full trainings on one worker. For
+/// each pair, bonfire searches each table with three seeds, and Optuna with one. There are no rows
+/// if [`FOLDER`] is not set.
 ///
 /// # Errors
 /// The folder has no model, or a run fails.
@@ -43,6 +45,7 @@ pub fn regret(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         );
         return Ok(Vec::new());
     };
+
     let model = Path::new(&folder).join("model.onnx");
     ensure!(
         model.is_file(),
@@ -56,11 +59,13 @@ pub fn regret(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let text = output(writer.command().arg(&model).arg(&kept))?;
     let tables: Vec<BenchmarkTable> = serde_json::from_str(&text)?;
     std::fs::write(kept.join("tables.json"), text)?;
+
     let mut methods = Vec::new();
     for scheduler in SCHEDULERS {
         eprintln!("  bonfire searches with {scheduler}");
         methods.push(with_bonfire(&tables, scheduler, 3 * settings.pairs)?);
     }
+
     let script = Script::new(python, "optuna_pruners.py");
     for pruner in PRUNERS {
         methods.push(with_optuna(
@@ -71,6 +76,7 @@ pub fn regret(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             settings.pairs,
         )?);
     }
+
     Ok((0..TRAININGS.len())
         .flat_map(|budget| rows(&methods, budget))
         .collect())
@@ -84,7 +90,8 @@ fn with_bonfire(tables: &[BenchmarkTable], scheduler: &str, seeds: u32) -> anyho
     let seconds = TRAININGS[TRAININGS.len() - 1] * EPOCHS + 1;
     let search =
         format!("scheduler: {{ kind: {scheduler}{max} }}\n  limit: {{ time: {seconds}s }}");
-    // Each table has other seeds, because all tables have the same space, and similar configurations are good in them.
+    // Each table has other seeds, because all tables have the same space, and similar
+    // configurations are good in them.
     let runs = (0..tables.len() as u32 * seeds).into_par_iter();
     let regrets = runs.map(|seed| {
         let table = &tables[(seed / seeds) as usize];
@@ -116,8 +123,11 @@ fn with_optuna(
     seeds: u32,
 ) -> anyhow::Result<Method> {
     let path = kept.join(format!("runs-{pruner}-{seeds}.json"));
-    let sources = tables.iter().map(|table| table.path.as_path());
-    let sources: Vec<&Path> = sources.chain([script.path.as_path()]).collect();
+    let sources: Vec<&Path> = tables
+        .iter()
+        .map(|table| table.path.as_path())
+        .chain([script.path.as_path()])
+        .collect();
     let runs = cached(&path, &sources, || {
         eprintln!("  Optuna searches with {pruner}; its results are kept for the next time");
         let description = kept.join("tables.json").display().to_string();
@@ -150,8 +160,11 @@ fn rows(methods: &[Method], budget: usize) -> Vec<Row> {
         Row::mean(name, "normalised regret", &regrets)
     };
     let mut rows: Vec<Row> = methods.iter().map(row).collect();
-    let others = methods.iter().zip(&rows).skip(1);
-    let others = others.map(|(method, row)| (method, row.value));
+    let others = methods
+        .iter()
+        .zip(&rows)
+        .skip(1)
+        .map(|(method, row)| (method, row.value));
     if let Some((best, regret)) = others.min_by(|(_, a), (_, b)| a.total_cmp(b)) {
         rows[0] = rows[0].clone().beside(&best.name, regret);
     }
@@ -171,19 +184,21 @@ mod tests {
 
     #[test]
     fn values_after_the_budget_do_not_count() {
-        let bests = [(2.0, 0.5), (10.2, 0.6), (11.0, 0.9)];
-        let bests = bests.map(|(seconds, value)| BestAt { seconds, value });
+        let bests = [(2.0, 0.5), (10.2, 0.6), (11.0, 0.9)]
+            .map(|(seconds, value)| BestAt { seconds, value });
         let found = [1, 10, 11].map(|epochs| best_within(&bests, epochs));
         assert_eq!(found, [None, Some(0.6), Some(0.9)]);
     }
 
     #[test]
     fn the_first_method_is_compared_with_the_best_other_one() {
-        let methods = [("a", 0.0, 0.5), ("b", 1.0, 1.0), ("c", 0.5, 0.5)];
-        let methods = methods.map(|(name, first, second)| Method {
-            name: name.to_owned(),
-            regrets: vec![[first; 3], [second; 3]],
-        });
+        let methods =
+            [("a", 0.0, 0.5), ("b", 1.0, 1.0), ("c", 0.5, 0.5)].map(|(name, first, second)| {
+                Method {
+                    name: name.to_owned(),
+                    regrets: vec![[first; 3], [second; 3]],
+                }
+            });
         let rows = rows(&methods, 1);
         let name = "H5 mean regret after 10 trainings, a (standard error 0.250)";
         assert_eq!((rows.len(), rows[0].name.as_str()), (3, name));

@@ -25,8 +25,8 @@ const SAMPLERS: [(&str, &str); 3] = [
 /// The runs of a sampler by table: for each seed, the best value at each of [`CHECKPOINT_TRIALS`].
 pub(super) type Runs = BTreeMap<String, Vec<[f64; CHECKPOINT_TRIALS.len()]>>;
 
-/// H1: mean normalised regret at 50, 100 and 200 trials, compared with the best sampler of Optuna. For each pair, bonfire searches with
-/// three seeds, and Optuna, which takes longer, with one.
+/// H1: mean normalised regret at 50, 100 and 200 trials, compared with the best sampler of Optuna.
+/// For each pair, bonfire searches with three seeds, and Optuna, which takes longer, with one.
 ///
 /// # Errors
 /// A run fails.
@@ -46,10 +46,10 @@ pub fn regret(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let row = |(checkpoint, trials)| {
         let name = format!("H1 mean regret at {trials} trials");
         let row = Row::mean(name, "normalised regret", &regrets(&ours, trials)?);
-        let theirs = optuna
+        let theirs: Vec<(&str, f64)> = optuna
             .iter()
-            .map(|(name, runs)| Ok((*name, mean_regret(tables, runs, checkpoint)?)));
-        let theirs: Vec<(&str, f64)> = theirs.collect::<anyhow::Result<_>>()?;
+            .map(|(name, runs)| Ok((*name, mean_regret(tables, runs, checkpoint)?)))
+            .collect::<anyhow::Result<_>>()?;
         let best = theirs.into_iter().min_by(|(_, a), (_, b)| a.total_cmp(b));
         Ok(match best {
             Some((name, regret)) => row.beside(name, regret),
@@ -59,8 +59,8 @@ pub fn regret(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     CHECKPOINT_TRIALS.into_iter().enumerate().map(row).collect()
 }
 
-/// Searches all tables with a sampler of Optuna. This takes long and does not depend on bonfire, so the runs are kept in Optuna's
-/// environment, which is deleted when its versions change.
+/// Searches all tables with a sampler of Optuna. This takes long and does not depend on bonfire, so
+/// the runs are kept in Optuna's environment, which is deleted when its versions change.
 fn search(script: &Script, tables: &Path, sampler: &str, seeds: u32) -> anyhow::Result<Runs> {
     let path = script
         .python
@@ -78,7 +78,8 @@ fn search(script: &Script, tables: &Path, sampler: &str, seeds: u32) -> anyhow::
     })
 }
 
-/// The runs in the file at `path`. Computes and stores them if the file is missing, or older than one of its `sources`.
+/// The runs in the file at `path`. Computes and stores them if the file is missing, or older than
+/// one of its `sources`.
 pub(super) fn cached(
     path: &Path,
     sources: &[&Path],

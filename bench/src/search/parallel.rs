@@ -10,8 +10,8 @@ use crate::row::Row;
 pub(super) const LARGE: (u32, u32) = (512, 4_096);
 pub(super) const ASHA: &str = "scheduler: { kind: asha, min: 1, max: 81, eta: 3 }";
 
-/// H4: mean normalised regret of 8 and 64 workers, compared with one worker that runs as many trials, with one pair per seed. Then how busy
-/// ASHA keeps 512 workers.
+/// H4: mean normalised regret of 8 and 64 workers, compared with one worker that runs as many
+/// trials, with one pair per seed. Then how busy ASHA keeps 512 workers.
 ///
 /// # Errors
 /// A run fails.
@@ -28,6 +28,7 @@ pub fn parallel(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         let row = Row::mean(name, "normalised regret", &regrets_of(workers)?);
         rows.push(row.beside("one worker", mean(&regrets_of(1)?)));
     }
+
     let (workers, trials) = LARGE;
     let seeds = settings.pairs.div_ceil(5);
     let busy = |name: String, runs: &[RunResult<'_>]| {
@@ -35,6 +36,7 @@ pub fn parallel(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         Row::mean(name, "share", &shares.collect::<Vec<_>>())
     };
     let name = format!("share of {workers} workers that ASHA keeps busy");
+
     // In a quarter of a configuration's mean time, thousands of trials reach the first rung.
     let quarter = |table: &BenchmarkTable| {
         let quarter_s = (table.cost_s / 4.0).ceil();
@@ -43,6 +45,7 @@ pub fn parallel(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let runs = run_seeds(tables, seeds, workers, quarter)?;
     let early = format!("H4 {name} while configurations are left");
     rows.push(busy(early, &runs));
+
     // At the end, workers wait for the last trials on the top rung.
     let whole = |_: &BenchmarkTable| format!("{ASHA}\n  limit: {{ trials: {trials} }}");
     let runs = run_seeds(tables, seeds, workers, whole)?;

@@ -13,7 +13,8 @@ pub struct RunResult<'a> {
     pub document: SimDocument,
 }
 
-/// Searches each table with each seed from 1 to `seeds`, as many at a time as there are cores. The results are in this order.
+/// Searches each table with each seed from 1 to `seeds`, as many at a time as there are cores. The
+/// results are in this order.
 ///
 /// - `search`: the lines of the spec for a table's search, such as its limit.
 ///
@@ -25,10 +26,10 @@ pub fn run_seeds(
     workers: u32,
     search: impl Fn(&BenchmarkTable) -> String + Sync,
 ) -> anyhow::Result<Vec<RunResult<'_>>> {
-    let runs = tables
+    let runs: Vec<(&BenchmarkTable, u32)> = tables
         .iter()
-        .flat_map(|table| (1..=seeds).map(move |seed| (table, seed)));
-    let runs: Vec<(&BenchmarkTable, u32)> = runs.collect();
+        .flat_map(|table| (1..=seeds).map(move |seed| (table, seed)))
+        .collect();
     let results = runs.into_par_iter().map(|(table, seed)| {
         let document = simulate(table, &table.spec("auto", seed, &search(table)), workers)?;
         Ok(RunResult { table, document })
@@ -52,7 +53,8 @@ pub fn simulate(table: &BenchmarkTable, spec: &str, workers: u32) -> anyhow::Res
     Ok(serde_json::from_str(&output(&mut command)?)?)
 }
 
-/// The regret of each run after `trials` finished trials, or after the last one if its space was exhausted earlier.
+/// The regret of each run after `trials` finished trials, or after the last one if its space was
+/// exhausted earlier.
 ///
 /// # Errors
 /// A run has no value.

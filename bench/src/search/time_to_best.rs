@@ -21,12 +21,14 @@ const RUNGS: Rungs = Rungs {
 /// Within 1 % of the distance between the optimum and the median configuration.
 const REGRET_MAX: f64 = 0.01;
 
-/// H4t: virtual seconds until a value within 1 % of the best is seen, with one pair per table and seed: ASHA with `auto`, and our
-/// synchronous Hyperband with random suggestions and as many configurations. A search that never gets there counts as infinitely late. A
-/// pair in which neither search gets there is left out.
+/// H4t: virtual seconds until a value within 1 % of the best is seen, with one pair per table and
+/// seed: ASHA with `auto`, and our synchronous Hyperband with random suggestions and as many
+/// configurations. A search that never gets there counts as infinitely late. A pair in which
+/// neither search gets there is left out.
 ///
-/// Hyperband starts four of its five brackets above ASHA's first rung, so this compares more than waiting. The curves are synthetic and
-/// cross each other, so both searches stop some good trials early.
+/// Hyperband starts four of its five brackets above ASHA's first rung, so this compares more than
+/// waiting. The curves are synthetic and cross each other, so both searches stop some good trials
+/// early.
 ///
 /// # Errors
 /// A run fails.
@@ -59,7 +61,8 @@ pub fn time_to_best(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     Ok(vec![Row::compared(name, "s", peer, &found)])
 }
 
-/// When a search first had a value within [`REGRET_MAX`] of the optimum. Infinite if it never had one.
+/// When a search first had a value within [`REGRET_MAX`] of the optimum. Infinite if it never had
+/// one.
 fn seconds_to_best(table: &BenchmarkTable, bests: &[BestAt]) -> f64 {
     let mut bests = bests.iter();
     let near = bests.find(|best| table.regret(best.value) <= REGRET_MAX);

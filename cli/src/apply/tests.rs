@@ -160,6 +160,7 @@ fn all_problems_of_a_feature_view_are_reported() {
             "6:14: incremental: a feature view cannot be incremental",
         ],
     );
+
     for (rest, expected) in [
         (
             "sql: select 1\ndataset: b",

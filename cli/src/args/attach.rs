@@ -33,7 +33,8 @@ pub struct Exec {
 pub struct Forward {
     /// A running trial of yours, such as train-k2f/0 or last/0
     pub trial: String,
-    /// The port on which the trial listens, optionally after another one for this machine; 0 selects a free local port
+    /// The port on which the trial listens, optionally after another one for this machine; 0
+    /// selects a free local port
     #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     pub ports: (u16, u16),
 }

@@ -46,10 +46,11 @@ pub enum CheckpointCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct NamedCheckpoint {
-    /// SWEEP/NUMBER@STEP, or SWEEP/NUMBER for the latest checkpoint of that trial; `last` is the newest trial. With --best: a trial or a
-    /// sweep; `last` is then the newest sweep
+    /// SWEEP/NUMBER@STEP, or SWEEP/NUMBER for the latest checkpoint of that trial; `last` is the
+    /// newest trial. With --best: a trial or a sweep; `last` is then the newest sweep
     pub checkpoint: String,
-    /// Use the best checkpoint of the trial instead of the latest one; for a sweep, that of its best trial
+    /// Use the best checkpoint of the trial instead of the latest one; for a sweep, that of its
+    /// best trial
     #[arg(long)]
     pub best: bool,
 }
@@ -58,13 +59,15 @@ pub struct NamedCheckpoint {
 pub struct ExportWeights {
     #[command(flatten)]
     pub of: NamedCheckpoint,
-    /// Output file, such as model.safetensors. The inputs and outputs are described in model.json, which a later export to model.onnx
-    /// replaces. For a checkpoint of your own program: a file, or a new folder
+    /// Output file, such as model.safetensors. The inputs and outputs are described in model.json,
+    /// which a later export to model.onnx replaces. For a checkpoint of your own program: a file,
+    /// or a new folder
     pub file: PathBuf,
     /// Format for a built-in model; a program's checkpoint is written as it was saved
     #[arg(long, value_enum, default_value_t)]
     pub format: WeightsFormat,
-    /// For a checkpoint of your own program: write a folder that also has the files of the further patterns of checkpoint.files
+    /// For a checkpoint of your own program: write a folder that also has the files of the further
+    /// patterns of checkpoint.files
     #[arg(long)]
     pub all: bool,
 }

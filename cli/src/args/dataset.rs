@@ -53,13 +53,16 @@ pub enum DatasetCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct AddFiles {
-    /// A CSV, TSV, Parquet, JSON, Excel or text file, a folder, a quoted pattern such as 'data/**/*.csv', or an address that begins with
-    /// https, s3, gs, az, postgres, mysql, sqlite, nats or kafka
+    /// A CSV, TSV, Parquet, JSON, Excel or text file, a folder, a quoted pattern such as
+    /// 'data/**/*.csv', or an address that begins with https, s3, gs, az, postgres, mysql, sqlite,
+    /// nats or kafka
     pub source: PathBuf,
-    /// Store the files of a folder or bucket unchanged, for your own programs, instead of reading rows from them
+    /// Store the files of a folder or bucket unchanged, for your own programs, instead of reading
+    /// rows from them
     #[arg(long, conflicts_with_all = ["table", "query", "incremental", "unreadable_max", "types", "ReadingArgs"])]
     pub as_files: bool,
-    /// With --as-files: store no copy, and let workers read the files in their bucket or on their shared disk
+    /// With --as-files: store no copy, and let workers read the files in their bucket or on their
+    /// shared disk
     #[arg(long, requires = "as_files")]
     pub in_place: bool,
     /// Table to read from a database
@@ -71,10 +74,12 @@ pub struct AddFiles {
     /// Let later updates read only new rows (PostgreSQL tables only)
     #[arg(long)]
     pub incremental: bool,
-    /// Name of the dataset [default: name of the file without its extension, or of the table, stream or topic]
+    /// Name of the dataset [default: name of the file without its extension, or of the table,
+    /// stream or topic]
     #[arg(long)]
     pub name: Option<String>,
-    /// Share of rows that may be unreadable, such as 0.01; they go to the dataset NAME.unreadable [default: 0]
+    /// Share of rows that may be unreadable, such as 0.01; they go to the dataset NAME.unreadable
+    /// [default: 0]
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     pub unreadable_max: Option<f64>,
     /// Set a column's type: numeric, categorical, text or image; may be repeated
@@ -91,7 +96,8 @@ pub struct UpdateDataset {
     /// Read all rows again, not only new ones; rows that were deleted in the source are removed
     #[arg(long)]
     pub all: bool,
-    /// Read the stored source if it has this digest, even if somebody else has named it; otherwise show the source and its digest
+    /// Read the stored source if it has this digest, even if somebody else has named it; otherwise
+    /// show the source and its digest
     #[arg(long, value_name = "DIGEST")]
     pub accept: Option<String>,
     /// Run the stored command if it is the one that the last update on this machine has shown
@@ -119,7 +125,8 @@ pub struct ReadingArgs {
     /// Number of lines above the header, including empty ones
     #[arg(long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub skip: Option<u32>,
-    /// Text that stands for a missing value; replaces the usual ones, such as NA and null; may be repeated
+    /// Text that stands for a missing value; replaces the usual ones, such as NA and null; may be
+    /// repeated
     #[arg(long = "null-value", value_name = "TEXT")]
     pub null_values: Vec<String>,
     /// Delimiter of CSV files: , ; | : ^ ~ tab, or space for any number of blanks

@@ -21,7 +21,8 @@ pub enum DeploymentCommand {
         /// Name of the deployment
         name: String,
     },
-    /// Run the sweep in monitor.on_drift.run on the newest data now, and roll out its best model if that is better
+    /// Run the sweep in monitor.on_drift.run on the newest data now, and roll out its best model if
+    /// that is better
     #[command(after_help = "Example:\n  bonfire deployment retrain digits")]
     Retrain {
         /// Name of the deployment

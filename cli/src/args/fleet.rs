@@ -26,7 +26,8 @@ pub enum FleetCommand {
     /// Let the trials of a worker or a GPU finish, and start no new ones there until it is resumed
     #[command(after_help = "Example:\n  bonfire fleet close node7 --gpu 3 --reason 'ECC errors'")]
     Close(SetAside),
-    /// Like close, but the running trials save and continue on other workers. Names those that lose work
+    /// Like close, but the running trials save and continue on other workers. Names those that lose
+    /// work
     #[command(after_help = "Example:\n  bonfire fleet drain node7-0412 --wait")]
     Drain {
         #[command(flatten)]
@@ -35,7 +36,8 @@ pub enum FleetCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Let a worker or a GPU run trials again after it was closed, drained or quarantined; or end the pause of a pool
+    /// Let a worker or a GPU run trials again after it was closed, drained or quarantined; or end
+    /// the pause of a pool
     #[command(after_help = "Example:\n  bonfire fleet resume node7-0412")]
     Resume {
         /// Worker: its name, a unique prefix, or its id. Or the name of a pool
@@ -78,7 +80,8 @@ impl ByUser {
 pub struct Queue {
     #[command(flatten)]
     pub by: ByUser,
-    /// Show only the GPU hours and their mean load in these days (UTC): last-month, this-month, today, 30d, 2026-12, or FIRST..LAST
+    /// Show only the GPU hours and their mean load in these days (UTC): last-month, this-month,
+    /// today, 30d, 2026-12, or FIRST..LAST
     #[arg(long, value_name = "PERIOD")]
     pub period: Option<String>,
     /// Print the hours of the period as CSV

@@ -23,7 +23,8 @@ pub fn parse() -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// Whether the arguments have `-o jsonl`. For those that clap refuses: it stops at the first mistake, and returns nothing.
+/// Whether the arguments have `-o jsonl`. For those that clap refuses: it stops at the first
+/// mistake, and returns nothing.
 pub fn asks_for_json_lines(arguments: impl Iterator<Item = OsString>) -> bool {
     let options: Vec<OsString> = arguments.take_while(|word| word != "--").collect();
     let is_joined = |word: &OsString| {
@@ -36,7 +37,8 @@ pub fn asks_for_json_lines(arguments: impl Iterator<Item = OsString>) -> bool {
     options.iter().any(is_joined) || options.windows(2).any(is_pair)
 }
 
-/// Each command has hidden copies of the general options, which clap uses instead of the visible ones.
+/// Each command has hidden copies of the general options, which clap uses instead of the visible
+/// ones.
 fn command() -> Command {
     let command = with_groups(Cli::command(), MAIN)
         .mut_subcommand("trial", |trial| with_groups(trial, TRIAL));

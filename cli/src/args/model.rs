@@ -7,10 +7,11 @@ use clap::{Args, Subcommand};
 
 #[derive(Clone, Debug, Args)]
 pub struct Predict {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
-    /// NAME@VERSION), or an exported file
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
-    /// File with the rows, in any format that datasets support, such as CSV; or an image, or a folder of images
+    /// File with the rows, in any format that datasets support, such as CSV; or an image, or a
+    /// folder of images
     pub file: PathBuf,
     /// File for the predictions: .csv, .jsonl or .parquet [default: print them]
     pub to: Option<PathBuf>,
@@ -23,7 +24,8 @@ pub struct Predict {
     /// CSV: put ' before each text that a spreadsheet would compute as a formula
     #[arg(long)]
     pub escape_formulas: bool,
-    /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
+    /// Two classes: predict the positive one if it has at least this probability, such as 0.2;
+    /// best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
 }
@@ -40,23 +42,24 @@ fn parse_threshold(text: &str) -> Result<Threshold, String> {
 
 #[derive(Clone, Debug, Args)]
 pub struct Evaluate {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
-    /// NAME@VERSION), or an exported file
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
     /// File with labelled rows, or a folder with a folder of images for each class
     pub file: PathBuf,
     /// Also write a report as a web page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
+    /// Two classes: predict the positive one if it has at least this probability, such as 0.2;
+    /// best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Explain {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
-    /// NAME@VERSION), or an exported file
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
     /// File with labelled rows [default: the model's validation rows]
     pub file: Option<PathBuf>,
@@ -64,8 +67,8 @@ pub struct Explain {
 
 #[derive(Clone, Debug, Args)]
 pub struct Serve {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
-    /// NAME@VERSION), or an exported file
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
     /// Address to listen on
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8000")]
@@ -79,13 +82,15 @@ pub struct Serve {
     /// Name of the model in the HTTP API [default: name of the registered model, sweep or file]
     #[arg(long, allow_hyphen_values = true)]
     pub name: Option<String>,
-    /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
+    /// Two classes: predict the positive one if it has at least this probability, such as 0.2;
+    /// best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
     /// The deployment of this server; set by the fleet
     #[arg(long, hide = true)]
     pub deployment: Option<String>,
-    /// Only ask the server at --listen whether it is ready; for health checks in images, which have no curl
+    /// Only ask the server at --listen whether it is ready; for health checks in images, which have
+    /// no curl
     #[arg(long, hide = true)]
     pub health_check: bool,
 }
@@ -144,14 +149,16 @@ pub struct Register {
     pub trial: String,
     /// Name of the registered model; created if it does not exist
     pub name: String,
-    /// For your own program: take serve.command, setup and the files from this spec, as they are now
+    /// For your own program: take serve.command, setup and the files from this spec, as they are
+    /// now
     #[arg(long, value_name = "FILE")]
     pub spec: Option<PathBuf>,
     /// Point this alias to the new version
     #[arg(long, value_name = "ALIAS")]
     pub alias: Option<String>,
-    /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows.
-    /// It is stored with the version, for its predictions and servers
+    /// Two classes: predict the positive one if it has at least this probability, such as 0.2;
+    /// best-f1 chooses it on the validation rows. It is stored with the version, for its
+    /// predictions and servers
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
 }
@@ -170,13 +177,14 @@ pub struct MonitorModel {
 
 #[derive(Clone, Debug, Args)]
 pub struct Package {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
-    /// NAME@VERSION), or an exported file
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
     /// New folder for the image (OCI layout)
     #[arg(value_name = "FOLDER")]
     pub image: PathBuf,
-    /// Image name for the manifests, such as registry.example/digits:7; you push the image to this name yourself
+    /// Image name for the manifests, such as registry.example/digits:7; you push the image to this
+    /// name yourself
     #[arg(long, value_name = "IMAGE")]
     pub name: Option<String>,
     /// Also write manifests for Kubernetes to this file
@@ -196,7 +204,8 @@ pub struct AliasModel {
     pub model: String,
     /// Alias to set, such as production
     pub alias: String,
-    /// Change the alias only if it currently points to this version; 0: only if the alias does not exist yet
+    /// Change the alias only if it currently points to this version; 0: only if the alias does not
+    /// exist yet
     #[arg(long, value_name = "VERSION")]
     pub expect: Option<i64>,
 }
@@ -211,13 +220,15 @@ pub struct Deploy {
     /// Alias of the served version; points to the new version at the end
     #[arg(long, value_name = "ALIAS", default_value = "production")]
     pub alias: String,
-    /// Shadow mode: clients get only predictions of the old version; --canary is the share of requests for which both versions are compared
+    /// Shadow mode: clients get only predictions of the old version; --canary is the share of
+    /// requests for which both versions are compared
     #[arg(long)]
     pub shadow: bool,
     /// Return to the old version if more than this share of the predictions differs
     #[arg(long, value_name = "SHARE", value_parser = percent, default_value = "10%")]
     pub differ: u8,
-    /// For little traffic: also end a step after this time, such as 1h, if the new version does not look worse [default: wait for proof]
+    /// For little traffic: also end a step after this time, such as 1h, if the new version does not
+    /// look worse [default: wait for proof]
     #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
     pub step_time: Option<std::time::Duration>,
 }

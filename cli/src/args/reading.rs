@@ -1,4 +1,5 @@
-//! Which commands only read a fleet. These leave a store to its owner, and may ignore `--data`. Each other command counts as a change.
+//! Which commands only read a fleet. These leave a store to its owner, and may ignore `--data`.
+//! Each other command counts as a change.
 
 use super::{
     ArtifactCommand, CheckpointCommand as Checkpoint, Command, DatasetCommand as Dataset,

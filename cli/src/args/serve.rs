@@ -33,7 +33,8 @@ pub enum CoordinatorCommand {
     Restore {
         /// Backup file
         file: PathBuf,
-        /// Copy datasets and checkpoints to this object storage, such as s3://bucket/fleet, and use it from now on
+        /// Copy datasets and checkpoints to this object storage, such as s3://bucket/fleet, and use
+        /// it from now on
         #[arg(long, value_name = "ADDRESS", value_parser = bonfire_coordinator::parse_store_address)]
         store: Option<String>,
     },
@@ -47,7 +48,8 @@ pub struct Coordinator {
     /// Configuration file (TOML); flags override it
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// IP address to listen on, also as IP:PORT; 0.0.0.0 also accepts other machines [default: 127.0.0.1]
+    /// IP address to listen on, also as IP:PORT; 0.0.0.0 also accepts other machines [default:
+    /// 127.0.0.1]
     #[arg(long, value_name = "IP", value_parser = parse_listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,
     /// Port; 0 selects a free port [default: 7400]
@@ -59,12 +61,13 @@ pub struct Coordinator {
     /// All coordinators of the fleet, including this one: HOST:PORT,HOST:PORT,HOST:PORT
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
     pub join: Vec<String>,
-    /// With --join, after the loss of most coordinators or after a restore: continue the fleet from this data directory alone. Use this
-    /// flag only once
+    /// With --join, after the loss of most coordinators or after a restore: continue the fleet from
+    /// this data directory alone. Use this flag only once
     #[arg(long)]
     pub anew: bool,
-    /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m [default: 2m; 10m if half of the
-    /// workers are silent; 5s after the death of a worker's process]
+    /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m
+    /// [default: 2m; 10m if half of the workers are silent; 5s after the death of a worker's
+    /// process]
     #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
     pub worker_timeout: Option<std::time::Duration>,
 }
@@ -84,7 +87,8 @@ fn parse_listen(text: &str) -> Result<(IpAddr, Option<u16>), String> {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum WorkerCommand {
-    /// Test this machine's GPUs with built-in models: compare with the CPU, resume from a checkpoint, and measure the speed
+    /// Test this machine's GPUs with built-in models: compare with the CPU, resume from a
+    /// checkpoint, and measure the speed
     #[command(
         after_help = "Examples:\n  bonfire worker check\n  bonfire worker check --speed --gpus 0 -o json"
     )]
@@ -92,7 +96,8 @@ pub enum WorkerCommand {
         /// GPUs to test: auto, or numbers such as 0,1
         #[arg(long, value_name = "LIST", value_parser = parse_gpus, default_value = "auto")]
         gpus: Gpus,
-        /// Also train ResNet-50 and BERT-base with random weights: measure their speed, and compare a step with the CPU
+        /// Also train ResNet-50 and BERT-base with random weights: measure their speed, and compare
+        /// a step with the CPU
         #[arg(long)]
         speed: bool,
     },
@@ -106,8 +111,8 @@ pub struct Worker {
     /// Configuration file (TOML); flags override it
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Number of slots. A trial takes one slot, or resources.slots; each slot gets an equal share of the cores [default: auto, one per
-    /// hardware thread]
+    /// Number of slots. A trial takes one slot, or resources.slots; each slot gets an equal share
+    /// of the cores [default: auto, one per hardware thread]
     #[arg(long, value_name = "N|auto", value_parser = parse_slots)]
     pub slots: Option<Slots>,
     /// Labels that a spec can require, separated by commas: zone=a,disk=ssd
@@ -119,23 +124,27 @@ pub struct Worker {
     /// Train only built-in models, and do not run users' programs
     #[arg(long)]
     pub no_programs: bool,
-    /// Run each program under the Unix account of its user's token, and none for other tokens. The worker must run as root
+    /// Run each program under the Unix account of its user's token, and none for other tokens. The
+    /// worker must run as root
     #[arg(long)]
     pub accounts: bool,
-    /// Folders that have the same path on users' machines, for run --here, separated by commas: /home,/data
+    /// Folders that have the same path on users' machines, for run --here, separated by commas:
+    /// /home,/data
     #[arg(long, value_name = "FOLDERS", value_delimiter = ',')]
     pub shared: Vec<PathBuf>,
-    /// Address at which other workers reach this one, for trials on several workers [default: detected]
+    /// Address at which other workers reach this one, for trials on several workers [default:
+    /// detected]
     #[arg(long, value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     pub address: Option<String>,
-    /// Ports for trials on several workers and for servers of deployments, such as 7500-7599, for firewalls [default: any free port]
+    /// Ports for trials on several workers and for servers of deployments, such as 7500-7599, for
+    /// firewalls [default: any free port]
     #[arg(long, value_name = "FIRST-LAST")]
     pub ports: Option<bonfire_launch::ports::PortRange>,
     /// Name of the worker [default: the host name and four digits]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,
-    /// Shell command that checks this machine, such as 'mountpoint /data': at the start, from time to time, and after a failure. While it
-    /// fails, the worker takes no trials
+    /// Shell command that checks this machine, such as 'mountpoint /data': at the start, from time
+    /// to time, and after a failure. While it fails, the worker takes no trials
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     pub check: Option<String>,
     /// Time between two checks [default: 5m]

@@ -15,7 +15,8 @@ const MTBF_MS_MIN: u64 = 1_000;
 pub struct Sim {
     #[command(flatten)]
     pub spec: SpecArgs,
-    /// Table of known results: one row per configuration, one column per parameter (.parquet, .csv or .json)
+    /// Table of known results: one row per configuration, one column per parameter (.parquet, .csv
+    /// or .json)
     #[arg(long, value_name = "FILE")]
     pub table: PathBuf,
     /// Column with the final value of the objective
@@ -24,7 +25,8 @@ pub struct Sim {
     /// Column with the training time in seconds
     #[arg(long, value_name = "COLUMN", default_value = "train_time")]
     pub cost: String,
-    /// Column with learning curves, as lists (.parquet or .json only) [default: synthetic curves if the spec has a scheduler]
+    /// Column with learning curves, as lists (.parquet or .json only) [default: synthetic curves if
+    /// the spec has a scheduler]
     #[arg(long, value_name = "COLUMN")]
     pub curve: Option<String>,
     /// Number of simulated workers, each running one trial at a time
@@ -33,7 +35,8 @@ pub struct Sim {
     /// Random seed of worker failures; the sampler's seed is in the spec
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub seed: u64,
-    /// Mean time between failures of a worker, such as 2h; a failed worker returns after 30 s [default: no failures]
+    /// Mean time between failures of a worker, such as 2h; a failed worker returns after 30 s
+    /// [default: no failures]
     #[arg(long, value_name = "DURATION", value_parser = parse_mtbf)]
     pub mtbf: Option<Millis>,
 }

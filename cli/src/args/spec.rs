@@ -24,7 +24,8 @@ impl SpecArgs {
         self.spec.as_os_str() == "-"
     }
 
-    /// The path for messages, and for resolving the paths in the spec. Standard input counts as a file in the current folder.
+    /// The path for messages, and for resolving the paths in the spec. Standard input counts as a
+    /// file in the current folder.
     pub fn path(&self) -> &Path {
         if self.is_stdin() {
             Path::new("<stdin>")
@@ -33,8 +34,8 @@ impl SpecArgs {
         }
     }
 
-    /// Reads at most one byte more than the maximum size of a spec, so that huge files are refused quickly. Call it only once, because
-    /// standard input cannot be read again.
+    /// Reads at most one byte more than the maximum size of a spec, so that huge files are refused
+    /// quickly. Call it only once, because standard input cannot be read again.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -73,10 +74,12 @@ pub struct WorkArgs {
     /// Start only when this sweep has succeeded; may be repeated
     #[arg(long, value_name = "SWEEP", value_delimiter = ',')]
     pub after: Vec<String>,
-    /// Run in this folder (for a spec: in its folder) with the variables of this shell, and upload nothing; the same as --set workdir=here
+    /// Run in this folder (for a spec: in its folder) with the variables of this shell, and upload
+    /// nothing; the same as --set workdir=here
     #[arg(long)]
     here: bool,
-    /// Instead of a spec: a command that runs once, with the files of the current folder. A single word that names a spec is that spec
+    /// Instead of a spec: a command that runs once, with the files of the current folder. A single
+    /// word that names a spec is that spec
     #[arg(last = true, value_name = "COMMAND")]
     pub program: Vec<String>,
 }
@@ -95,10 +98,9 @@ impl WorkArgs {
                 self.name.as_ref().map(|name| json!(name).to_string()),
             ),
             ("workdir", self.here.then(|| "here".to_owned())),
-        ];
-        let flags = flags
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        ]
+        .into_iter()
+        .filter_map(|(key, value)| Some((key.to_owned(), value?)));
         self.overrides.iter().cloned().chain(flags).collect()
     }
 

@@ -10,7 +10,8 @@ use super::{LocalArgs, SpecArgs, WorkArgs};
 pub enum SweepCommand {
     /// Submit a sweep and print its name, without waiting for results
     ///
-    /// Without a running coordinator, the sweep is only stored; start it with `bonfire sweep resume`.
+    /// Without a running coordinator, the sweep is only stored; start it with
+    /// `bonfire sweep resume`.
     #[command(
         after_help = "Examples:\n  bonfire sweep submit digits.yaml\n  bonfire sweep submit digits.yaml --follow",
         mut_arg("workers", |workers| workers.help("With --follow, if no coordinator is running: number of workers to start [default: 1]"))
@@ -41,10 +42,12 @@ pub enum SweepCommand {
     /// Show how much each parameter affects the objective
     #[command(after_help = "Example:\n  bonfire sweep importance last --pairs")]
     Importance(ImportanceArgs),
-    /// Change the priority, limits, workers or search space of a sweep, or continue one that has ended
+    /// Change the priority, limits, workers or search space of a sweep, or continue one that has
+    /// ended
     ///
-    /// These settings can change: resources.priority, resources.preempt, resources.preemptible, limits, search.limit, the ranges in
-    /// search.parameters, and search.confirm. search.start lists configurations to try next.
+    /// These settings can change: resources.priority, resources.preempt, resources.preemptible,
+    /// limits, search.limit, the ranges in search.parameters, and search.confirm. search.start
+    /// lists configurations to try next.
     #[command(
         after_help = "Examples:\n  bonfire sweep edit last --set search.limit.parallel=4 --set resources.priority=10\n  bonfire sweep edit last --set search.parameters.optimizer.lr.max=0.01\n  bonfire sweep edit last --set 'search.start=[{ optimizer.lr: 0.003 }]'"
     )]
@@ -154,7 +157,8 @@ pub struct EditSweep {
 pub struct RetrySweep {
     /// Name of the sweep, a unique prefix of it, or `last`
     pub sweep: String,
-    /// Spec with the corrected command, or - for standard input [default: the one with the sweep's name in or below the current folder]
+    /// Spec with the corrected command, or - for standard input [default: the one with the sweep's
+    /// name in or below the current folder]
     pub spec: Option<PathBuf>,
     /// Override a setting of that spec, as for `run`; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = super::parse_override)]

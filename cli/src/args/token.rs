@@ -28,7 +28,8 @@ pub enum TokenCommand {
         /// For a submitter: how many GPUs its trials may have at a time [default: no limit]
         #[arg(long, value_name = "N")]
         max_gpus: Option<u32>,
-        /// For a user or submitter: the Unix account under which its programs run, on workers with --accounts
+        /// For a user or submitter: the Unix account under which its programs run, on workers with
+        /// --accounts
         #[arg(long, value_name = "NAME", value_parser = parse_account)]
         account: Option<String>,
     },
@@ -58,7 +59,8 @@ pub enum TokenCommand {
         /// Name of the token
         name: String,
     },
-    /// Replace the fleet's own token; the old one stops working within seconds, and named tokens stay valid
+    /// Replace the fleet's own token; the old one stops working within seconds, and named tokens
+    /// stay valid
     #[command(after_help = "Example:\n  bonfire token rotate --data bonfire-data")]
     Rotate,
 }

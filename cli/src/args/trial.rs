@@ -22,7 +22,8 @@ pub enum TrialCommand {
         after_help = "Examples:\n  bonfire trial files best\n  bonfire trial files train-k2f/0 old-code"
     )]
     Files(TrialFiles),
-    /// Run a trial again with its stored files, data, parameters and seed. The result is a new sweep with one trial
+    /// Run a trial again with its stored files, data, parameters and seed. The result is a new
+    /// sweep with one trial
     #[command(after_help = "Example:\n  bonfire trial repeat train-k2f/17")]
     Repeat(RepeatTrial),
     /// Show the log output of a trial
@@ -56,12 +57,14 @@ pub enum TrialCommand {
         after_help = "Examples:\n  bonfire trial fork digits-k2f/17 --set optimizer.lr=1e-4\n  bonfire trial fork digits-k2f/17@1200 --set optimizer.lr=1e-4"
     )]
     Fork(ForkTrial),
-    /// Train a trial again on all rows, for its best number of epochs. The result is a new sweep with one trial
+    /// Train a trial again on all rows, for its best number of epochs. The result is a new sweep
+    /// with one trial
     #[command(
         after_help = "Examples:\n  bonfire trial refit best\n  bonfire trial refit churn-k2f/17"
     )]
     Refit(RefitTrial),
-    /// Get the parameters of the next trial, to train it in your own program (the spec needs `trials: external`)
+    /// Get the parameters of the next trial, to train it in your own program (the spec needs
+    /// `trials: external`)
     #[command(after_help = "Example:\n  bonfire trial ask tune-k2f -o json")]
     Ask(Ask),
     /// Report a final or intermediate result of a trial that you got from `trial ask`
@@ -101,7 +104,8 @@ pub enum ArtifactCommand {
         after_help = "Examples:\n  bonfire trial artifact add digits-k2f/17 confusion.png\n  bonfire trial artifact add last/0 out.csv --name reports/out.csv"
     )]
     Add(AddFile),
-    /// List the files that the trial's program wrote or logged through MLflow's client, and attached files
+    /// List the files that the trial's program wrote or logged through MLflow's client, and
+    /// attached files
     #[command(after_help = "Example:\n  bonfire trial artifact list digits-k2f/17 -o json")]
     List(NamedTrial),
     /// Download a file or folder of a trial
@@ -113,7 +117,8 @@ pub enum ArtifactCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct AddFile {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// File to attach
     pub file: PathBuf,
@@ -124,8 +129,8 @@ pub struct AddFile {
 
 #[derive(Clone, Debug, Args)]
 pub struct GetFile {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep. With the name of a sweep, each
-    /// of its trials gets a subfolder with its number
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep. With the name of a sweep, each of its trials gets a subfolder with its number
     pub trial: String,
     /// Name of the artifact or of a folder of artifacts; `.` is all of them
     pub name: String,
@@ -135,13 +140,15 @@ pub struct GetFile {
 
 #[derive(Clone, Debug, Args)]
 pub struct NamedTrial {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Logs {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Keep showing new lines until the trial ends or its sweep is paused
     #[arg(long, short)]
@@ -163,7 +170,8 @@ pub struct Ask {
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("result").required(true).args(["value", "failed"]))]
 pub struct Tell {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Attempt number from `trial ask`
     #[arg(long, value_name = "N")]
@@ -193,7 +201,8 @@ pub struct Tell {
 
 #[derive(Clone, Debug, Args)]
 pub struct Metrics {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Show only this metric; may be repeated [default: all except system.*]
     #[arg(long = "key", value_name = "METRIC")]
@@ -202,12 +211,14 @@ pub struct Metrics {
 
 #[derive(Clone, Debug, Args)]
 pub struct ResumeTrial {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub epochs: Option<u32>,
-    /// Change resources.workers, resources.gpu, train.device or train.virtual_shards for the whole sweep; may be repeated
+    /// Change resources.workers, resources.gpu, train.device or train.virtual_shards for the whole
+    /// sweep; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]
@@ -227,7 +238,8 @@ pub struct ForkTrial {
 
 #[derive(Clone, Debug, Args)]
 pub struct RefitTrial {
-    /// Trial: SWEEP/NUMBER, a sweep for its best trial, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, a sweep for its best trial, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     #[command(flatten)]
     pub local: LocalArgs,
@@ -235,7 +247,8 @@ pub struct RefitTrial {
 
 #[derive(Clone, Debug, Args)]
 pub struct DiffTrials {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub first: String,
     /// The trial to compare it with
     pub second: String,
@@ -243,7 +256,8 @@ pub struct DiffTrials {
 
 #[derive(Clone, Debug, Args)]
 pub struct TrialFiles {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// A new or empty folder [default: list the files]
     pub folder: Option<PathBuf>,
@@ -251,7 +265,8 @@ pub struct TrialFiles {
 
 #[derive(Clone, Debug, Args)]
 pub struct RepeatTrial {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     #[command(flatten)]
     pub local: LocalArgs,
@@ -269,7 +284,8 @@ fn metric(text: &str) -> Result<(String, f64), String> {
 
 #[derive(Clone, Debug, Args)]
 pub struct PlotTrial {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Metric to plot; may be repeated [default: the losses]
     #[arg(long = "key", value_name = "METRIC")]
@@ -281,7 +297,8 @@ pub struct PlotTrial {
 
 #[derive(Clone, Debug, Args)]
 pub struct ExportTrial {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest
+    /// sweep
     pub trial: String,
     /// Folder to write to
     pub folder: PathBuf,

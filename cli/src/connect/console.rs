@@ -96,6 +96,7 @@ impl Console {
             {
                 send(&mut stream, &ToTrial::Resize { rows, columns }).await;
             }
+
             let input = self
                 .input
                 .get_or_insert_with(|| read_input(self.args.has_input()));
@@ -110,6 +111,7 @@ impl Console {
                     _ => return Ok(None),
                 },
             }
+
             while let Some(message) = decoder.next_message().map_err(failed)? {
                 match message {
                     FromTrial::Output(bytes) => show(io::stdout(), bytes).await?,
@@ -123,7 +125,8 @@ impl Console {
     }
 }
 
-/// Says so if standard input has data that a command without `-i` does not get. `is_shell`: the command would wait for keys.
+/// Says so if standard input has data that a command without `-i` does not get. `is_shell`: the
+/// command would wait for keys.
 pub fn note_unused_input(is_shell: bool) {
     use std::os::fd::AsFd;
     use std::os::unix::fs::FileTypeExt;

@@ -40,7 +40,8 @@ pub(super) async fn check_data_flag(global: &Global, fleet: &Fleet) -> Result<()
     Err(Error::invalid(text).hint("unset BONFIRE_COORDINATOR, or leave out --data"))
 }
 
-/// Like [`check_data_flag`], for a command that changes the data directory itself. It must also work while no fleet answers.
+/// Like [`check_data_flag`], for a command that changes the data directory itself. It must also
+/// work while no fleet answers.
 ///
 /// # Errors
 /// `BONFIRE_COORDINATOR` names another fleet.
@@ -55,7 +56,8 @@ pub async fn check_own_directory(global: &Global) -> Result<(), Error> {
     Ok(())
 }
 
-/// Copies and drills have the token of the original, and may have its address on another machine. So neither decides.
+/// Copies and drills have the token of the original, and may have its address on another machine.
+/// So neither decides.
 async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
     let nodes = async |fleet: &Fleet| {
         let document = documents::get::<FleetDocument>(fleet, documents::FLEET).await;
@@ -86,7 +88,8 @@ async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
     )
 }
 
-/// Fails if the fleet was restored since it greeted with the mark `before`. Names and numbers may then stand for other things.
+/// Fails if the fleet was restored since it greeted with the mark `before`. Names and numbers may
+/// then stand for other things.
 pub(super) async fn check_not_restored(before: u32, fleet: &Fleet) -> Result<(), Error> {
     if fleet.hello().await?.restore == before {
         return Ok(());

@@ -29,12 +29,13 @@ pub use self::sweep_lock::{SweepLock, is_sweep_locked};
 /// How long workers go on without progress in saving and reporting when a local fleet ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
-/// File in a data directory whose coordinator runs for a single short command. Other commands wait for its end instead of using it.
+/// File in a data directory whose coordinator runs for a single short command. Other commands wait
+/// for its end instead of using it.
 const SHORT_LIVED: &str = "brief";
 /// How long to wait for a short command that uses the data directory.
 pub const SHORT_COMMAND_MAX: Duration = Duration::from_secs(10);
-/// How long to wait for a data directory that is locked although no coordinator listens. After a process is killed, its lock may remain
-/// until the children that it was starting are running.
+/// How long to wait for a data directory that is locked although no coordinator listens. After a
+/// process is killed, its lock may remain until the children that it was starting are running.
 const LOCK_RELEASE_MAX: Duration = Duration::from_secs(2);
 /// After this time, a command says that it waits for the mark of another machine to become stale.
 const SILENT_START_MAX: Duration = Duration::from_secs(2);
@@ -45,12 +46,12 @@ const CONNECT_MAX: Duration = Duration::from_millis(250);
 /// Time between two attempts to open a directory that is in use.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-/// File in a data directory that belongs to `up` or `coordinator`. After a crash, these are expected to be restarted, so other commands do
-/// not open the directory themselves.
+/// File in a data directory that belongs to `up` or `coordinator`. After a crash, these are
+/// expected to be restarted, so other commands do not open the directory themselves.
 const WILL_RESTART: &str = "kept-up";
 
-/// File in a data directory that a command such as `run` locks as long as it has workers. The coordinator may be in another process, such
-/// as that of `serve`.
+/// File in a data directory that a command such as `run` locks as long as it has workers. The
+/// coordinator may be in another process, such as that of `serve`.
 const LOCAL_WORKERS: &str = "own-workers";
 
 /// Maximum time for deleting unused blobs before a local fleet ends.
@@ -65,9 +66,11 @@ const WORKERS: &str = "workers";
 /// The kind of command to which a coordinator belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// `up` or `coordinator`. It has its own workers, and is expected to be restarted after a crash.
+    /// `up` or `coordinator`. It has its own workers, and is expected to be restarted after a
+    /// crash.
     Fleet,
-    /// A command such as `run` or `serve`. Other commands may use its coordinator, which ends with it.
+    /// A command such as `run` or `serve`. Other commands may use its coordinator, which ends with
+    /// it.
     LongCommand,
     /// Any other command. Other commands wait for its end.
     ShortCommand,
@@ -86,7 +89,8 @@ impl Owner {
     }
 }
 
-/// Whether a command such as `run` has workers in a data directory. `None`: no command has had any since a fleet last used the directory.
+/// Whether a command such as `run` has workers in a data directory. `None`: no command has had any
+/// since a fleet last used the directory.
 fn has_local_workers(data: &Path) -> Option<bool> {
     let path = data.join(LOCAL_WORKERS);
     path.exists().then(|| Lock::EXCLUSIVE.is_blocked(&path))
@@ -132,9 +136,11 @@ pub struct LocalCoordinator {
 }
 
 impl LocalCoordinator {
-    /// Opens a data directory for this command, on a free local port. `None`: another coordinator uses it.
+    /// Opens a data directory for this command, on a free local port. `None`: another coordinator
+    /// uses it.
     ///
-    /// - `store`: an object store, which is checked at once. Without it, the store of the directory is opened when it is needed.
+    /// - `store`: an object store, which is checked at once. Without it, the store of the directory
+    ///   is opened when it is needed.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -149,7 +155,8 @@ impl LocalCoordinator {
         config.only_reads = only_reads;
         config.workers_gone = has_local_workers(data) == Some(false);
         if config.workers_gone {
-            // This command may start fewer workers than the last one, so not every folder gets a successor.
+            // This command may start fewer workers than the last one, so not every folder gets a
+            // successor.
             let folders = std::fs::read_dir(data.join(WORKERS))
                 .into_iter()
                 .flatten()
@@ -169,7 +176,8 @@ impl LocalCoordinator {
         let data = &config.data.clone();
         let coordinator = LocalCoordinator::try_start(config).await?;
         if coordinator.is_some() {
-            // Otherwise other commands would use this coordinator, and lose it when this command ends.
+            // Otherwise other commands would use this coordinator, and lose it when this command
+            // ends.
             let _ = std::fs::write(data.join(SHORT_LIVED), "");
             // The previous coordinator is gone.
             let _ = std::fs::remove_file(data.join(WILL_RESTART));
@@ -178,7 +186,8 @@ impl LocalCoordinator {
         Ok(coordinator)
     }
 
-    /// Starts a coordinator that runs until it is stopped. Waits for a short command or a killed process that still locks the directory.
+    /// Starts a coordinator that runs until it is stopped. Waits for a short command or a killed
+    /// process that still locks the directory.
     ///
     /// # Errors
     /// The directory cannot be read, or it or the port is in use.
@@ -187,7 +196,8 @@ impl LocalCoordinator {
         let data = &config.data;
         loop {
             if let Some(coordinator) = LocalCoordinator::try_start(config.clone()).await? {
-                // Otherwise another command might open the directory after a crash, or start workers.
+                // Otherwise another command might open the directory after a crash, or start
+                // workers.
                 let _ = std::fs::write(data.join(WILL_RESTART), "");
                 coordinator.share();
                 // Workers of other processes may join it.
@@ -253,7 +263,8 @@ impl LocalCoordinator {
         self.running.worker_token.as_ref()
     }
 
-    /// Starts the workers of a fleet in this process. They keep working when the fleet's own token is replaced.
+    /// Starts the workers of a fleet in this process. They keep working when the fleet's own token
+    /// is replaced.
     pub fn start_workers(&self, local: LocalArgs) -> Workers {
         let mut workers = Workers::new(self.data(), None);
         let token = self.worker_token().unwrap_or(self.token());
@@ -326,7 +337,8 @@ impl Workers {
         }
     }
 
-    /// Reserves a data directory for the workers of this command, which are not started yet. `None`: another command has workers there.
+    /// Reserves a data directory for the workers of this command, which are not started yet.
+    /// `None`: another command has workers there.
     pub fn reserve(data: &Path) -> Option<Workers> {
         match Lock::EXCLUSIVE.creating().take(&data.join(LOCAL_WORKERS)) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
@@ -335,7 +347,8 @@ impl Workers {
         }
     }
 
-    /// Starts the workers. If the coordinator of the data directory ends and another process starts one, they connect to that.
+    /// Starts the workers. If the coordinator of the data directory ends and another process starts
+    /// one, they connect to that.
     ///
     /// - `address`: the address of the current coordinator.
     pub fn start(&mut self, address: &str, token: &Token, local: LocalArgs) {
@@ -354,6 +367,7 @@ impl Workers {
         for (folder, _lock) in further.filter_map(lock_if_idle) {
             bonfire_worker::hand_over_outputs(&folder, &folder_of(0));
         }
+
         for number in 0..count {
             let folder = folder_of(number.into());
             let mut config = WorkerConfig::new(vec![address.to_owned()], token.clone(), folder);
@@ -380,7 +394,8 @@ impl Workers {
     }
 }
 
-/// Waits until a worker ends with an error. Never returns if there are no workers or none of them fails.
+/// Waits until a worker ends with an error. Never returns if there are no workers or none of them
+/// fails.
 pub async fn worker_failure(workers: &mut Option<Workers>) -> Error {
     if let Some(workers) = workers {
         while let Some(ended) = workers.tasks.join_next().await {
@@ -394,7 +409,8 @@ pub async fn worker_failure(workers: &mut Option<Workers>) -> Error {
     std::future::pending().await
 }
 
-/// Deletes cached files of local workers that are not running, since the coordinator has the originals. Errors are ignored.
+/// Deletes cached files of local workers that are not running, since the coordinator has the
+/// originals. Errors are ignored.
 fn remove_worker_caches(data: &Path) {
     for (folder, _lock) in idle_folders(&data.join(WORKERS)) {
         // The lock file stays, because it identifies the worker.
@@ -434,7 +450,8 @@ fn start_failure(error: &StartError) -> Error {
     }
 }
 
-/// Snapshots and batches of metrics leave free pages amid the heap, so the process would grow without a leak.
+/// Snapshots and batches of metrics leave free pages amid the heap, so the process would grow
+/// without a leak.
 async fn trim_memory_until(stop: CancellationToken) {
     while tokio::time::timeout(TRIM_PAUSE, stop.cancelled())
         .await

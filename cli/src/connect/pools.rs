@@ -13,9 +13,11 @@ use super::{Link, Local, read_config};
 use crate::args::Global;
 use crate::output::warn;
 
-/// File in a data directory with the last port. If the command was killed, its workers wait at this port for the next one.
+/// File in a data directory with the last port. If the command was killed, its workers wait at this
+/// port for the next one.
 const PORT: &str = "pool-port";
-/// Folder in a data directory with a link to the file of pools for each sweep that has run with one.
+/// Folder in a data directory with a link to the file of pools for each sweep that has run with
+/// one.
 const SWEEP_POOLS: &str = "sweep-pools";
 
 impl Link {
@@ -40,8 +42,8 @@ impl Link {
                 global.addresses().join(",")
             )));
         }
-        let coordinator = start(&data, pools, store).await?;
-        let coordinator = coordinator
+        let coordinator = start(&data, pools, store)
+            .await?
             .ok_or_else(|| is_running(format!("another one uses {}", data.display())))?;
         let address = coordinator.address();
         let token = coordinator.token().clone();
@@ -70,7 +72,8 @@ impl Link {
                 self.client.fleet = client::connect(&address, local.token()).await?;
                 return Ok(());
             }
-            // Another command has opened the directory in the meantime. Short ones give it back soon.
+            // Another command has opened the directory in the meantime. Short ones give it back
+            // soon.
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         Err(Error::failed(format!(
@@ -111,8 +114,8 @@ impl Link {
 }
 
 fn read_pools(file: &Path) -> Result<Vec<PoolConfig>, Error> {
-    let pools = read_pool_file(&read_config(file)?, file.parent().unwrap_or(Path::new("")));
-    let pools = pools.map_err(|e| Error::invalid(e.to_string()).context(file.display()))?;
+    let pools = read_pool_file(&read_config(file)?, file.parent().unwrap_or(Path::new("")))
+        .map_err(|e| Error::invalid(e.to_string()).context(file.display()))?;
     if pools.is_empty() {
         return Err(Error::invalid(format!(
             "{} has no [[pools]]",
@@ -150,8 +153,9 @@ fn address(data: &Path, pools: &[PoolConfig]) -> SocketAddr {
     } else {
         Ipv4Addr::UNSPECIFIED
     };
-    let last = std::fs::read_to_string(data.join(PORT)).ok();
-    let last = last.and_then(|text| text.trim().parse::<u16>().ok());
+    let last = std::fs::read_to_string(data.join(PORT))
+        .ok()
+        .and_then(|text| text.trim().parse::<u16>().ok());
     let free = last.filter(|port| TcpListener::bind((ip, *port)).is_ok());
     SocketAddr::from((ip, free.unwrap_or(0)))
 }

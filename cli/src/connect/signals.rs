@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::output;
 use crate::output::errors::Exit;
 
-/// A second signal within this time is ignored. For example, `timeout` sends each signal twice: to the process and to its group. A user who
-/// presses Ctrl-C twice is slower.
+/// A second signal within this time is ignored. For example, `timeout` sends each signal twice: to
+/// the process and to its group. A user who presses Ctrl-C twice is slower.
 const REPEATED_WITHIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,15 +92,17 @@ impl Signals {
     }
 }
 
-/// A token that the first signal cancels. That only happens while [`Signals`] exist: otherwise the signal ends the process.
+/// A token that the first signal cancels. That only happens while [`Signals`] exist: otherwise the
+/// signal ends the process.
 pub fn stop_token() -> CancellationToken {
     STOP.clone()
 }
 
-/// Passes the first signal on, and ends the process at the second one, or at once if there are no [`Signals`] any more. The system does not
-/// end a process that has ever watched signals.
+/// Passes the first signal on, and ends the process at the second one, or at once if there are no
+/// [`Signals`] any more. The system does not end a process that has ever watched signals.
 ///
-/// - `hangup`: the terminal was closed. `None` if the process ignores this, for example because `nohup` has started it.
+/// - `hangup`: the terminal was closed. `None` if the process ignores this, for example because
+///   `nohup` has started it.
 async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Option<Signal>) {
     let closed = async {
         match &mut hangup {

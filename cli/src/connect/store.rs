@@ -9,8 +9,8 @@ use super::{IfMissing, Link, Local};
 use crate::args::Global;
 
 impl Link {
-    /// Like [`Link::open`], for a command that needs blobs. If it starts the coordinator, that first checks its store: the given one, or
-    /// else the one that the data directory has.
+    /// Like [`Link::open`], for a command that needs blobs. If it starts the coordinator, that
+    /// first checks its store: the given one, or else the one that the data directory has.
     ///
     /// # Errors
     /// The store cannot be used, or a fleet without it is already running.
@@ -30,11 +30,13 @@ impl Link {
             let addresses = addresses.join(",");
             return Err(is_running(format!("the fleet at {addresses} is given")));
         }
+
         let stored = store_of(&data).filter(|_| addresses.is_empty() && !global.only_reads);
         let is_missing = if_missing == IfMissing::Fail && !data.join("format").exists();
         let Some(store) = given.or(stored.as_deref()).filter(|_| !is_missing) else {
             return Link::open(global, if_missing).await;
         };
+
         let started = if is_listening(&data).await {
             None
         } else {

@@ -66,6 +66,7 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Change> {
             .find(|column| column.name == name)
             .cloned()
     };
+
     let missing = |column: &Column, rows: u64| column.nulls as f64 / rows.max(1) as f64;
     let noted = |column: &Column, note: &str| Change {
         name: column.name.clone(),
@@ -78,15 +79,18 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Change> {
             found.push(noted(old, "only in the first"));
             continue;
         };
+
         let mut column = Change {
             name: old.name.clone(),
             missing_before: Some(missing(old, before.rows)),
             missing: Some(missing(&new, after.rows)),
             ..Change::default()
         };
+
         if old.kind != new.kind {
             column.note = Some(format!("{}, was {}", new.kind.name(), old.kind.name()));
         }
+
         let baseline = BaselineColumn::of(old, before.rows);
         if let Some(baseline) = &baseline
             && let Some(drift) = baseline.drift_of(&new, after.rows)
@@ -101,12 +105,15 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Change> {
             column.shares_before = Some(baseline.shares.clone());
             column.shares = Some(shares);
         }
+
         if old.kind == ColumnKind::Categorical && new.kind == old.kind {
             column.new = Some(only_in(&new, old));
             column.gone = Some(only_in(old, &new));
         }
+
         found.push(column);
     }
+
     let added = after
         .columns
         .iter()
@@ -120,7 +127,8 @@ fn has_all_values(column: &Column) -> bool {
     column.distinct == Some(column.top.len() as u64)
 }
 
-/// Frequent values of `column` that do not occur in `other`. Empty if not all values of `other` are known.
+/// Frequent values of `column` that do not occur in `other`. Empty if not all values of `other` are
+/// known.
 fn only_in(column: &Column, other: &Column) -> Vec<String> {
     if !has_all_values(other) {
         return Vec::new();

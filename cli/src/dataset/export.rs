@@ -20,24 +20,28 @@ pub async fn export(global: &Global, name: &str, file: &Path, escapes: bool) -> 
     if let Some(tree) = &dataset.tree {
         return super::tree::export(&link, tree, file).await;
     }
+
     // Checks the output file before any row is read.
     let writer = TableWriter::create(file)?;
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
     files::fetch(&link, &dataset, folder).await?;
+
     // Writing takes a while, in which other commands can use the data directory.
     drop(link);
-    let images = dataset
+    let images: Vec<&str> = dataset
         .columns
         .iter()
-        .filter(|c| c.kind == ColumnKind::Image);
-    let images: Vec<&str> = images.map(|column| column.name.as_str()).collect();
+        .filter(|c| c.kind == ColumnKind::Image)
+        .map(|column| column.name.as_str())
+        .collect();
     if !images.is_empty() {
         note(&format!(
             "left out, since they are images: {}",
             images.join(", ")
         ));
     }
+
     let mut formulas = Formulas::of_file(Some(file), escapes);
     files::write_edited_rows(&dataset, folder, writer, |block| formulas.check(block))?;
     formulas.warn_unless_escaped();

@@ -106,14 +106,20 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
                 let entity = found.get(&stored.view.entity);
                 entity.is_some_and(|entity| !entity.is_null())
             };
-            let found = found.first().and_then(|row| row.get(name)?.as_object());
-            let found = found.filter(is_known);
-            let found = found.ok_or_else(|| {
-                let age = stored.view.ttl.as_ref();
-                let age = age.map_or_else(String::new, |ttl| format!(" of the last {ttl}"));
-                let text = format!("{name} has no row{age} for {} {entity}", stored.view.entity);
-                Error::not_found(text)
-            })?;
+            let found = found
+                .first()
+                .and_then(|row| row.get(name)?.as_object())
+                .filter(is_known)
+                .ok_or_else(|| {
+                    let age = stored
+                        .view
+                        .ttl
+                        .as_ref()
+                        .map_or_else(String::new, |ttl| format!(" of the last {ttl}"));
+                    let text =
+                        format!("{name} has no row{age} for {} {entity}", stored.view.entity);
+                    Error::not_found(text)
+                })?;
             print_result(found, || {
                 let facts = found
                     .iter()
@@ -157,14 +163,17 @@ async fn warn_of_outdated(link: &Link, only: Option<&str>) -> Result<Outdated, E
 }
 
 fn describe(stored: &StoredView, sweeps: &[String]) -> String {
-    let reads = stored.reads.iter().map(|(dataset, columns)| {
-        let version = stored
-            .from
-            .get(dataset)
-            .map_or("", |version| &version[..12]);
-        format!("{dataset}@{version}: {}", columns.join(", "))
-    });
-    let reads: Vec<String> = reads.collect();
+    let reads: Vec<String> = stored
+        .reads
+        .iter()
+        .map(|(dataset, columns)| {
+            let version = stored
+                .from
+                .get(dataset)
+                .map_or("", |version| &version[..12]);
+            format!("{dataset}@{version}: {}", columns.join(", "))
+        })
+        .collect();
     let sweeps = if sweeps.is_empty() {
         "nothing yet".to_owned()
     } else {

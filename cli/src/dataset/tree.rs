@@ -23,6 +23,7 @@ pub async fn add(global: &Global, args: &AddFiles) -> Outcome {
         // A wrong path does not create a data directory.
         Folder::new(&args.source)?;
     }
+
     let name = super::choose_name(args.name.as_deref(), name_of(&text, here), &text)?;
     let mut signals = Signals::watch()?;
     let link = Link::open(global, IfMissing::Create);
@@ -39,6 +40,7 @@ pub async fn add(global: &Global, args: &AddFiles) -> Outcome {
         None => None,
     };
     let changes = changes.as_ref().map(tree::describe);
+
     let selector = format!("{name}@{}", imported.manifest.version.short());
     let mut result = json!(documents::dataset(&link.fleet, &selector).await?);
     result["changes"] = json!(changes);

@@ -60,8 +60,11 @@ pub(super) async fn warn(api: &Api, deployment: &DeploymentSpec, trained: &Train
 }
 
 fn of_program(model: &ModelDescription, served: Option<&Metadata>) -> Measured {
-    let names = model.statistics().iter().map(|column| column.name.as_str());
-    let names: Vec<&str> = names.collect();
+    let names: Vec<&str> = model
+        .statistics()
+        .iter()
+        .map(|column| column.name.as_str())
+        .collect();
     let is_known = |input: &Tensor| names.contains(&input.name.as_str());
     let no_drift = if names.is_empty() {
         Some("has no training data to compare requests with; name it in data.dataset of its spec, and train again".to_owned())

@@ -1,4 +1,5 @@
-//! `deployment job`: the parts of a retraining that need rows or weights. The leader starts it as a trial.
+//! `deployment job`: the parts of a retraining that need rows or weights. The leader starts it as a
+//! trial.
 
 mod choose;
 pub(super) mod held_out;
@@ -7,7 +8,7 @@ mod judge;
 use std::time::Duration;
 
 use bonfire_client::{Client, Error, ErrorKind};
-use bonfire_domain::retraining::{JobResult, Retraining, RetrainingTask};
+use bonfire_domain::leader::retraining::{JobResult, Retraining, RetrainingTask};
 use bonfire_proto::bodies::{Deployment, DeploymentDocument};
 use bonfire_serving::model::{TrainedModel, registered};
 use http::Method;
@@ -22,7 +23,8 @@ use crate::output::{REPORTER, note};
 const FAILURES_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Works until the retraining has the result, or no longer waits for one. Waits for the coordinator as long as the trial runs.
+/// Works until the retraining has the result, or no longer waits for one. Waits for the coordinator
+/// as long as the trial runs.
 pub async fn run(name: &str, number: u32) -> Outcome {
     // Signals are not watched: SIGTERM ends the job at once, and the leader starts it again.
     let client = Client::of_job(REPORTER, CancellationToken::new()).ok_or_else(|| {
@@ -32,6 +34,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
     let api = client.api();
     let path = api_path(name);
     let mut failures = 0;
+
     loop {
         let deployment = match api.get::<DeploymentDocument>(&path).await {
             Ok(document) => document.deployment,
@@ -43,11 +46,14 @@ pub async fn run(name: &str, number: u32) -> Outcome {
                 continue;
             }
         };
-        let last = Retraining::read_all(&deployment.retrainings).pop();
-        let last = last.filter(|last| last.number == number);
+
+        let last = Retraining::read_all(&deployment.retrainings)
+            .pop()
+            .filter(|last| last.number == number);
         let Some((job, retraining)) = last.and_then(|last| Some((last.job()?, last))) else {
             return Ok(Exit::Done);
         };
+
         let result = match work(&client, job, &deployment, &retraining).await {
             Ok(result) => Some(result),
             Err(failure) => {
@@ -59,6 +65,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
                 })
             }
         };
+
         if let Some(result) = result {
             let path = format!("{path}/retrainings/{number}");
             match api.change(Method::POST, &path, &result).await {
@@ -71,6 +78,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
                 }
             }
         }
+
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

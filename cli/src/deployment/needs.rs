@@ -1,7 +1,7 @@
 //! Gives the servers of deployments what a version of their model needs.
 //!
-//! Servers get only the secrets in the stored file of their deployment, which only users can change. A program that registers a version
-//! cannot ask for more.
+//! Servers get only the secrets in the stored file of their deployment, which only users can
+//! change. A program that registers a version cannot ask for more.
 
 use bonfire_client::Error;
 use bonfire_client::api::Api;
@@ -17,7 +17,8 @@ use crate::connect::Link;
 use crate::model::in_use;
 use crate::output::note;
 
-/// Adds the secrets of a version that a deployment does not set yet. Returns whether there were any.
+/// Adds the secrets of a version that a deployment does not set yet. Returns whether there were
+/// any.
 fn add_secrets(spec: &mut DeploymentSpec, model: &ModelDescription) -> bool {
     let needs = model.program.iter().flat_map(|needs| &needs.secrets);
     add_names(spec, needs, &model.trial)
@@ -45,7 +46,8 @@ fn add_names<'a>(
     true
 }
 
-/// The file of a deployment with the secrets of its version, of one that is being rolled out, and of those that retraining will make.
+/// The file of a deployment with the secrets of its version, of one that is being rolled out, and
+/// of those that retraining will make.
 ///
 /// # Errors
 /// The version cannot be served.
@@ -73,7 +75,8 @@ pub(super) async fn complete(
     Ok(spec)
 }
 
-/// Prepares the deployments of `model@alias` for another version. If it needs more secrets, waits until their servers have them.
+/// Prepares the deployments of `model@alias` for another version. If it needs more secrets, waits
+/// until their servers have them.
 ///
 /// # Errors
 /// A feature view of the version has changed, or the new servers do not start.

@@ -1,11 +1,12 @@
-//! `deployment retrain`, and what `apply` and `deployment show` do for retraining. The leader takes the steps.
+//! `deployment retrain`, and what `apply` and `deployment show` do for retraining. The leader takes
+//! the steps.
 
 use std::path::Path;
 
 use bonfire_client::sweep::old_rows;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, text};
-use bonfire_domain::retraining::{Retraining, State};
+use bonfire_domain::leader::retraining::{Retraining, State};
 use bonfire_domain::spec::DeploymentSpec;
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 use http::Method;
@@ -29,8 +30,9 @@ struct Retrained {
     sweep: String,
 }
 
-/// The spec for retraining after an alert, with its datasets in the fleet, if there is one. The datasets do not contain the features
-/// of `data.join`, because each retraining joins the views again.
+/// The spec for retraining after an alert, with its datasets in the fleet, if there is one. The
+/// datasets do not contain the features of `data.join`, because each retraining joins the views
+/// again.
 ///
 /// # Errors
 /// The spec is invalid or has no data.
@@ -89,6 +91,7 @@ pub async fn run(link: &mut Link, name: &str) -> Outcome {
     let mut is_joined = Retraining::read_all(&deployment.retrainings)
         .last()
         .is_some_and(|last| !last.has_ended());
+
     let retraining = loop {
         let path = format!("{}/retrainings", api_path(name));
         let started: Retraining = link.api().call(Method::POST, &path).await?;
@@ -107,6 +110,7 @@ pub async fn run(link: &mut Link, name: &str) -> Outcome {
         let hint = format!("bonfire deployment show {name}{}", link.flags());
         return Err(Error::failed(format!("nothing is rolled out: {reason}")).hint(hint));
     };
+
     let document = Retrained {
         model: deployment.model,
         version,
@@ -134,7 +138,8 @@ async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, E
     Ok(newest.version.hex() == version)
 }
 
-/// Shows the progress until a rollout has started or the retraining has ended. The leader goes on if this command ends.
+/// Shows the progress until a rollout has started or the retraining has ended. The leader goes on
+/// if this command ends.
 async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, Error> {
     let mut shown = String::new();
     let mut compared = String::new();
@@ -142,8 +147,10 @@ async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, 
         match read(link, name).await {
             Ok(document) => {
                 let all = Retraining::read_all(&document.deployment.retrainings);
-                let found = all.into_iter().find(|one| one.number == number);
-                let found = found.ok_or_else(|| Error::not_found(format!("{name} is deleted")))?;
+                let found = all
+                    .into_iter()
+                    .find(|one| one.number == number)
+                    .ok_or_else(|| Error::not_found(format!("{name} is deleted")))?;
                 if let Some(comparison) = describe_comparison(&found) {
                     show_if_new(comparison, &mut compared);
                 }

@@ -24,7 +24,9 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         let failure = Error::not_found(format!("no fleet was ever started in {}", data.display()));
         return Err(failure.hint("run this on the coordinator's machine, with its --data DIR"));
     }
-    // Neither the lock that holds back deletions nor the shared memory of SQLite reaches another machine.
+
+    // Neither the lock that holds back deletions nor the shared memory of SQLite reaches another
+    // machine.
     check_not_elsewhere(&data)?;
     let failed = |e: io::Error| {
         Error::failed(format!(
@@ -33,6 +35,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
             file.display()
         ))
     };
+
     if global.data.is_none() && !global.addresses().is_empty() {
         warn(&format!(
             "this is a backup of {}, and not of the fleet at {}",
@@ -40,6 +43,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
             global.addresses().join(",")
         ));
     }
+
     let (scratch, _lock) = scratch::create(&data.join("imports"))?;
     let Created {
         gaps,
@@ -50,22 +54,26 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         .await
         .map_err(failed)?;
     let bytes = fs::metadata(file).map_err(failed)?.len();
+
     if is_unannounced {
         warn(
             "the other coordinators may delete files of this backup from the store until this one runs in the current version and reaches the store",
         );
     }
+
     if let Some(problem) = store_problem {
         warn(&format!(
             "lost files in the store would not be noticed: {problem}"
         ));
     }
+
     let file = file.display().to_string();
     let store = store_of(&data);
     let rest = store.as_ref().map_or_else(String::new, |store| {
         format!("; datasets, checkpoints and logged files are not in it, they stay in {store}")
     });
     let document = json!({ "file": file, "bytes": bytes, "store": store, "in_place": in_place });
+
     let places = in_place.iter().map(|source| {
         format!(
             "\nit lacks the files that are read in place from {}",
@@ -78,7 +86,8 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     print_with_gaps(document, line, &gaps).map_err(|e| e.context(file).hint(hint))
 }
 
-/// Returns a function that takes each step as it begins. Steps block their thread, so another one watches the time.
+/// Returns a function that takes each step as it begins. Steps block their thread, so another one
+/// watches the time.
 fn show_slow_steps() -> impl Fn(&'static str) {
     let (sender, steps) = mpsc::channel::<&'static str>();
     std::thread::spawn(move || {

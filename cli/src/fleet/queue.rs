@@ -55,6 +55,7 @@ fn describe(queue: &QueueDocument) -> String {
             text::count(all.into(), "GPU")
         ),
     }];
+
     parts.push(if queue.running.is_empty() {
         "nothing runs\n".to_owned()
     } else {
@@ -74,6 +75,7 @@ fn describe(queue: &QueueDocument) -> String {
             ],
         )
     });
+
     if !queue.waiting.is_empty() {
         let table = table::of(
             &queue.waiting,
@@ -94,15 +96,17 @@ fn describe(queue: &QueueDocument) -> String {
         );
         parts.extend([table, reasons(&queue.waiting)]);
     }
+
     // Commands are too long for a column.
     let running = queue.running.iter().map(|one| (&one.trial, &one.command));
-    let jobs = running.chain(queue.waiting.iter().map(|one| (&one.sweep, &one.command)));
-    let jobs: std::collections::BTreeSet<_> = jobs
+    let jobs: std::collections::BTreeSet<_> = running
+        .chain(queue.waiting.iter().map(|one| (&one.sweep, &one.command)))
         .filter_map(|(name, command)| Some(vec![name.clone(), command.clone()?]))
         .collect();
     if !jobs.is_empty() {
         parts.push(table::table(&["job", "command"], &[], jobs));
     }
+
     if !queue.users.is_empty() {
         parts.push(table::of(
             &queue.users,
@@ -116,6 +120,7 @@ fn describe(queue: &QueueDocument) -> String {
             ],
         ));
     }
+
     parts.join("\n")
 }
 

@@ -32,6 +32,7 @@ pub async fn set_aside(
     if !is_drain || is_dry_run || gpu.is_some() || args.reason.is_some() {
         check_coordinator(&fleet)?;
     }
+
     let found = target.find(&fleet);
     let silent = found.as_ref().ok().and_then(describe_silence);
     silent.iter().for_each(|text| warn_always(text));
@@ -50,6 +51,7 @@ pub async fn set_aside(
             }
         });
     }
+
     let reason = args.reason.clone().unwrap_or_default();
     let name = send(&link, target, admit, reason).await?;
     // Only a drain that the coordinator has accepted loses anything.
@@ -57,15 +59,18 @@ pub async fn set_aside(
     for one in unsaved.iter().flatten().filter(|_| is_drain) {
         warn_always(&describe_loss(one));
     }
+
     if args.wait {
         wait_until_idle(&mut link, target, is_drain).await?;
     }
+
     let state = match (is_drain, args.wait) {
         (true, false) => "is draining",
         (true, true) => "is drained",
         (false, false) => "is closed: running trials finish, and no new ones start",
         (false, true) => "is closed, and runs no trials",
     };
+
     let outcome = print_result(&json!({ "worker": name }), || {
         format!("{} {state}", target.name(&name))
     });
@@ -125,9 +130,11 @@ async fn wait_until_idle(link: &mut Link, target: Target<'_>, is_drain: bool) ->
             }
             fleet => fleet?,
         };
+
         let Ok(worker) = target.find(&fleet) else {
             return Ok(());
         };
+
         let name = target.name(&worker.worker);
         let verb = if is_drain { "saved" } else { "finished" };
         match target.running(&worker) {
@@ -145,6 +152,7 @@ async fn wait_until_idle(link: &mut Link, target: Target<'_>, is_drain: bool) ->
             }
             Some(_) => {}
         }
+
         tokio::time::sleep(WAIT_PAUSE).await;
     }
 }

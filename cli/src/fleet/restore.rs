@@ -1,4 +1,5 @@
-//! `coordinator restore`: makes a data directory from a backup. No coordinator starts there until all of it is restored.
+//! `coordinator restore`: makes a data directory from a backup. No coordinator starts there until
+//! all of it is restored.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,10 +27,10 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         let failure = Error::invalid(format!("{} is not empty", data.display()));
         return Err(failure.hint("name a new directory with --data DIR"));
     }
+
     let lock = begin(&data).map_err(cannot_write(&data))?;
     let unpacked = unpack(archive, &data);
-    let jobs = unpacked.and_then(|()| inherit_jobs(&data).map_err(io::Error::other));
-    let jobs = jobs.map_err(|error| {
+    let jobs = unpacked.and_then(|()| inherit_jobs(&data).map_err(io::Error::other)).map_err(|error| {
         // Everything in it is from a restore.
         let _ = fs::remove_dir_all(&data);
         let text = format!("cannot restore {}: {error}", file.display());
@@ -37,22 +38,26 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
         )
     })?;
+
     if let Some((old, new)) = store_of(&data).zip(store) {
         warn_if_nested(&old, new);
         warn_if_nested(new, &old);
     }
+
     let restored = finish(&data, store).await.inspect_err(|_| {
         let _ = fs::remove_dir_all(&data);
     })?;
     let synced = nix::unistd::syncfs(&lock).map_err(io::Error::from);
     let finished = synced.and_then(|()| fs::remove_file(unfinished));
     finished.map_err(cannot_write(&data))?;
+
     if !jobs.is_empty() {
         note(&format!(
             "the restored fleet leaves these jobs of pools alone, unless their workers connect to it: {}",
             jobs.into_iter().collect::<Vec<_>>().join(", ")
         ));
     }
+
     let flags = if restored.is_joined {
         " --join ADDRESSES"
     } else {
@@ -65,6 +70,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         with_store = format!(" with the store {address} ({copied} files copied)");
         document = json!({ "data": data, "store": address, "copied": copied });
     }
+
     let quoted = text::quoted(&data);
     let line = format!(
         "{data} is restored{with_store}; start it with: bonfire coordinator --data {quoted}{flags}"
@@ -83,7 +89,8 @@ fn warn_if_nested(outer: &str, inner: &str) {
     }
 }
 
-/// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns the locked mark.
+/// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns
+/// the locked mark.
 fn begin(data: &Path) -> io::Result<File> {
     // Private, like any data directory.
     let mut builder = fs::DirBuilder::new();

@@ -1,4 +1,5 @@
-//! The data folder of a worker that ends when it is idle, as in a pool. The folder goes with its worker, unless it has files of programs.
+//! The data folder of a worker that ends when it is idle, as in a pool. The folder goes with its
+//! worker, unless it has files of programs.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,14 +20,16 @@ pub struct TemporaryFolder {
 }
 
 impl TemporaryFolder {
-    /// Takes over a folder in which an earlier worker of this account has left files, so that they are stored. Otherwise makes a new one.
+    /// Takes over a folder in which an earlier worker of this account has left files, so that they
+    /// are stored. Otherwise makes a new one.
     pub fn open(parent: &Path) -> io::Result<TemporaryFolder> {
         fs::create_dir_all(parent)?;
         let path = tempfile::Builder::new()
             .prefix(PREFIX)
             .tempdir_in(parent)?
             .keep();
-        // Other workers take folders whose lock is free, so the file is locked before it gets its name.
+        // Other workers take folders whose lock is free, so the file is locked before it gets its
+        // name.
         let lock = Lock::EXCLUSIVE.creating().take(&path.join("new"))?;
         fs::rename(path.join("new"), path.join(LOCK))?;
         let account = lock.metadata()?.uid();
@@ -34,6 +37,7 @@ impl TemporaryFolder {
             path,
             lock: Some(lock),
         };
+
         let abandoned = fs::read_dir(parent)?.flatten().filter_map(|entry| {
             let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && entry
@@ -50,7 +54,9 @@ impl TemporaryFolder {
                 .is_none()
                 .then(|| TemporaryFolder { path, lock })
         });
-        // Dropping the others deletes them, unless they have files too. The folder that has had no worker for longest comes first.
+
+        // Dropping the others deletes them, unless they have files too. The folder that has had no
+        // worker for longest comes first.
         let with_files: Vec<TemporaryFolder> =
             abandoned.filter(TemporaryFolder::has_files).collect();
         let used = |folder: &TemporaryFolder| {

@@ -9,7 +9,7 @@ use bonfire_coordinator::{
     revoke_token, rotate_token,
 };
 use bonfire_domain::WallMs;
-use bonfire_domain::limits::UserLimits;
+use bonfire_domain::admission::user_limits::UserLimits;
 use bonfire_domain::view::time_text;
 use serde_json::{Value, json};
 
@@ -25,6 +25,7 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
     if !matches!(command, TokenCommand::List) {
         check_own_directory(global).await?;
     }
+
     match command {
         TokenCommand::Create {
             name,
@@ -151,7 +152,8 @@ fn expiry(token: &NamedToken) -> String {
 }
 
 async fn rotate(data: &Path) -> Outcome {
-    // Such a command and its workers have the old token, and would be locked out of their own coordinator.
+    // Such a command and its workers have the old token, and would be locked out of their own
+    // coordinator.
     if Owner::of(data) != Owner::Fleet && is_listening(data).await {
         let text = format!("a command such as run or serve uses {}", data.display());
         return Err(Error::failed(text).hint("try again when it has ended"));

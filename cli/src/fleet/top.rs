@@ -1,4 +1,5 @@
-//! `bonfire top`: reads the machines and the queue again and again, and shows them on the whole terminal.
+//! `bonfire top`: reads the machines and the queue again and again, and shows them on the whole
+//! terminal.
 
 mod screen;
 
@@ -57,10 +58,12 @@ pub async fn run(global: &Global) -> Outcome {
 }
 
 impl Fleet {
-    /// Connects each time, and so follows a new leader, and keeps no data directory from other commands.
+    /// Connects each time, and so follows a new leader, and keeps no data directory from other
+    /// commands.
     async fn read(global: &Global) -> Result<Fleet, Error> {
         let link = Link::open(global, IfMissing::Fail).await?;
-        // In its data directory, this process stands in for a stopped coordinator, but hears no worker.
+        // In its data directory, this process stands in for a stopped coordinator, but hears no
+        // worker.
         if let Some(stranded) = link.stranded_workers().await? {
             return Err(Error::unreachable(stranded.to_string()));
         }
@@ -75,7 +78,8 @@ impl Fleet {
 async fn refresh(global: &Global, latest: watch::Sender<Fleet>) -> Error {
     loop {
         tokio::time::sleep(REFRESH_EVERY).await;
-        // Opening the data directory would get in the way of the coordinator that is to be started there.
+        // Opening the data directory would get in the way of the coordinator that is to be started
+        // there.
         if global.addresses().is_empty() && !is_listening(&global.data_dir()).await {
             latest.send_modify(|shown| shown.is_stale = true);
             continue;
@@ -95,6 +99,7 @@ async fn show(mut fleet: watch::Receiver<Fleet>) -> Outcome {
     let mut keys = read_input(io::stdin().is_terminal());
     let mut first = 0_usize;
     let mut lists_all = false;
+
     loop {
         let size = window_size(io::stdout());
         // A terminal that does not know its size says 0.

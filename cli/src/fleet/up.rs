@@ -53,6 +53,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
                 .map_err(|e| Error::invalid(e.to_string()).context(file.display()))?
         }
     };
+
     if let Some(data) = &global.data {
         config.data = data.clone();
     }
@@ -62,10 +63,12 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     if let Some(port) = args.port.or(args.listen.and_then(|(_, port)| port)) {
         config.listen.set_port(port);
     }
+
     config.insecure |= args.insecure;
     if !args.join.is_empty() {
         config.join.clone_from(&args.join);
     }
+
     if let Some(seconds) = args.worker_timeout.map(|time| time.as_secs()) {
         let least = bonfire_coordinator::WORKER_TIMEOUT_SECONDS_MIN;
         if seconds < least {
@@ -75,6 +78,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
         }
         config.limits.worker_timeout_seconds = Some(seconds);
     }
+
     config.anew = args.anew;
     if !config.join.is_empty() {
         config.token = given_token(global)?;
@@ -82,6 +86,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
         return Err(Error::invalid("--anew is only for several coordinators")
             .hint("list them with --join, or with join in the configuration"));
     }
+
     // Not in `up`, where users' programs would inherit the limit.
     bonfire_store::open_files::raise_limit();
     let data = config.data.clone();
@@ -108,6 +113,7 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], name
     let token = file("token");
     let quoted_token = text::quoted(&token);
     let is_container = bonfire_worker::is_container_log();
+
     // Others seldom know a container by its own host name.
     let name = names
         .iter()
@@ -121,18 +127,22 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], name
     let is_loopback = address
         .parse::<SocketAddr>()
         .is_ok_and(|at| at.ip().is_loopback());
+
     let join = match coordinator.worker_token() {
-        // Other machines cannot read the file. But many can read the logs of containers and services.
+        // Other machines cannot read the file. But many can read the logs of containers and
+        // services.
         Some(token) if !is_loopback && !is_container && !bonfire_worker::is_journal() => {
             join_with_token(&join_address, token)
         }
         Some(_) => join_with_file(&join_address, &file(WORKER_TOKEN)),
         None => join_with_file(&join_address, &token),
     };
+
     if is_json() {
         let document = json!({ "address": address, "token_file": token, "data": data.display().to_string(), "join": join });
         return json::print(&document);
     }
+
     let facts = [
         ("address", address.clone()),
         ("token file", token.clone()),
@@ -146,6 +156,7 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], name
         ),
     ];
     print(&table::facts(&facts));
+
     if !encrypts && !is_loopback {
         warn(
             "connections are not encrypted: whoever can read them gets the token, and with it control of the fleet",
@@ -153,7 +164,8 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], name
     }
 }
 
-/// The command that starts a worker. The token is in its environment, because other users can see the arguments of a process.
+/// The command that starts a worker. The token is in its environment, because other users can see
+/// the arguments of a process.
 fn join_with_token(address: &str, token: &Token) -> String {
     let token = token.text();
     let address = text::quoted(address);
@@ -166,8 +178,8 @@ fn join_with_file(address: &str, file: &str) -> String {
     format!("bonfire worker --coordinator {address} --token-file {file}")
 }
 
-/// The address for other machines. If the coordinator listens on all interfaces, this is the host name, or `HOST` in place of the id of a
-/// container.
+/// The address for other machines. If the coordinator listens on all interfaces, this is the host
+/// name, or `HOST` in place of the id of a container.
 pub(super) fn address_for_others(address: &str) -> String {
     let listens = address.parse::<SocketAddr>();
     match listens.ok().filter(|at| at.ip().is_unspecified()) {
@@ -176,8 +188,8 @@ pub(super) fn address_for_others(address: &str) -> String {
             let is_id =
                 |name: &String| name.len() == 12 && name.bytes().all(|c| c.is_ascii_hexdigit());
             let name = bonfire_worker::host_name()
-                .filter(|name| !(is_id(name) && bonfire_worker::is_container_log()));
-            let name = name.unwrap_or_else(|| "HOST".to_owned());
+                .filter(|name| !(is_id(name) && bonfire_worker::is_container_log()))
+                .unwrap_or_else(|| "HOST".to_owned());
             format!("{name}:{}", at.port())
         }
     }
@@ -219,12 +231,14 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
     let mut config = worker_config(global, args)?;
     config.detect_job().await;
     note(&format!("worker for {}", config.coordinators.join(", ")));
+
     if config.programs && !config.accounts && nix::unistd::geteuid().is_root() && !is_in_container()
     {
         crate::output::warn_always(
             "this worker runs everybody's programs as root: start it as another user, or with --accounts or --no-programs",
         );
     }
+
     let shutdown = CancellationToken::new();
     let mut has_own_folder = args.config.is_some();
     let is_temporary = args.idle.is_some() && global.data.is_none() && !has_own_folder;
@@ -237,6 +251,7 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
             std::env::temp_dir().display()
         ))
     })?;
+
     if let Some(folder) = &temporary {
         config.data_dir.clone_from(&folder.path);
         has_own_folder = true;
@@ -244,11 +259,13 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
         config.data_dir.extend(bonfire_worker::host_name());
         has_own_folder = false;
     }
+
     let mut running = std::pin::pin!(run_worker(config, has_own_folder, shutdown.clone()));
     tokio::select! {
         end = &mut running => return end,
         () = signals.next() => {}
     }
+
     shutdown.cancel();
     note("saving; press Ctrl-C again to stop at once");
     running.await
@@ -280,6 +297,7 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
             global.data_dir().join("workers"),
         ),
     };
+
     config.coordinators = if addresses.is_empty() {
         config
             .coordinators
@@ -289,11 +307,13 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
     } else {
         addresses
     };
+
     match args.slots {
         None => {}
         Some(Slots::Auto) => config.slots = None,
         Some(Slots::Count(count)) => config.slots = Some(count),
     }
+
     config.labels.extend(args.labels.iter().cloned());
     config.programs &= !args.no_programs;
     config.shared.extend(args.shared.iter().cloned());
@@ -307,6 +327,7 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
             path.display()
         )));
     }
+
     config.accounts |= args.accounts;
     if config.accounts {
         check_private_token(global, &config)?;
@@ -314,6 +335,7 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
     if let Some(gpus) = &args.gpus {
         config.gpus = gpus.clone();
     }
+
     let address = args.address.as_ref().or(config.address.as_ref());
     config.address = address.map(|at| normalize(at));
     config.ports = args.ports.or(config.ports);
@@ -321,9 +343,11 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
     let times = [args.check_every, args.check_timeout];
     let changed = config.check.apply(args.check.as_deref(), times);
     changed.map_err(Error::invalid)?;
+
     if args.name.is_some() {
         config.name.clone_from(&args.name);
     }
+
     Ok(config)
 }
 
@@ -367,7 +391,8 @@ fn check_private_token(global: &Global, config: &WorkerConfig) -> Result<(), Err
     }
 }
 
-/// Runs a worker in the configured folder, or in the first free subfolder if several workers may share it.
+/// Runs a worker in the configured folder, or in the first free subfolder if several workers may
+/// share it.
 ///
 /// - `has_own_folder`: whether the folder is only for this worker.
 async fn run_worker(
@@ -388,7 +413,7 @@ async fn run_worker(
                     "not everything could be reported in time; unless this worker starts again first, others repeat what is missing",
                 ));
             }
-            Ok(WorkerEnd::CoordinatorAway) => {
+            Ok(WorkerEnd::CoordinatorUnreachable) => {
                 return Err(Error::unreachable(format!(
                     "the coordinator at {addresses} cannot be reached: check the address, the firewall, and that it listens on 0.0.0.0"
                 )));

@@ -11,7 +11,8 @@ use crate::output::table::{self, Left, Right};
 use crate::output::{note, print_result};
 
 /// # Errors
-/// The machine has no such GPU, or the check was interrupted. A check that fails is part of the report, and sets the exit code.
+/// The machine has no such GPU, or the check was interrupted. A check that fails is part of the
+/// report, and sets the exit code.
 pub async fn check(gpus: &Gpus, with_speed: bool) -> Outcome {
     let mut signals = Signals::watch()?;
     let folder = tempfile::tempdir();
@@ -52,23 +53,28 @@ fn describe(report: &CheckReport) -> String {
 }
 
 fn describe_gpu(gpu: &GpuReport) -> String {
-    let facts = [
+    let facts: Vec<String> = [
         gpu.numerics.clone().or_else(|| gpu.name.clone()),
         gpu.memory.map(text::bytes),
         gpu.driver.as_ref().map(|driver| format!("driver {driver}")),
-    ];
-    let facts: Vec<String> = facts.into_iter().flatten().collect();
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
     let mut lines = format!("\n{} {}\n", gpu.device, facts.join(", "));
     if let Some(compiler) = &gpu.compiler {
         let _ = writeln!(lines, "compiler: {compiler}");
     }
+
     if !gpu.models.is_empty() {
         lines += &describe_models(&gpu.models);
     }
+
     if !gpu.speed.is_empty() {
         lines += "\n";
         lines += &describe_speed(&gpu.speed);
     }
+
     // A table would cut these texts.
     for model in &gpu.models {
         let title = format!("{} in {}", model.model, model.precision);
@@ -78,6 +84,7 @@ fn describe_gpu(gpu: &GpuReport) -> String {
             &model.details,
         );
     }
+
     for speed in &gpu.speed {
         let title = format!("{} in {}", speed.model, speed.precision);
         lines += &explain(
@@ -86,6 +93,7 @@ fn describe_gpu(gpu: &GpuReport) -> String {
             &speed.details,
         );
     }
+
     lines + &explain("problem", gpu.problem.as_ref(), &gpu.details)
 }
 

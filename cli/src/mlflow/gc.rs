@@ -1,4 +1,5 @@
-//! `gc`: permanently removes deleted runs, logged models and experiments, and what deleted sweeps have left.
+//! `gc`: permanently removes deleted runs, logged models and experiments, and what deleted sweeps
+//! have left.
 
 use bonfire_client::{Error, text};
 use bonfire_proto::bodies::Removed;
@@ -15,8 +16,11 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let dry_run = args.dry_run;
     let backups = if args.backups { "&backups=true" } else { "" }; // earlier coordinators refuse it
     let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}{backups}");
-    let found = link.api().call(Method::POST, &path).await;
-    let found: Removed = found.map_err(explain)?;
+    let found: Removed = link
+        .api()
+        .call(Method::POST, &path)
+        .await
+        .map_err(explain)?;
     print_result(&found, || summary(&found, dry_run))
 }
 
@@ -43,6 +47,7 @@ fn summary(found: &Removed, dry_run: bool) -> String {
         let kept = garbage.kept.len();
         summary += &format!("\nkept {kept} that a registered model or a sweep still needs");
     }
+
     let verb = if dry_run { "would free" } else { "freed" };
     if found.prepared_bytes + found.report_bytes > 0 {
         let [rows, reports] = [found.prepared_bytes, found.report_bytes].map(text::bytes);
@@ -50,9 +55,11 @@ fn summary(found: &Removed, dry_run: bool) -> String {
             "\n{verb} {rows} of prepared rows and {reports} of logs and metrics of deleted sweeps"
         );
     }
+
     if let Some(worker) = found.older_worker.as_deref().map(text::visible) {
         summary += &format!("\nkept all prepared rows until the worker {worker} is upgraded");
     }
+
     let space = found.backups.unwrap_or_default();
     if space.freed_bytes > 0 {
         summary += &format!(
@@ -60,12 +67,14 @@ fn summary(found: &Removed, dry_run: bool) -> String {
             text::bytes(space.freed_bytes)
         );
     }
+
     if space.bytes > 0 {
         let bytes = text::bytes(space.bytes);
         let backups = text::count(space.count as u64, "backup");
         summary +=
             &format!("\n{bytes} stay in the store for {backups}; bonfire gc --backups frees them");
     }
+
     summary
 }
 

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use bonfire_client::Error;
 use bonfire_client::api::{self, artifact_path, escape};
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use bonfire_sources::remote::credentials;
 use bonfire_web::{Body, Client, Problem, Response, reason};
 use bytes::Bytes;
@@ -23,7 +23,8 @@ pub struct Server {
     address: String,
     /// The address for errors.
     shown: String,
-    /// Authorization header, from the user in the address or the same environment variables that MLflow's client uses.
+    /// Authorization header, from the user in the address or the same environment variables that
+    /// MLflow's client uses.
     authorization: Option<String>,
 }
 

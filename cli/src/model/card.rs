@@ -1,4 +1,5 @@
-//! `model card`: describes a model as Markdown or as a web page, from the description that is stored with the model.
+//! `model card`: describes a model as Markdown or as a web page, from the description that is
+//! stored with the model.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -112,6 +113,7 @@ fn input_row(encoding: &Encoding) -> Vec<String> {
             ];
         }
     };
+
     vec![column.clone(), kind.to_owned(), statistics]
 }
 
@@ -131,6 +133,7 @@ impl Card {
                 Value::Null
             }
         };
+
         let positive = description
             .output
             .as_ref()
@@ -171,6 +174,7 @@ impl Card {
             ("Build and processor", &json!(description.numerics)),
         ];
         let facts = facts.iter().filter(|(_, value)| !value.is_null());
+
         let embed = description.spec["data"]["embed"].as_object();
         let networks = embed.into_iter().flatten().map(|(column, embedding)| {
             let network = &embedding["network"];
@@ -182,12 +186,14 @@ impl Card {
             );
             vec![format!("Network of {column}"), text]
         });
+
         let metrics = description.metrics.iter();
         let section = |title, header, rows| Section {
             title,
             header,
             rows,
         };
+
         Card {
             title: format!("{}{version}", trained.name),
             purpose: value_text(&description.spec["description"]),
@@ -329,7 +335,8 @@ fn escape_markdown(text: &str) -> String {
     out
 }
 
-/// As [`escape_markdown`], for text that begins a line. There it could also start a list or code, or make the line above a heading.
+/// As [`escape_markdown`], for text that begins a line. There it could also start a list or code,
+/// or make the line above a heading.
 fn escape_line(line: &str) -> String {
     let mut line = escape_markdown(line).trim().to_owned();
     let digits = line.bytes().take_while(u8::is_ascii_digit).count();
@@ -355,6 +362,7 @@ mod tests {
             "a\\|b\r\n# c",
             "petal_width *_x_* `y` &amp;",
         ];
+
         let card = Card {
             title: "<b>".to_owned(),
             purpose: "Finds churn.\n===\n    ```\n1. [a](b)".to_owned(),
@@ -365,6 +373,7 @@ mod tests {
             }],
             spec: "{}".to_owned(),
         };
+
         let expected = r"# &lt;b&gt;
 
 Finds churn.

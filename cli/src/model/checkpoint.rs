@@ -1,9 +1,9 @@
 //! The `checkpoint` commands.
 
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::cluster::DROPPED;
+use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::wire::DeleteCheckpoint;
 use bonfire_serving::model::checkpoint_data::{self, manifest, metrics};
@@ -104,6 +104,7 @@ fn describe(
             facts.push(("metric", format!("{key} {}", text::number(*value))));
         }
     }
+
     table::facts(&facts)
 }
 

@@ -27,7 +27,8 @@ pub struct ClassFigures {
     pub class_of: BTreeMap<&'static str, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub by_class: Vec<ClassRow>,
-    /// Confusion matrix: rows are true classes, columns are predicted ones. Empty if there are more than [`CONFUSION_CLASSES_MAX`].
+    /// Confusion matrix: rows are true classes, columns are predicted ones. Empty if there are more
+    /// than [`CONFUSION_CLASSES_MAX`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub confusion: Vec<Vec<u64>>,
     /// In bins by the probability of the predicted class.
@@ -146,6 +147,7 @@ impl ClassCounter {
         };
         metrics.extend(counts.metrics());
         metrics.extend(self.ranking.metrics());
+
         for metric in metrics.keys() {
             if let Some(class) = self.positive.and_then(|positive| positive.class_of(metric)) {
                 figures
@@ -153,6 +155,7 @@ impl ClassCounter {
                     .insert(metric, figures.classes[class].clone());
             }
         }
+
         let row = |((class, counts), rows): ((&String, &ClassTotals), u64)| ClassRow {
             class: class.clone(),
             rows,
@@ -160,6 +163,7 @@ impl ClassCounter {
             recall: counts.recall(),
             f1: counts.f1(),
         };
+
         figures.by_class = figures
             .classes
             .iter()
@@ -167,11 +171,13 @@ impl ClassCounter {
             .zip(self.rows)
             .map(row)
             .collect();
+
         for bin in &mut figures.calibration {
             let rows = bin.rows.max(1) as f64;
             bin.probability /= rows;
             bin.accuracy /= rows;
         }
+
         (metrics, figures)
     }
 }

@@ -34,7 +34,8 @@ pub struct Evaluation {
     pub model: String,
     pub version: Option<String>,
     pub rows: u64,
-    /// About columns whose values are unknown, far out or missing, about training rows, and about the threshold.
+    /// About columns whose values are unknown, far out or missing, about training rows, and about
+    /// the threshold.
     pub notes: Vec<String>,
     /// The same metrics as for trials.
     pub metrics: BTreeMap<&'static str, f64>,
@@ -65,6 +66,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     if let Some(html) = &args.html {
         check_output(&args.file, html)?;
     }
+
     let (mut trained, link) = super::find(global, &args.model).await?;
     let mut columns = trained.labelled_columns()?;
     trained
@@ -72,9 +74,11 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         .await?;
     let overlap = Overlap::new(link.as_deref(), &trained, &args.file).await;
     drop(link); // other commands can use the data directory meanwhile
+
     let Some(label) = columns.label.clone() else {
         return Err(Error::failed(format!("{} has no label", trained.name)));
     };
+
     let mut predictor = trained.predictor(&columns)?;
     let (file, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
     let mut evaluation = measure(
@@ -87,6 +91,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         None,
     )?;
     evaluation.notes.extend(trained.threshold_note());
+
     let explanation = match args.html {
         Some(_) => explain::for_report(&trained, &columns, &file)?,
         None => None,
@@ -105,6 +110,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         );
         save_report(path, &page)?;
     }
+
     notices(&evaluation.notes);
     print_result(&evaluation, || describe(&evaluation))
 }
@@ -158,19 +164,24 @@ fn describe(evaluation: &Evaluation) -> String {
             "\nFor precision, recall and F1 of each of the {classes} classes, add -o json or --html.\n"
         )),
     }
+
     if (2..=12).contains(&figures.classes.len()) {
         let mut header = vec!["class"];
         header.extend(figures.classes.iter().map(String::as_str));
         let right: Vec<usize> = (1..header.len()).collect();
-        let rows = figures.classes.iter().zip(&figures.confusion);
-        let rows = rows.map(|(class, counts)| {
-            let mut row = vec![class.clone()];
-            row.extend(counts.iter().map(u64::to_string));
-            row
-        });
+        let rows = figures
+            .classes
+            .iter()
+            .zip(&figures.confusion)
+            .map(|(class, counts)| {
+                let mut row = vec![class.clone()];
+                row.extend(counts.iter().map(u64::to_string));
+                row
+            });
         out.push_str("\nrows by class and prediction\n");
         out.push_str(&table::table(&header, &right, rows));
     }
+
     out
 }
 
@@ -191,14 +202,17 @@ fn measure(
     let classes = columns.output.classes();
     let new_counter = || ClassCounter::new(classes, rule, trained.positive(&columns.output));
     let mut counter = new_counter();
+
     // The engine computes the metrics of a regression, and those that a custom model has defined.
     let needs_engine = classes.is_empty() || trained.spec()?.has_custom_metrics();
-    // For that it reads the rows again. Images and pretrained networks take long, so their predictions are kept instead.
+    // For that it reads the rows again. Images and pretrained networks take long, so their
+    // predictions are kept instead.
     let is_slow = columns.encodings.iter().any(|encoding| encoding.is_slow());
     let mut kept = Vec::new();
     let mut has_weight = false;
     let mut rows = EncodedRows::open(file, columns.clone(), true)?;
     let mut transfer = Transfer::new("evaluating", "bytes");
+
     while let Some(mut batch) = rows.next_block()? {
         let original = evaluation.mistakes.as_ref().map(|_| batch.clone());
         overlap.add(&batch, rows.fingerprints());
@@ -206,6 +220,7 @@ fn measure(
         let predictions = predictor
             .predict_keeping(&mut batch)
             .map_err(cannot_predict)?;
+
         if let (Some(mistakes), Some(batch)) = (&mut evaluation.mistakes, &original) {
             let predicted = Predicted {
                 batch,
@@ -216,9 +231,11 @@ fn measure(
             };
             mistakes.add(columns, rule, &predicted);
         }
+
         if let Some(rows) = &mut for_comparison {
             rows.add(&labels, &predictions, &batch.weights);
         }
+
         evaluation.rows += batch.rows as u64;
         has_weight |= (0..batch.rows).any(|row| weight_of(&batch.weights, row) > 0.0);
         let (done, total) = rows.bytes();
@@ -230,19 +247,23 @@ fn measure(
             let room = CHART_ROWS_MAX.saturating_sub(evaluation.values.len());
             evaluation.values.extend(pairs.take(room));
         }
+
         kept.extend((is_slow && needs_engine).then_some(batch));
     }
+
     drop(transfer);
     if !has_weight {
         let text = format!("{}: each row has a sample weight of 0", file.display());
         return Err(Error::invalid(text).hint("without that column, all rows count equally"));
     }
+
     if needs_engine && is_slow {
         evaluation.metrics = metrics(predictor, || Ok(kept.pop()))?;
     } else if needs_engine {
         let mut rows = EncodedRows::open(file, columns.clone(), true)?;
         evaluation.metrics = metrics(predictor, || rows.next_block())?;
     }
+
     if !classes.is_empty() {
         let (mut metrics, mut figures) = counter.finish();
         // A custom metric replaces a built-in one of the same name.
@@ -257,6 +278,7 @@ fn measure(
         evaluation.metrics.extend(metrics);
         evaluation.figures = figures;
     }
+
     if let Some(rows) = for_comparison {
         let counter = (!classes.is_empty()).then_some(new_counter);
         evaluation.without_parts = rows.without_each_part(counter);
@@ -264,6 +286,7 @@ fn measure(
             part.retain(|name, _| predictor.custom_metrics().all(|custom| custom != *name));
         }
     }
+
     notices(&rows.assumptions());
     evaluation.notes = rows.notes();
     evaluation.notes.extend(evaluation.figures.absent_note());

@@ -61,6 +61,7 @@ pub async fn explain(global: &Global, args: &Explain) -> Outcome {
             trained.name
         ))
     })?;
+
     let (notes, source) = match &args.file {
         Some(file) => {
             drop(client); // other commands can use the data directory meanwhile
@@ -76,6 +77,7 @@ pub async fn explain(global: &Global, args: &Explain) -> Outcome {
             (Vec::new(), "validation rows".to_owned())
         }
     };
+
     let explanation = Explanation {
         notes,
         ..measure(&trained, &columns, &sample)?
@@ -86,7 +88,8 @@ pub async fn explain(global: &Global, args: &Explain) -> Outcome {
     })
 }
 
-/// The explanation for the report of `evaluate`. `None` if the model reads no table or a very wide one, or there is only one row.
+/// The explanation for the report of `evaluate`. `None` if the model reads no table or a very wide
+/// one, or there is only one row.
 ///
 /// # Errors
 /// The rows cannot be read.
@@ -168,6 +171,7 @@ fn measure(
         );
         return Err(Error::invalid(text).hint("name a file with more rows"));
     }
+
     let ranges = feature_ranges(&columns.encodings).unwrap_or_default();
     let mut predictor = trained.predictor(columns)?;
     let mut transfer = Transfer::new("shuffling", "columns");
@@ -180,12 +184,14 @@ fn measure(
         .iter()
         .map(|(increase, _)| increase.max(0.0))
         .sum();
+
     let column = |((name, _), (increase, std)): ((&str, _), (f64, f64))| ColumnImportance {
         column: name.to_owned(),
         increase,
         std,
         share: if increase > 0.0 { increase / all } else { 0.0 },
     };
+
     let mut found: Vec<_> = columns
         .columns()
         .into_iter()
@@ -193,6 +199,7 @@ fn measure(
         .map(column)
         .collect();
     found.sort_by(|a, b| b.increase.total_cmp(&a.increase));
+
     Ok(Explanation {
         model: trained.name.clone(),
         version: trained.version.clone(),

@@ -1,12 +1,13 @@
-//! `checkpoint export`: writes the weights of a checkpoint or a registered model to a file, with a JSON description next to it.
+//! `checkpoint export`: writes the weights of a checkpoint or a registered model to a file, with a
+//! JSON description next to it.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
-use bonfire_domain::checkpoint::CheckpointPart;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
+use bonfire_domain::model::checkpoint::CheckpointPart;
 use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS};
 use bonfire_engine::export::{onnx, pytorch};
 use bonfire_serving::model::origin::{fold_note, value_note};
@@ -32,7 +33,8 @@ enum Weights<'a> {
 /// Exports a model with everything that is needed to use it.
 ///
 /// # Errors
-/// There is no such model, it has no weights or is damaged, it does not have this format, or the file cannot be written.
+/// There is no such model, it has no weights or is damaged, it does not have this format, or the
+/// file cannot be written.
 pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let work = async {
@@ -61,7 +63,8 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
     })
 }
 
-/// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes first.
+/// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes
+/// first.
 async fn registered(link: &Client, args: &ExportWeights) -> Result<Option<TrainedModel>, Error> {
     let name = &args.of.checkpoint;
     let model = name.split('@').next().unwrap_or(name);
@@ -77,7 +80,8 @@ async fn registered(link: &Client, args: &ExportWeights) -> Result<Option<Traine
     find_registered(&link.api(), name).await
 }
 
-/// Returns the name of the model, and the path of its description. The files of a program have none.
+/// Returns the name of the model, and the path of its description. The files of a program have
+/// none.
 async fn export_registered(
     link: &Client,
     args: &ExportWeights,
@@ -117,6 +121,7 @@ pub async fn export_checkpoint(
     if !args.of.checkpoint.contains('@') {
         notices(value_note(&document, &trial).as_slice());
     }
+
     if let Some(part) = checkpoint_data::files_part(&manifest) {
         let trial = &document.trial;
         let file = &args.file;
@@ -128,6 +133,7 @@ pub async fn export_checkpoint(
         }
         return Ok((document.checkpoint, None));
     }
+
     let description = weights::describe(link, &document, &manifest, &trial).await?;
     let part = weights::weights_part(&manifest, &document)?;
     // A pretrained model has no ONNX form, so its network is not read for that.
@@ -143,7 +149,8 @@ pub async fn export_checkpoint(
     Ok((document.checkpoint, Some(description)))
 }
 
-/// The warning that a checkpoint has only one of a program's models. The export also works for a user who cannot read the sweep.
+/// The warning that a checkpoint has only one of a program's models. The export also works for a
+/// user who cannot read the sweep.
 async fn several_models_note(link: &Client, trial: &str) -> Option<String> {
     let (sweep, _) = trial.split_once('/')?;
     let warnings = documents::sweep(&link.fleet, sweep).await.ok()?.warnings;
@@ -181,6 +188,7 @@ async fn write_model(
         (WeightsFormat::Pytorch, Some("pretrained")) => WeightsFormat::Bonfire,
         (format, _) => format,
     };
+
     let failed = cannot_write(&args.file);
     let mut output = AtomicFile::create(&args.file).map_err(&failed)?;
     let mut write = |bytes: &[u8]| output.write_all(bytes).map_err(&failed);
@@ -202,6 +210,7 @@ async fn write_model(
             description.format = Some(ModelFormat::Onnx);
         }
     }
+
     let mut text = serde_json::to_string_pretty(&description).unwrap_or_default();
     text.push('\n');
     let written = AtomicFile::create(&description_path).and_then(|mut file| {
@@ -253,7 +262,8 @@ fn earlier_description(path: &Path) -> Option<ModelDescription> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// A note if the export takes the description away from the weights of another model, as `model.onnx` does from `model.safetensors`.
+/// A note if the export takes the description away from the weights of another model, as
+/// `model.onnx` does from `model.safetensors`.
 fn replaced_note(file: &Path, description: &ModelDescription) -> Option<String> {
     let path = file.with_extension("json");
     let weights = file.with_extension("safetensors");

@@ -1,5 +1,5 @@
-//! `hand-over`: the job that does for a step what a user would do between two steps. It imports the rows of a built-in model, or
-//! exports the built-in models that a program gets.
+//! `hand-over`: the job that does for a step what a user would do between two steps. It imports the
+//! rows of a built-in model, or exports the built-in models that a program gets.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -60,10 +60,12 @@ async fn work(client: &Client, row: SweepRow) -> Result<(), Error> {
         };
         export_checkpoint(client, &args).await?;
     }
+
     let spec = documents::spec(&client.fleet, &row.sweep).await?;
     if !spec.awaits_rows() {
         return Ok(());
     }
+
     let inputs = PathBuf::from(std::env::var_os("BONFIRE_INPUTS").unwrap_or_default());
     let file = SpecFile::of_step(&row.sweep, spec, &inputs);
     file.check_data()?;

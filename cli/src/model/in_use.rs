@@ -1,4 +1,5 @@
-//! Finds the versions of registered models that are in use: deployed, behind an alias, or being rolled out.
+//! Finds the versions of registered models that are in use: deployed, behind an alias, or being
+//! rolled out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,6 +57,7 @@ async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Error> {
             uses.push((model.name.clone(), alias.version, what));
         }
     }
+
     let deployments: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
     for document in deployments {
         let deployment = document.deployment;
@@ -68,6 +70,7 @@ async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Error> {
             uses.push((deployment.model.clone(), selector, what));
         }
     }
+
     let mut found = BTreeMap::new();
     for (model, selector, what) in uses {
         let Some((number, description)) = find_description(api, &model, &selector).await? else {
@@ -83,6 +86,7 @@ async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Error> {
             used.uses.push(what);
         }
     }
+
     Ok(found.into_values().collect())
 }
 
@@ -101,7 +105,8 @@ pub async fn followers(api: &Api, model: &str, version: &str) -> Result<Vec<Stri
     Ok(following.map(|one| one.name).collect())
 }
 
-/// Refuses a new definition of a view while a version that is in use needs the current one, also through views that read it.
+/// Refuses a new definition of a view while a version that is in use needs the current one, also
+/// through views that read it.
 ///
 /// # Errors
 /// The names of these versions.

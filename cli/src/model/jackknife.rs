@@ -1,9 +1,10 @@
-//! The metrics of a model with one part of the rows left out at a time. They show how much a metric depends on the choice of the rows.
+//! The metrics of a model with one part of the rows left out at a time. They show how much a metric
+//! depends on the choice of the rows.
 
 use std::collections::BTreeMap;
 
 use bonfire_domain::batch::weight_of;
-use bonfire_domain::retraining::Comparison;
+use bonfire_domain::leader::retraining::Comparison;
 use bonfire_domain::scoring::Metric;
 
 use super::class_figures::ClassCounter;
@@ -28,7 +29,8 @@ impl PredictedRows {
         self.weights.extend(weights);
     }
 
-    /// The built-in metrics without each of the [`Comparison::PARTS`]. Rows are dealt out to the parts in turn.
+    /// The built-in metrics without each of the [`Comparison::PARTS`]. Rows are dealt out to the
+    /// parts in turn.
     ///
     /// - `counter`: makes an empty one; `None` for a regression.
     pub fn without_each_part(

@@ -61,10 +61,12 @@ impl Mistakes {
                     ((label - predicted[0]).abs(), shown_label, shown)
                 }
             };
+
             let place = self.0.partition_point(|worse| worse.error >= error);
             if place == MISTAKES_MAX {
                 continue;
             }
+
             let name = match rows.names.first().map(|(_, cells)| &cells[row]) {
                 Some(Cell::Text(file)) => file.clone(),
                 _ => format!("row {}", rows.first + row as u64 + 1),

@@ -64,8 +64,9 @@ impl Overlap {
     }
 }
 
-/// Tables are compared as the model reads them, because their values have many spellings. Images and texts are compared as they are stored,
-/// because the prepared rows may only have their features.
+/// Tables are compared as the model reads them, because their values have many spellings. Images
+/// and texts are compared as they are stored, because the prepared rows may only have their
+/// features.
 async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copies, Equality)> {
     let version = trained.description.dataset_version?;
     let dataset = documents::manifest(&client.fleet, version).await.ok()?;
@@ -88,8 +89,10 @@ async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copie
         let found = copies::fingerprints(client, &spec, &dataset, valid.as_ref(), folder.path());
         found.await.ok()?.training
     } else {
-        let rows = trained.prepared_rows(client, Parts::TrainingAndValidation, BYTES_MAX);
-        let rows = rows.await.ok()??;
+        let rows = trained
+            .prepared_rows(client, Parts::TrainingAndValidation, BYTES_MAX)
+            .await
+            .ok()??;
         let mut all = Vec::new();
         let computed = computed_inputs(&trained.description.preprocessing);
         rows.training()
@@ -108,7 +111,8 @@ fn computed_inputs(encodings: &[Encoding]) -> Vec<Range<usize>> {
     embedded.map(|(range, _)| range).collect()
 }
 
-/// A hash of the features and the label of each row. Of `computed` inputs, only the signs of the first [`SIGNS`] count.
+/// A hash of the features and the label of each row. Of `computed` inputs, only the signs of the
+/// first [`SIGNS`] count.
 fn fingerprints(batch: &Batch, computed: &[Range<usize>]) -> impl Iterator<Item = u64> {
     (0..batch.rows).map(move |row| {
         let mut hasher = DefaultHasher::new();

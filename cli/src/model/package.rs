@@ -1,4 +1,5 @@
-//! `package`: writes a model with its server as a container image, without Docker. The same model gives the same bytes.
+//! `package`: writes a model with its server as a container image, without Docker. The same model
+//! gives the same bytes.
 //!
 //! Source of the format: <https://github.com/opencontainers/image-spec/blob/main/image-layout.md>.
 
@@ -30,6 +31,7 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         let text = "--replicas must be at least 1 for the autoscaler of Kubernetes";
         return Err(Error::invalid(text));
     }
+
     let (trained, _) = super::find(global, &args.model).await?;
     if trained.is_program() {
         let text = format!(
@@ -38,6 +40,7 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         );
         return Err(Error::invalid(text));
     }
+
     // Checks that the model can be loaded.
     trained.predictor(&trained.labelled_columns()?)?;
     let to = &args.image;
@@ -45,6 +48,7 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         let text = format!("{} already exists", to.display());
         return Err(Error::invalid(text).hint("name a new folder"));
     }
+
     let image = Image::of(&trained)
         .map_err(|e| Error::failed(format!("cannot read the program and its libraries: {e}")))?;
     let name = args.name.clone().unwrap_or_else(|| image.reference.clone());
@@ -56,11 +60,13 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         architecture: architecture(),
         weights_bytes: trained.weights.len() as u64,
     };
+
     let mut files = vec![to.display().to_string()];
     if let Some(file) = &args.kubernetes {
         fs::write(file, service.kubernetes()).map_err(cannot_write(file))?;
         files.push(file.display().to_string());
     }
+
     if let Some(folder) = &args.ecs {
         fs::create_dir_all(folder).map_err(cannot_write(folder))?;
         for (name, document) in service.ecs() {
@@ -69,6 +75,7 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
             files.push(path.display().to_string());
         }
     }
+
     let document = json!({ "image": image.reference, "digest": digest, "files": files });
     print_result(&document, || {
         format!("{} is written to {}", image.reference, files.join(", "))
@@ -78,9 +85,11 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         to.display(),
         image.tag()
     ));
+
     if args.ecs.is_some() {
         note(&service.ecs_instructions());
     }
+
     Ok(Exit::Done)
 }
 
@@ -89,7 +98,8 @@ struct Image {
     reference: String,
     /// Folders of the shared libraries, for `LD_LIBRARY_PATH`.
     library_folders: BTreeSet<String>,
-    /// The server and the model. The first layer is the same for all models, so that it is only pushed once.
+    /// The server and the model. The first layer is the same for all models, so that it is only
+    /// pushed once.
     layers: [Files; 2],
     /// Name of the model for clients of the server.
     name: String,
@@ -108,13 +118,16 @@ impl Image {
             }
             server.insert(relative(&path), (bytes, 0o755));
         }
+
         if let Some(dynamic_loader) = dynamic_loader(&program) {
             let bytes = fs::read(&dynamic_loader)?;
             server.insert(relative(Path::new(&dynamic_loader)), (bytes, 0o755));
         }
+
         if let Ok(certificates) = fs::read(CERTIFICATES) {
             server.insert(relative(Path::new(CERTIFICATES)), (certificates, 0o644));
         }
+
         server.insert("bonfire".to_owned(), (program, 0o755));
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
         let mut description = trained.description.clone();
@@ -122,8 +135,8 @@ impl Image {
         let model = [
             ("model/model.safetensors", trained.weights.to_vec()),
             ("model/model.json", serde_json::to_vec(&description)?),
-        ];
-        let model = model.map(|(path, bytes)| (path.to_owned(), (bytes, 0o644)));
+        ]
+        .map(|(path, bytes)| (path.to_owned(), (bytes, 0o644)));
         let name = manifests::dns_label(&trained.name);
         Ok(Image {
             reference: format!("{name}:{version}"),
@@ -138,7 +151,8 @@ impl Image {
         self.reference.rsplit(':').next().unwrap_or("1")
     }
 
-    /// Writes the image in the OCI layout, and returns the digest of its manifest. `name`: the one that it gets when it is loaded.
+    /// Writes the image in the OCI layout, and returns the digest of its manifest. `name`: the one
+    /// that it gets when it is loaded.
     fn write(&self, to: &Path, name: &str) -> io::Result<String> {
         let blobs = to.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
@@ -150,6 +164,7 @@ impl Image {
                 json!({ "mediaType": kind, "digest": format!("sha256:{hex}"), "size": bytes.len() }),
             )
         };
+
         let mut layers = Vec::new();
         let mut diff_ids = Vec::new();
         for files in &self.layers {
@@ -161,6 +176,7 @@ impl Image {
             compressed.write_all(&archive)?;
             layers.push(put(&compressed.finish()?, "layer.v1.tar+gzip")?);
         }
+
         let folders: Vec<&str> = self.library_folders.iter().map(String::as_str).collect();
         let listen = format!("0.0.0.0:{PORT}");
         let config = json!({
@@ -176,6 +192,7 @@ impl Image {
             "rootfs": { "type": "layers", "diff_ids": diff_ids },
         });
         let config = put(config.to_string().as_bytes(), "config.v1+json")?;
+
         // Docker before version 25 only reads this file, which `docker save` writes.
         let path = |blob: &Value| {
             Some(format!(
@@ -183,6 +200,7 @@ impl Image {
                 blob["digest"].as_str()?.replace(':', "/")
             ))
         };
+
         let name = full_name(name);
         let paths: Vec<_> = layers.iter().map(path).collect();
         let saved = json!([{ "Config": path(&config), "RepoTags": [name], "Layers": paths }]);
@@ -195,6 +213,7 @@ impl Image {
         });
         let mut manifest = put(manifest.to_string().as_bytes(), "manifest.v1+json")?;
         let digest = manifest["digest"].as_str().unwrap_or_default().to_owned();
+
         manifest["annotations"] = json!({ "org.opencontainers.image.ref.name": self.tag(), "io.containerd.image.name": name });
         let index: Value = json!({ "schemaVersion": 2, "manifests": [manifest] });
         fs::write(to.join("index.json"), index.to_string())?;
@@ -251,7 +270,8 @@ fn loaded_libraries() -> io::Result<BTreeSet<PathBuf>> {
     Ok(paths.filter(is_library).map(PathBuf::from).collect())
 }
 
-/// The links to a library in its folder. Programs load some libraries by such a name, for example `libgcc_s.so.1` on Fedora.
+/// The links to a library in its folder. Programs load some libraries by such a name, for example
+/// `libgcc_s.so.1` on Fedora.
 fn links_to(library: &Path) -> io::Result<Vec<PathBuf>> {
     let mut links = Vec::new();
     for entry in fs::read_dir(library.parent().unwrap_or(Path::new("/")))? {

@@ -22,6 +22,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     if let Some(to) = &args.to {
         check_output(&args.file, to)?;
     }
+
     let (mut trained, link) = super::find(global, &args.model).await?;
     trained
         .set_threshold(link.as_deref(), args.threshold)
@@ -32,6 +33,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     let keep = kept_columns(&args.keep, &columns.output)?;
     let mut predictor = trained.predictor(&columns)?;
     let (from, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
+
     // Both files are checked before anything is computed.
     let mut rows = EncodedRows::open_keeping(&from, columns.clone(), false, &keep)?;
     let mut writer = args.to.as_deref().map(TableWriter::create).transpose()?;
@@ -49,6 +51,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             });
             writer.set_text_columns(texts.map(|(name, _)| name.clone()));
         }
+
         count += batch.rows as u64;
         if writer.is_none() && count > PRINTED_MAX {
             let text = format!(
@@ -58,6 +61,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             return Err(Error::invalid(text)
                 .hint("name a file for the predictions, such as predictions.csv"));
         }
+
         let table = match (&columns.output, &batch.input) {
             (OutputShape::NextByte, BatchInput::Tokens(prompts)) => {
                 let texts = predictor
@@ -77,14 +81,17 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             ),
         };
         all.extend(table);
+
         formulas.check(&mut all);
         match &mut writer {
             Some(writer) => writer.write(&all)?,
             None => printed.extend(objects(&all)),
         }
+
         let (done, total) = rows.bytes();
         transfer.update(done, Some(total));
     }
+
     writer.map(TableWriter::finish).transpose()?;
     drop(transfer);
     formulas.warn_unless_escaped();
@@ -98,6 +105,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
         document["predictions"] = json!(printed);
         return print_result(&document, || describe(&printed));
     };
+
     print_result(&document, || {
         format!("{} written to {file}", text::count(count, "prediction"))
     })

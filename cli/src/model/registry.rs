@@ -2,7 +2,7 @@
 
 use bonfire_client::api::{artifact_path, escape, mlflow_path};
 use bonfire_client::{Client, Conflict, Error};
-use bonfire_domain::retraining::Package;
+use bonfire_domain::leader::retraining::Package;
 use bonfire_domain::view::{Provenance, run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::bodies::mlflow::{
@@ -69,8 +69,9 @@ async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error
     trained.set_threshold(Some(link), args.threshold).await?;
     output::notices(trained.threshold_note().as_slice());
     let package = store_files(link, &mut trained, name).await?;
-    let tags = package.tags.iter();
-    let tags: Vec<_> = tags
+    let tags: Vec<_> = package
+        .tags
+        .iter()
         .map(|(key, value)| json!({ "key": key, "value": value }))
         .collect();
     let body =
@@ -104,8 +105,10 @@ pub async fn store_files(
     {
         return Err(failure);
     }
+
     let description = json!(trained.description).to_string();
-    // The folder is named by a digest, so that the files of a model that is registered twice are stored once.
+    // The folder is named by a digest, so that the files of a model that is registered twice are
+    // stored once.
     let digest = Digest::of(&[description.as_bytes(), &trained.weights].concat());
     let folder = format!("{REGISTERED}/{}/{}", run_id(name), digest.short());
     let mut files = vec![(DESCRIPTION, Bytes::from(description))];
@@ -115,13 +118,16 @@ pub async fn store_files(
     } else {
         files.push((WEIGHTS, trained.weights.clone()));
     }
+
     if let Some(provenance) = provenance(client, trained).await {
         files.push((PROVENANCE, json!(provenance).to_string().into()));
     }
+
     for (file, content) in files {
         let path = artifact_path(&format!("{folder}/{file}"));
         api.send(Method::PUT, &path, content).await?;
     }
+
     trained.store_image(client, &folder).await?;
     let trial = trained.description.trial.as_str();
     let value = json!(trained.description.value).to_string();
@@ -130,6 +136,7 @@ pub async fn store_files(
         ("bonfire.value", value),
         ("bonfire.metric", trained.objective_title()),
     ];
+
     Ok(Package {
         source: format!("mlflow-artifacts:/{folder}"),
         run: run_id(trial),
@@ -151,6 +158,7 @@ pub async fn provenance(client: &Client, trained: &TrainedModel) -> Option<Prove
     {
         return Some(stored);
     }
+
     let Provenance {
         trial,
         parameters,
@@ -167,6 +175,7 @@ pub async fn provenance(client: &Client, trained: &TrainedModel) -> Option<Prove
         .get(super::serving_files::KEY)
         .and_then(|files| files.as_str());
     source.extend(served.map(|files| ("served files".to_owned(), files.to_owned())));
+
     // Everybody can read the stored file, so it has no variables.
     Some(Provenance {
         trial,
@@ -213,8 +222,10 @@ pub fn time(ms: i64) -> String {
 }
 
 fn aliases(model: &RegisteredModel) -> String {
-    let aliases = model.aliases.iter();
-    let aliases = aliases.map(|alias| format!("{}={}", alias.alias, alias.version));
+    let aliases = model
+        .aliases
+        .iter()
+        .map(|alias| format!("{}={}", alias.alias, alias.version));
     aliases.collect::<Vec<_>>().join(" ")
 }
 

@@ -35,11 +35,13 @@ pub fn page(
         escape(file),
         escape(label)
     );
+
     // Writing to a string cannot fail.
     for (name, value) in evaluation.titled_metrics() {
         let name = escape(&name);
         let _ = writeln!(out, "<tr><th>{name}</th><td>{}</td></tr>", number(value));
     }
+
     out.push_str("</table>\n");
     let figures = &evaluation.figures;
     if !figures.classes.is_empty() {
@@ -66,6 +68,7 @@ pub fn page(
         };
         out.push_str(&chart.svg());
     }
+
     if !evaluation.values.is_empty() {
         let mut values = evaluation.values.clone();
         values.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -91,6 +94,7 @@ pub fn page(
         };
         out.push_str(&chart.svg());
     }
+
     out.extend(evaluation.mistakes.as_ref().map(pictures));
     out.extend(explanation.map(importance));
     out.push_str("</body></html>\n");

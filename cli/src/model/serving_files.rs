@@ -49,12 +49,14 @@ pub async fn take_from(
             Error::invalid(format!("{trial} was not saved by a program")).hint("leave out --spec"),
         );
     }
+
     let mut file = spec::read(&SpecArgs {
         spec: path.to_owned(),
         overrides: Vec::new(),
     })?;
     let written = file.spec.resolved();
     let problem = |key, text: &str| Err(file.problems(vec![Problem::at_path(key, text)]));
+
     if file
         .spec
         .program
@@ -63,6 +65,7 @@ pub async fn take_from(
     {
         return problem("serve.command", "is missing: add serve: { command: [...] }");
     }
+
     if file
         .spec
         .program
@@ -74,6 +77,7 @@ pub async fn take_from(
             "a registered model needs stored files: remove workdir: here",
         );
     }
+
     // The version keeps these settings of the training. `env` also decides who may read its files.
     if let Some(key) = ["env", "secrets", "image"]
         .into_iter()
@@ -84,11 +88,13 @@ pub async fn take_from(
             &format!("must be as in the training: see spec in bonfire trial show {trial} -o json"),
         );
     }
+
     spec::warn(&file);
     if let Some(program) = &mut file.spec.program {
         program.env_names = Vec::new();
         program.image = None;
     }
+
     let archive = program::upload(client, &file)
         .await?
         .and_then(|program| program.archive);
@@ -98,14 +104,16 @@ pub async fn take_from(
         None => None,
     };
     let served = digests(trained.files.as_deref())?;
-    let changed = of_training.iter().filter(|(name, digest)| {
-        served.get(*name) != Some(digest) && name.file_name() != path.file_name()
-    });
-    let changed = changed
+    let changed = of_training
+        .iter()
+        .filter(|(name, digest)| {
+            served.get(*name) != Some(digest) && name.file_name() != path.file_name()
+        })
         .map(|(name, _)| name.to_string_lossy())
         .take(NAMES_MAX)
         .collect::<Vec<_>>()
         .join(", ");
+
     let mut files = archive.map_or_else(|| "none".to_owned(), |blob| blob.digest.short());
     if !changed.is_empty() {
         warn(&text::visible(&format!(
@@ -113,6 +121,7 @@ pub async fn take_from(
         )));
         files += &format!(", with changes since the training: {changed}");
     }
+
     if let Some(spec) = trained.description.spec.as_object_mut() {
         spec.shift_remove("setup");
         spec.extend(
@@ -121,7 +130,9 @@ pub async fn take_from(
                 .filter_map(|key| Some((key.to_owned(), written.get(key)?.clone()))),
         );
     }
-    // The folder of a version is named by its description, so other files must change the description.
+
+    // The folder of a version is named by its description, so other files must change the
+    // description.
     trained
         .description
         .unknown

@@ -5,7 +5,8 @@ use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocumen
 
 use super::table;
 
-/// A table of the trials that were repeated, and which one has won. `None` before the repeats have begun.
+/// A table of the trials that were repeated, and which one has won. `None` before the repeats have
+/// begun.
 pub fn describe(document: &SweepDocument) -> Option<String> {
     let confirmation = document.confirmation.as_ref()?;
     let row = |candidate: &CandidateDocument| {
@@ -27,6 +28,7 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
                 .join(", "),
         ]
     };
+
     let best = document.best.as_ref().map(|best| &best.trial);
     let model = document.trials.iter().find(|t| Some(&t.trial) == best);
     let model = match model.and_then(|t| Some((t.repeats.as_ref()?, &t.trial))) {
@@ -42,6 +44,7 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
         }
         _ => String::new(),
     };
+
     let header = ["trial", "mean", "95 % interval", "seeds", ""];
     Some(format!(
         "{} with new seeds:\n{}\n{}\n{model}",

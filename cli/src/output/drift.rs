@@ -78,7 +78,8 @@ fn sorted(found: &[Change]) -> Vec<&Change> {
     all
 }
 
-/// The usual interpretation of the population stability index (PSI), and which categories are new or gone.
+/// The usual interpretation of the population stability index (PSI), and which categories are new
+/// or gone.
 fn verdict(column: &Change) -> String {
     let verdict = match column.psi {
         None if column.has_values => "too few rows",

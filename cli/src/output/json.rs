@@ -1,5 +1,5 @@
-//! JSON documents for scripts: one for each command, indented, with a line break at the end. With `-o jsonl`, a result is one line
-//! among the messages.
+//! JSON documents for scripts: one for each command, indented, with a line break at the end. With
+//! `-o jsonl`, a result is one line among the messages.
 
 use serde::Serialize;
 
@@ -50,7 +50,8 @@ pub fn line(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }
 
-/// Prints a list while it is read, in the same form as [`print`]. With `-o jsonl`, each batch of entries is a result of its own.
+/// Prints a list while it is read, in the same form as [`print`]. With `-o jsonl`, each batch of
+/// entries is a result of its own.
 #[derive(Debug, Default)]
 pub struct List {
     has_entries: bool,

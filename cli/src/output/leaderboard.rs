@@ -2,8 +2,8 @@
 
 use bonfire_client::text;
 use bonfire_domain::classes::with_class;
-use bonfire_domain::fault::EARLIER_LINES;
-use bonfire_domain::metric::TEST_PREFIX;
+use bonfire_domain::model::fault::EARLIER_LINES;
+use bonfire_domain::model::metric::TEST_PREFIX;
 use bonfire_domain::search::Goal;
 use bonfire_domain::view::{SweepDocument, TrialStatus};
 
@@ -13,7 +13,8 @@ use super::{confirmation, table};
 pub const BEST_MAX: usize = 10;
 /// Number of failed trials whose errors are shown.
 const REASONS_MAX: usize = 3;
-/// Maximum length of such an error, and how much of its end is kept: it begins with what failed, and the last log lines say why.
+/// Maximum length of such an error, and how much of its end is kept: it begins with what failed,
+/// and the last log lines say why.
 const REASON_CHARACTERS_MAX: usize = 300;
 const REASON_END: usize = 240;
 
@@ -31,6 +32,7 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
             &table::metrics(document),
         ));
     }
+
     let is_pruned = ranked
         .first()
         .is_some_and(|best| best.state == TrialStatus::Pruned);
@@ -41,26 +43,30 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
     if let Some(confirmation) = confirmation::describe(document) {
         out.push_str(&format!("\n{confirmation}"));
     }
+
     if let Some(test) = test_metrics(document) {
         out.push_str(&format!("\non the test rows: {test}\n"));
     }
-    let failed = document
+
+    let failed: Vec<_> = document
         .trials
         .iter()
-        .filter(|t| t.state == TrialStatus::Failed);
-    let failed: Vec<_> = failed
+        .filter(|t| t.state == TrialStatus::Failed)
         .filter_map(|t| Some((&t.trial, t.reason.as_ref()?)))
         .collect();
     for (trial, reason) in failed.iter().take(REASONS_MAX) {
         out.push_str(&format!("\n{trial} failed: {}", short_reason(reason)));
     }
+
     if failed.len() > REASONS_MAX {
         out.push_str(&format!("\nand {} more failed", failed.len() - REASONS_MAX));
     }
+
     out
 }
 
-/// Says why the best trial has no weights, which files the best or only trial has lost, and how many other trials have lost some.
+/// Says why the best trial has no weights, which files the best or only trial has lost, and how
+/// many other trials have lost some.
 pub fn not_kept(document: &SweepDocument) -> Option<String> {
     let mut trials: Vec<_> = document.trials.iter().collect();
     trials.retain(|trial| !trial.not_kept.is_empty());
@@ -90,7 +96,8 @@ pub fn not_kept(document: &SweepDocument) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
-/// Puts a reason on one line. If it is too long, cuts its middle, but not the error of a program, which is at the start.
+/// Puts a reason on one line. If it is too long, cuts its middle, but not the error of a program,
+/// which is at the start.
 fn short_reason(reason: &str) -> String {
     let reason = text::visible(reason);
     let end = match reason.split_once(EARLIER_LINES) {
@@ -103,7 +110,8 @@ fn short_reason(reason: &str) -> String {
     text::cut_middle(&reason, REASON_CHARACTERS_MAX, end)
 }
 
-/// Metrics of the best trial on the test rows, if there are any: `accuracy 0.93, loss 0.21 (trial a-1/3)`.
+/// Metrics of the best trial on the test rows, if there are any:
+/// `accuracy 0.93, loss 0.21 (trial a-1/3)`.
 pub fn test_metrics(document: &SweepDocument) -> Option<String> {
     let best = document
         .best
@@ -115,9 +123,11 @@ pub fn test_metrics(document: &SweepDocument) -> Option<String> {
             document.positive.as_deref(),
         )
     };
-    let metrics = best.test.iter();
-    let metrics = metrics.map(|(name, value)| format!("{} {}", short(name), text::number(*value)));
-    let metrics: Vec<String> = metrics.collect();
+    let metrics: Vec<String> = best
+        .test
+        .iter()
+        .map(|(name, value)| format!("{} {}", short(name), text::number(*value)))
+        .collect();
     Some(format!("{} (trial {})", metrics.join(", "), best.trial))
 }
 
@@ -136,8 +146,9 @@ pub fn summary(document: &SweepDocument) -> String {
     )
 }
 
-/// Trials with a value, best first. Of equal ones, the lower number comes first. Those that break `search.require` come last. Repeats are
-/// left out, and the trials that they have compared come first, in the order of their means.
+/// Trials with a value, best first. Of equal ones, the lower number comes first. Those that break
+/// `search.require` come last. Repeats are left out, and the trials that they have compared come
+/// first, in the order of their means.
 pub fn rank(document: &SweepDocument) -> Vec<&bonfire_domain::view::TrialRow> {
     let goal = match document.objective.goal.as_str() {
         "maximize" => Goal::Maximize,

@@ -9,7 +9,8 @@ use tracing_subscriber::fmt::MakeWriter;
 use super::is_json_lines;
 use super::message::{MessageKind, Passwords, send};
 
-/// Logs to stderr, or with `-o jsonl` as messages. `default`: the filter if `BONFIRE_LOG` is not set.
+/// Logs to stderr, or with `-o jsonl` as messages. `default`: the filter if `BONFIRE_LOG` is not
+/// set.
 pub fn start(default: &str) {
     let filter = EnvFilter::try_from_env("BONFIRE_LOG").unwrap_or_else(|_| EnvFilter::new(default));
     let log = tracing_subscriber::fmt().with_env_filter(filter);

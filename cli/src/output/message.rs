@@ -1,4 +1,5 @@
-//! All that a command says besides its result. [`send`] decides whether that is text on stderr, or a line of JSON on stdout.
+//! All that a command says besides its result. [`send`] decides whether that is text on stderr, or
+//! a line of JSON on stdout.
 //!
 //! Programs rely on the names of kinds and fields, which `docs/reference/interfaces.md` lists.
 
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use bonfire_client::{Conflict, Error};
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use bonfire_domain::spec::Problem;
 use bonfire_domain::view::{BestDocument, LoadingDocument};
 use serde::Serialize;
@@ -144,7 +145,8 @@ fn for_programs(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> Str
     json::line(&message)
 }
 
-/// Each string is treated by itself: in the finished line, a password would seem to go on over quotes and commas.
+/// Each string is treated by itself: in the finished line, a password would seem to go on over
+/// quotes and commas.
 fn hide_passwords(value: &mut Value) {
     match value {
         Value::String(text) => *text = password::hide_in(text),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bonfire_client::sweep::progress::SweepProgress;
 use bonfire_client::text;
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::time_use::PARALLEL_OVERHEAD;
+use bonfire_domain::model::time_use::PARALLEL_OVERHEAD;
 use bonfire_domain::view::WarningDocument;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
@@ -68,7 +68,8 @@ impl Display {
         match &mut self.mode {
             Mode::Quiet => {}
             Mode::Lines { last } => {
-                // Programs draw their own bars, so they get each change. The coordinator sends at most four a second.
+                // Programs draw their own bars, so they get each change. The coordinator sends at
+                // most four a second.
                 let is_news = |told| is_json_lines() && progress.differs_from(told);
                 if last.is_none_or(|at| at.elapsed() >= LINE_EVERY)
                     || self.told.as_ref().is_some_and(is_news)
@@ -91,7 +92,8 @@ impl Display {
         }
     }
 
-    /// Prints the new warnings of trials, also with `--quiet`. Those about the spec were printed when it was read.
+    /// Prints the new warnings of trials, also with `--quiet`. Those about the spec were printed
+    /// when it was read.
     pub fn show_warnings(&mut self, warnings: &[WarningDocument], is_end: bool) {
         let repeats = is_end && !is_json_lines() && !is_quiet();
         for warning in warnings.iter().filter(|one| !one.trials.is_empty()) {

@@ -19,8 +19,8 @@ pub const WIDTH: u16 = 100;
 /// Minimum width of a column that is cut.
 const COLUMN_MIN: usize = 8;
 
-/// A table with a header. `right`: columns with numbers, which are aligned to the right. If it is too wide, the widest columns are cut; the
-/// JSON output has the full text.
+/// A table with a header. `right`: columns with numbers, which are aligned to the right. If it is
+/// too wide, the widest columns are cut; the JSON output has the full text.
 pub fn table(
     header: &[&str],
     right: &[usize],
@@ -87,6 +87,7 @@ impl<'a> LongTable<'a> {
         table
             .load_preset(presets::NOTHING)
             .set_content_arrangement(ContentArrangement::Disabled);
+
         for row in &rows {
             let cells = row.iter().zip(&self.widths).enumerate();
             table.add_row(cells.map(|(column, (text, width))| {
@@ -102,6 +103,7 @@ impl<'a> LongTable<'a> {
                 }
             }));
         }
+
         let lines = table.lines().skip(usize::from(has_header));
         lines.map(|line| format!("{}\n", line.trim_end())).collect()
     }
@@ -250,7 +252,8 @@ pub fn trials(rows: &[TrialRow], metrics: &[impl AsRef<str>]) -> String {
     table(&header, &numbers, rows.iter().map(row))
 }
 
-/// The state of a trial, which one it repeats, whether it breaks `search.require`, and whether it is on the Pareto front.
+/// The state of a trial, which one it repeats, whether it breaks `search.require`, and whether it
+/// is on the Pareto front.
 fn state(row: &TrialRow) -> String {
     if let Some((_, number)) = row.repeats.as_ref().and_then(|of| of.rsplit_once('/')) {
         return format!("{}, repeats {number}", row.state);
@@ -303,8 +306,10 @@ pub fn datasets(rows: &[DatasetDocument]) -> String {
 
 /// The first two trials, and how many others there are.
 fn first_trials(trials: &[String]) -> String {
-    let first = trials.iter().take(2);
-    let first = first.map(|trial| text::cut_middle(trial, 20, text::TRIAL_END));
+    let first = trials
+        .iter()
+        .take(2)
+        .map(|trial| text::cut_middle(trial, 20, text::TRIAL_END));
     let shown = first.collect::<Vec<String>>().join(" ");
     match trials.len().saturating_sub(2) {
         0 => shown,
@@ -320,16 +325,19 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             _ => format!("{} {}", w.worker, w.id),
         }
     };
+
     let slots = |w: &WorkerDocument| format!("{}/{}", w.used, w.slots);
     let labels = |w: &WorkerDocument| {
-        let labels = w
+        let labels: Vec<String> = w
             .labels
             .iter()
             .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"))
-            .filter(|(key, _)| !is_gpu_label(key) && ![PYTHON, PLATFORM].contains(&key.as_str()));
-        let labels: Vec<String> = labels.map(|(k, v)| format!("{k}={v}")).collect();
+            .filter(|(key, _)| !is_gpu_label(key) && ![PYTHON, PLATFORM].contains(&key.as_str()))
+            .map(|(k, v)| format!("{k}={v}"))
+            .collect();
         labels.join(" ")
     };
+
     let mut lines = of(
         rows,
         &[
@@ -342,6 +350,7 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             ("labels", Left, &labels),
         ],
     );
+
     for worker in rows {
         let holds = worker.set_aside.iter();
         let is_own = |_: &&String| holds.clone().all(|hold| hold.reason != worker.reason);
@@ -358,6 +367,7 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
                 None => format!("{}: {reason}", name(worker)),
             });
         lines.extend(line.map(|line| text::visible(&line) + "\n"));
+
         lines.extend(holds.map(|hold| text::visible(&hold.line(&name(worker))) + "\n"));
         let support = |device: &str| GpuSupport::from_labels(&worker.labels, device);
         for alike in gpus(worker).chunk_by(|a, b| support(a).problem == support(b).problem) {
@@ -371,10 +381,12 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             lines.extend(line.map(|line| text::visible(&line) + "\n"));
         }
     }
+
     lines
 }
 
-/// The number of GPUs, and the load of each, such as `2 (93% 0%)`. A load that cannot be read is `?`.
+/// The number of GPUs, and the load of each, such as `2 (93% 0%)`. A load that cannot be read is
+/// `?`.
 fn gpu_loads(worker: &WorkerDocument) -> String {
     let load = |device: &&str| match worker.gpus.iter().find(|gpu| gpu.device == *device) {
         Some(gpu) => format!("{}%", gpu.load_percent),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_client::text;
-use bonfire_domain::metric::Usage;
+use bonfire_domain::model::metric::Usage;
 
 use super::table::{self, Left, Right};
 

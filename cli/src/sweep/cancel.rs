@@ -1,7 +1,7 @@
 //! `sweep cancel --user`: cancels all sweeps of a user that have not ended.
 
 use bonfire_client::{Error, documents};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use serde_json::json;
 
 use crate::args::Global;
@@ -19,6 +19,7 @@ pub async fn of_user(global: &Global, user: &str, save: bool) -> Outcome {
         let failure = Error::not_found(format!("no sweep belongs to {user}"));
         return Err(failure.hint_command("see bonfire sweep list"));
     }
+
     rows.retain(|row| row.state.is_open());
     // Those that wait come first. Else they would start on the GPUs of the others.
     rows.sort_by_key(|row| !row.waiting);
@@ -35,6 +36,7 @@ pub async fn of_user(global: &Global, user: &str, save: bool) -> Outcome {
             Err(error) => return Err(Error::from(error).context(&row.sweep)),
         }
     }
+
     let lines = names.iter().map(|name| format!("{name} is cancelled\n"));
     print_result(&json!({ "cancelled": names }), || {
         if names.is_empty() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bonfire_client::{Error, ErrorKind, documents};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::{SweepStatus, TrialStatus};
 use bonfire_runtime::protocol::attach::Open;

@@ -1,4 +1,5 @@
-//! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the edits that come with a resume or a fork.
+//! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the
+//! edits that come with a resume or a fork.
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
@@ -15,13 +16,15 @@ use crate::output::{note, print_result};
 use crate::sweep::validate::show_warnings;
 
 /// # Errors
-/// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
+/// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do.
+/// Then nothing is changed.
 pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let before = own::find_sweep(&link.fleet, &args.sweep).await?;
     let name = &before.sweep;
-    let answer = send(&link, name, &args.overrides).await;
-    let answer = answer.map_err(|failure| failure.context(name))?;
+    let answer = send(&link, name, &args.overrides)
+        .await
+        .map_err(|failure| failure.context(name))?;
     show_warnings(&answer.warnings);
     let outcome = print_result(&answer, || describe(name, &answer.changes));
     if before.state != SweepStatus::Running
@@ -84,6 +87,7 @@ async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Chan
             Ok::<_, Error>(send(link, name, &change.settings).await?.changes)
         }
     };
+
     let half_done = |mut failure: Error, done: &str| {
         failure.text = format!("{}; the request {done}", failure.text);
         failure
@@ -91,13 +95,15 @@ async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Chan
     let (changes, done) = match change.action.clone() {
         Action::Sweep(control) => {
             let name = link.fleet.control_sweep(control).await?;
-            let edited = edit().await;
-            let edited = edited.map_err(|f| half_done(f, "has taken effect without its edit"));
+            let edited = edit()
+                .await
+                .map_err(|f| half_done(f, "has taken effect without its edit"));
             (edited?, Ok(name))
         }
         Action::Trial(control) => (edit().await?, link.fleet.control_trial(control).await),
         Action::Fork(fork) => (edit().await?, link.fleet.fork(fork).await),
     };
+
     let name = done.map_err(|error| {
         if changes.is_empty() {
             error.into()
@@ -105,6 +111,7 @@ async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Chan
             half_done(error.into(), &format!("has changed {}", changes.join("; ")))
         }
     })?;
+
     Ok(Changed {
         name,
         changes,

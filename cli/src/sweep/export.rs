@@ -1,4 +1,5 @@
-//! `sweep export`: writes trials with their parameters, state, value, epochs and final metrics as a table.
+//! `sweep export`: writes trials with their parameters, state, value, epochs and final metrics as a
+//! table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -75,8 +76,10 @@ async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals),
     let mut pieces = documents::last_values(&link.fleet, &document.sweep).await?;
     while let Some(batch) = pieces.next().await? {
         let values = |last: LastValues| {
-            let metrics = last.metrics.into_iter();
-            let metrics = metrics.map(|(key, value)| (key, value.unwrap_or(f64::NAN)));
+            let metrics = last
+                .metrics
+                .into_iter()
+                .map(|(key, value)| (key, value.unwrap_or(f64::NAN)));
             (last.trial, metrics.collect())
         };
         values_by_trial.extend(batch.into_iter().map(values));
@@ -84,8 +87,9 @@ async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals),
     }
     // Leaves out trials that were created in the meantime.
     let trials = document.trials.iter();
-    let finals = trials.map(|trial| values_by_trial.remove(&trial.trial).unwrap_or_default());
-    let finals = finals.collect();
+    let finals = trials
+        .map(|trial| values_by_trial.remove(&trial.trial).unwrap_or_default())
+        .collect();
     Ok((document, finals))
 }
 
@@ -118,8 +122,8 @@ async fn curves(link: &Link, selector: &str) -> Result<(String, Vec<(String, Vec
     Ok((document.sweep, columns))
 }
 
-/// The columns: properties of the trial, parameters and final metrics. A name that is already used gets the prefix `parameters.` or
-/// `metrics.`.
+/// The columns: properties of the trial, parameters and final metrics. A name that is already used
+/// gets the prefix `parameters.` or `metrics.`.
 fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)> {
     let trials = &document.trials;
     let column = |name: &str, cell: &dyn Fn(&TrialRow) -> Cell| {
@@ -141,11 +145,13 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
     if trials.iter().any(|t| t.parent.is_some()) {
         columns.push(column("parent", &|t| text(&t.parent)));
     }
+
     if trials.iter().any(|t| t.repeats.is_some()) {
         columns.push(column("repeats", &|t| text(&t.repeats)));
         let seed = |t: &TrialRow| t.seed.and_then(|seed| i64::try_from(seed).ok());
         columns.push(column("seed", &|t| seed(t).map_or(Cell::Null, Cell::Int)));
     }
+
     if trials.iter().any(|t| t.feasible.is_some()) {
         columns.push(column("feasible", &|t| {
             t.feasible.map_or(Cell::Null, Cell::Bool)
@@ -154,6 +160,7 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
             t.violation.map_or(Cell::Null, Cell::Real)
         }));
     }
+
     for (i, objective) in document.objectives.iter().enumerate() {
         let name = format!("objective.{}", objective.metric);
         columns.push(column(&name, &|t| {
@@ -162,11 +169,13 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
                 .map_or(Cell::Null, |value| Cell::Real(*value))
         }));
     }
+
     if !document.objectives.is_empty() {
         columns.push(column("pareto", &|t| {
             t.pareto.map_or(Cell::Null, Cell::Bool)
         }));
     }
+
     let metrics: BTreeSet<&String> = finals.iter().flat_map(BTreeMap::keys).collect();
     let parameters: BTreeSet<&String> = trials.iter().flat_map(|t| t.parameters.keys()).collect();
     for name in parameters {
@@ -177,7 +186,9 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
             t.parameters.get(name).map_or(Cell::Null, cell)
         }));
     }
-    // Metrics that external clients reported together with values. For other trials they are among the metrics.
+
+    // Metrics that external clients reported together with values. For other trials they are among
+    // the metrics.
     let reported: BTreeSet<&String> = trials.iter().flat_map(|t| t.metrics.keys()).collect();
     for name in reported.difference(&metrics) {
         let cell = |t: &TrialRow| t.metrics.get(*name).map_or(Cell::Null, |v| Cell::Real(*v));
@@ -186,6 +197,7 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
         });
         columns.push(column(&title, &cell));
     }
+
     for key in metrics {
         let cells = finals
             .iter()
@@ -193,6 +205,7 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
         let title = qualified("metrics", key, |title| is_column(&columns, title));
         columns.push((title, cells.collect()));
     }
+
     columns
 }
 
@@ -282,6 +295,7 @@ mod tests {
             .into_iter()
             .map(|(name, cells)| (name, cells[0].clone()))
             .collect();
+
         for (name, expected) in [
             ("value", Cell::Real(0.5)),
             ("parameters.value", Cell::Int(7)),
@@ -296,6 +310,7 @@ mod tests {
         ] {
             assert_eq!(found.get(name), Some(&expected), "{name}: {found:?}");
         }
+
         assert_eq!(found.len(), columns(&document, &finals).len());
     }
 

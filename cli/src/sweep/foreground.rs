@@ -1,4 +1,5 @@
-//! Runs a sweep in the foreground: starts a local fleet if none is given, shows progress, and handles Ctrl-C.
+//! Runs a sweep in the foreground: starts a local fleet if none is given, shows progress, and
+//! handles Ctrl-C.
 
 mod fit;
 mod pools;
@@ -10,8 +11,8 @@ use std::time::Duration;
 use bonfire_client::sweep::follow::Followed;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents};
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::command::SweepAction;
-use bonfire_domain::reason::awaits_owner;
+use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::model::reason::awaits_owner;
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus};
 use bonfire_proto::client::{ClientError, Watch};
 use tokio::sync::mpsc;
@@ -37,11 +38,13 @@ pub struct Foreground {
     pub signals: Signals,
     /// Whether the sweep is a command without a spec.
     pub is_job: bool,
-    /// Further sweeps that this command needs. They and their predecessors are not paused when its workers start.
+    /// Further sweeps that this command needs. They and their predecessors are not paused when its
+    /// workers start.
     pub kept: Vec<String>,
     local: LocalArgs,
     workers: Option<Workers>,
-    /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
+    /// The file with the pools of the coordinator in this process. `workers` then only reserves the
+    /// data directory.
     pools: Option<PathBuf>,
     /// Log lines of a running trial, to be shown.
     log: Option<mpsc::Receiver<logs::PrintedLine>>,
@@ -80,7 +83,8 @@ pub enum EndReason {
 }
 
 impl Ending {
-    /// 0 for a sweep that is completed, continues in the background or waits for workers, otherwise 1.
+    /// 0 for a sweep that is completed, continues in the background or waits for workers,
+    /// otherwise 1.
     pub fn exit(&self) -> Exit {
         match self.why {
             EndReason::Ended if self.document.state == SweepStatus::Completed => Exit::Done,
@@ -102,11 +106,13 @@ pub fn ask_hint(sweep: &str, flags: &str) -> String {
 }
 
 impl Foreground {
-    /// Connects to a fleet, runs `work`, and then ends everything that this process has started: workers save and report, then the
-    /// coordinator ends. Signals are handled in the meantime; a second one ends the process at once.
+    /// Connects to a fleet, runs `work`, and then ends everything that this process has started:
+    /// workers save and report, then the coordinator ends. Signals are handled in the meantime; a
+    /// second one ends the process at once.
     ///
     /// # Errors
-    /// As [`Link::open`], local workers were requested although a fleet is running, or those of `work`.
+    /// As [`Link::open`], local workers were requested although a fleet is running, or those of
+    /// `work`.
     pub async fn with<T>(
         global: &Global,
         if_missing: IfMissing,
@@ -116,7 +122,8 @@ impl Foreground {
         Foreground::with_pools(global, if_missing, local, None, None, work).await
     }
 
-    /// Like [`Foreground::with`]. With a file of `pools`, these provide the workers. `store`: the object store of a new fleet.
+    /// Like [`Foreground::with`]. With a file of `pools`, these provide the workers. `store`: the
+    /// object store of a new fleet.
     pub async fn with_pools<T>(
         global: &Global,
         if_missing: IfMissing,
@@ -145,6 +152,7 @@ impl Foreground {
             };
             return Err(Error::invalid(text).hint(hint));
         }
+
         let mut front = Foreground {
             link,
             signals,
@@ -173,7 +181,8 @@ impl Foreground {
         Ok(self.workers.is_some() || self.link.lacks_workers().await?)
     }
 
-    /// Whether a sweep is in the state `running`, but has no workers, and no command will start some.
+    /// Whether a sweep is in the state `running`, but has no workers, and no command will start
+    /// some.
     ///
     /// # Errors
     /// The coordinator does not answer.
@@ -197,8 +206,9 @@ impl Foreground {
         hint(&ask_hint(sweep, self.link.flags()));
     }
 
-    /// Starts local workers, unless other processes have workers for this coordinator. First pauses sweeps that were left in the state
-    /// `running`, for example by a killed `run`, so that they do not use the slots. `keep` is not paused.
+    /// Starts local workers, unless other processes have workers for this coordinator. First pauses
+    /// sweeps that were left in the state `running`, for example by a killed `run`, so that they do
+    /// not use the slots. `keep` is not paused.
     ///
     /// # Errors
     /// The coordinator does not answer, or a person would lose the work of a stopped fleet.
@@ -209,7 +219,8 @@ impl Foreground {
             let text = format!(
                 "{stranded}; training here sets their trials back to the last stored checkpoints"
             );
-            // Scripts for earlier versions continue a fleet's sweeps in this way, so only a person at a terminal is refused.
+            // Scripts for earlier versions continue a fleet's sweeps in this way, so only a person
+            // at a terminal is refused.
             let is_person = io::stdin().is_terminal() && io::stderr().is_terminal() && !is_json();
             if is_person && self.local.workers.is_none() && self.pools.is_none() {
                 return Err(Error::failed(text).hint(format!(
@@ -218,6 +229,7 @@ impl Foreground {
             }
             warn_always(&text);
         }
+
         let fleet = &self.link.fleet;
         if self.workers.is_none()
             && self.link.lacks_workers().await?
@@ -246,6 +258,7 @@ impl Foreground {
             }
             self.workers = Some(workers);
         }
+
         self.link.share();
         Ok(())
     }
@@ -265,6 +278,7 @@ impl Foreground {
         if let Some(file) = &self.pools {
             self.link.set_pool_file(sweep, Some(file));
         }
+
         let mut display = Display::new();
         let mut following = Following {
             followed: Followed::new(&self.link.fleet, sweep, limit).await,
@@ -289,11 +303,13 @@ impl Foreground {
                     }
                 }
             }
+
             display.note(RECONNECTING);
             tokio::select! {
                 () = self.signals.next() => stop_now(),
                 connected = self.link.wait_for_coordinator(sweep, runs_sweep) => connected?,
             }
+
             if runs_sweep {
                 self.use_pools_of(sweep).await?;
             }
@@ -360,7 +376,8 @@ impl Foreground {
         }
     }
 
-    /// Shows the current state, and checks that there are workers. Returns why the sweep is no longer followed, if it is idle or blocked.
+    /// Shows the current state, and checks that there are workers. Returns why the sweep is no
+    /// longer followed, if it is idle or blocked.
     ///
     /// # Errors
     /// The coordinator does not answer, or the pools of this command bring no workers.
@@ -411,8 +428,8 @@ impl Foreground {
         }
     }
 
-    /// Other commands in this folder use this command's workers. Their sweeps could go on with workers of their own, but a terminal would be
-    /// lost, and a job in place would run twice.
+    /// Other commands in this folder use this command's workers. Their sweeps could go on with
+    /// workers of their own, but a terminal would be lost, and a job in place would run twice.
     async fn wait_for_guests(link: &Link) {
         let mut is_noted = false;
         while let Ok(rows) = documents::sweeps(&link.fleet).await

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::importance::{ImportanceResult, importance};
 use bonfire_domain::search::{Importance, ImportanceError, PairImportance};
+use bonfire_domain::view::importance::{ImportanceResult, importance};
 
 use crate::args::{Global, ImportanceArgs};
 use crate::connect::{IfMissing, Link};
@@ -47,6 +47,7 @@ async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Error>
     let trials = document.trials;
     let mut task = tokio::task::spawn_blocking(move || importance(&spec, &trials));
     let mut transfer = Transfer::new("comparing", "trials");
+
     let result = loop {
         match tokio::time::timeout(UPDATE_EVERY, &mut task).await {
             Ok(result) => break result,
@@ -106,11 +107,13 @@ mod tests {
 
     #[test]
     fn rows_are_shares() {
-        let rows = [("optimizer.lr", 0.75), ("model.dropout", 0.25)];
-        let rows = rows.map(|(parameter, importance)| Importance {
-            parameter: parameter.to_owned(),
-            importance,
-        });
+        let rows =
+            [("optimizer.lr", 0.75), ("model.dropout", 0.25)].map(|(parameter, importance)| {
+                Importance {
+                    parameter: parameter.to_owned(),
+                    importance,
+                }
+            });
         let text = parameters_table(&rows);
         let lines: Vec<Vec<&str>> = text
             .lines()

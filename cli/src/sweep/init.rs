@@ -1,4 +1,5 @@
-//! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an example that is included in the binary.
+//! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an
+//! example that is included in the binary.
 
 mod cargo;
 
@@ -42,6 +43,7 @@ pub async fn init(args: &Init) -> Outcome {
         [word] if job::names_spec(word) || Path::new(word).is_dir() => (Some(word.into()), &[][..]),
         words => (args.file.clone(), words),
     };
+
     let (path, document, summary) = match (&file, args.example) {
         _ if !words.is_empty() => return command::draft(words, args.time_limit).await?.write(),
         (Some(file), _)
@@ -75,6 +77,7 @@ pub async fn init(args: &Init) -> Outcome {
             )
         }
     };
+
     print_result(&document, || {
         format!("wrote {path}: {summary}\nstart it with: bonfire run {path}")
     })
@@ -96,23 +99,28 @@ fn for_table(
         let name = path.to_str().map(str::to_owned);
         name.ok_or_else(|| Error::invalid("a spec can only contain paths in UTF-8"))
     };
-    let title = file.file_name().and_then(|name| name.to_str());
-    let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
+    let title = file
+        .file_name()
+        .and_then(|name| name.to_str())
+        .map_or("", |name| name.split('.').next().unwrap_or(name));
     let (source, valid, mut found) = match image_sets(file) {
         Some(sets) => (sets.training, sets.validation, sets.notices),
         None => (file.to_owned(), None, Vec::new()),
     };
+
     let mut peeked = peek(&source, &options)?;
     if source.is_file() && peeked.columns.iter().any(|c| c.has_encoded_images()) {
         // Further columns may name image files.
         options.embedded = peeked.columns.iter().map(|c| c.name.clone()).collect();
         peeked = peek(&source, &options)?;
     }
+
     let (peeked, rows) = survey(&source, &options, peeked)?;
     found.extend(peeked.notices.iter().cloned());
     if let Some(valid) = &valid {
         found.extend(peek(valid, &options)?.notices);
     }
+
     let valid = valid.as_deref().map(name_of).transpose()?;
     let dataset = &name_of(&source)?;
     // Notes about the values of single columns follow when the spec is run.
@@ -121,6 +129,7 @@ fn for_table(
     let written = &peeked.date_settings;
     options.reading.day_first = options.reading.day_first.or(written.day_first);
     options.reading.offsets.clone_from(&written.offsets);
+
     let table = DataTable {
         dataset,
         valid: valid.as_deref(),
@@ -131,6 +140,7 @@ fn for_table(
         rows,
         rows_expected: peeked.rows_expected,
     };
+
     let Draft {
         name,
         label,
@@ -152,6 +162,7 @@ fn for_table(
             None => failure.hint("name the column to predict with --label COLUMN"),
         }
     })?;
+
     let path = format!("{name}.yaml");
     create(&path, text.as_bytes())?;
     notices(&notes);
@@ -163,6 +174,7 @@ fn for_table(
             &peeked.sample,
         ));
     }
+
     let summary = match &label {
         Some(label) => format!(
             "{} of {label}, from {dataset}",
@@ -170,6 +182,7 @@ fn for_table(
         ),
         None => format!("a language model of {dataset}"),
     };
+
     let document = json!({ "spec": path, "label": label, "task": task.name() });
     Ok((path, document, summary))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bonfire_client::documents;
 use bonfire_client::logs::{LogEntry, LogReader};
 use bonfire_client::{Error, ErrorKind, RECONNECTING, text};
-use bonfire_domain::outputs::REPLACED_NOTE;
+use bonfire_domain::model::outputs::REPLACED_NOTE;
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialStatus};
 use bonfire_proto::client::Fleet;
 use tokio::sync::mpsc;
@@ -63,6 +63,7 @@ async fn follow(mut link: Link, selector: &str, newest: Option<usize>) -> Outcom
         is_live: link.local().is_none(),
         reader: LogReader::new(newest),
     };
+
     loop {
         let lines = match tail.next().await {
             Ok(Some(lines)) => lines,
@@ -163,7 +164,8 @@ impl LogTail {
         self.trial.rsplit_once('/').map_or("", |(sweep, _)| sweep)
     }
 
-    /// Whether a pending or paused trial may continue, because its sweep is running. It then waits for a slot, or at a rung.
+    /// Whether a pending or paused trial may continue, because its sweep is running. It then waits
+    /// for a slot, or at a rung.
     async fn may_continue(&self) -> Result<bool, Error> {
         let path = documents::summary_path(self.sweep());
         let row: SweepRow = documents::get(&self.fleet, &path).await?;
@@ -171,7 +173,8 @@ impl LogTail {
     }
 }
 
-/// How many replaced checkpoints the best trial, or else the first one, has deleted from its folder. Only its log has that number.
+/// How many replaced checkpoints the best trial, or else the first one, has deleted from its
+/// folder. Only its log has that number.
 pub async fn replaced_checkpoints(fleet: &Fleet, sweep: &SweepDocument) -> Option<String> {
     const LAST_LINES: usize = 30;
     let trial = sweep

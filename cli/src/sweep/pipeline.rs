@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bonfire_client::sweep::pipeline::{self, find_predecessors};
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, ErrorKind, documents, text};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::{RelatedSweep, StepDocument, SweepDocument, SweepRow, SweepStatus};
 use serde_json::json;
 
@@ -30,6 +30,7 @@ pub(super) async fn run(global: &Global, args: &Run, mut files: Vec<SpecFile>) -
             "-i and -t are for one command, and not for a pipeline",
         ));
     }
+
     check(&files)?;
     Foreground::with_pools(
         global,
@@ -128,13 +129,16 @@ async fn create(
             .await
             .map_err(|failure| failure.context(&file.spec.name))?;
     }
+
     let mut submissions = Vec::new();
     for file in &new {
         let submission = spec::prepare(&front.link, file).await?;
         validate::show_submission(&submission);
         submissions.push(submission);
     }
-    // This comes first, since a new follower of an ended sweep would start at once with the old results.
+
+    // This comes first, since a new follower of an ended sweep would start at once with the old
+    // results.
     plan.apply(front, files).await?;
     for (file, sweep) in new
         .iter()
@@ -146,13 +150,15 @@ async fn create(
         );
         plan.names.insert(file.spec.name.clone(), sweep);
     }
+
     Ok(files
         .iter()
         .filter_map(|file| plan.names.remove(&file.spec.name))
         .collect())
 }
 
-/// Shows one step after the other, each after its hand-over job. Steps that do not wait for each other run at the same time all the same.
+/// Shows one step after the other, each after its hand-over job. Steps that do not wait for each
+/// other run at the same time all the same.
 async fn follow(front: &mut Foreground, names: &[String]) -> Result<(), Error> {
     for name in names {
         let row = read_row(front, name).await?;
@@ -274,6 +280,7 @@ async fn report(front: &Foreground, names: &[String], again: String) -> Outcome 
         ));
         parts.join("\n")
     })?;
+
     Ok(if is_complete {
         Exit::Done
     } else {

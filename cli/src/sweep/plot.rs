@@ -43,8 +43,7 @@ impl Chart {
     /// - `coordinate`: returns the coordinate of a point on this axis.
     fn range(&self, coordinate: fn(&(f64, f64)) -> f64) -> (f64, f64) {
         let points = self.lines.iter().flat_map(|line| &line.points);
-        let numbers = points.map(coordinate);
-        let numbers = numbers.filter(|number| number.is_finite());
+        let numbers = points.map(coordinate).filter(|number| number.is_finite());
         let (low, high) = numbers
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), number| {
                 (low.min(number), high.max(number))
@@ -116,6 +115,7 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
         let text = format!("{} has no metric {}", document.sweep, curves.key);
         return Err(Error::invalid(text).hint(format!("choose one of {names}")));
     }
+
     let ranked: Vec<u32> = rank(&document).iter().map(|trial| trial.number).collect();
     let rank = |curve: &Curve| ranked.iter().position(|number| *number == curve.number);
     let mut lines: Vec<(usize, ChartLine)> = Vec::new();
@@ -134,6 +134,7 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
         };
         lines.push((rank, line));
     }
+
     lines.sort_by_key(|(rank, _)| *rank);
     let chart = Chart {
         title: format!("{} of {}", curves.key, document.sweep),
@@ -157,9 +158,11 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
                 .push([point.epoch, point.step as f64, value]);
         }
     }
+
     if args.keys.is_empty() && lines.keys().any(|key| key.contains("loss")) {
         lines.retain(|key, _| key.contains("loss"));
     }
+
     let by_step = lines
         .values()
         .any(|points| needs_steps(&points.iter().map(|[epoch, ..]| *epoch).collect::<Vec<_>>()));
@@ -181,7 +184,8 @@ fn needs_steps(epochs: &[f64]) -> bool {
     epochs.windows(2).any(|pair| pair[0] == pair[1])
 }
 
-/// Pairs of neighbouring points. The last point is also paired with itself, so that a single one is visible.
+/// Pairs of neighbouring points. The last point is also paired with itself, so that a single one is
+/// visible.
 fn segments(points: &[(f64, f64)]) -> impl Iterator<Item = (&(f64, f64), &(f64, f64))> {
     let next_points = points.iter().skip(1).chain(points.last());
     points.iter().zip(next_points)

@@ -1,4 +1,5 @@
-//! `sweep preview`: shows the number of trials, their epochs and the expected time, without running the sweep.
+//! `sweep preview`: shows the number of trials, their epochs and the expected time, without running
+//! the sweep.
 
 use bonfire_client::{Error, text};
 use bonfire_domain::validate::{Cost, Preview, Size, cost, preview};
@@ -21,8 +22,8 @@ pub async fn run(global: &Global, args: &SpecArgs) -> Outcome {
         bytes: dataset.bytes,
     });
     let columns = dataset.map(|dataset| dataset.columns).unwrap_or_default();
-    let speed = bonfire_engine::operations_per_second(&file.spec);
-    let speed = speed.map_err(|e| Error::failed(e.to_string()))?;
+    let speed = bonfire_engine::operations_per_second(&file.spec)
+        .map_err(|e| Error::failed(e.to_string()))?;
     let cost = cost(&file.spec, &plan, &columns, size, speed);
     let slots = std::thread::available_parallelism().map_or(1, usize::from);
     let slots = u16::try_from(slots).unwrap_or(u16::MAX);
@@ -64,18 +65,22 @@ fn describe(plan: &Preview, cost: Option<Cost>, slots: u16) -> String {
     if let Some(forks) = plan.forks {
         facts.insert(1, ("copies of good trials", format!("about {forks}")));
     }
+
     if !plan.rungs.is_empty() {
         facts.push(("total epochs", or_unlimited(plan.epochs)));
     }
+
     if plan.epochs != plan.epochs_full {
         facts.push((
             "total epochs without early stopping",
             or_unlimited(plan.epochs_full),
         ));
     }
+
     if let Some(time) = plan.time {
         facts.push(("time limit", text::seconds(time.0 as f64 / 1e3)));
     }
+
     if let Some(cost) = cost {
         let (least, most) = cost.weights;
         if most > 0 {
@@ -101,6 +106,7 @@ fn describe(plan: &Preview, cost: Option<Cost>, slots: u16) -> String {
         );
         facts.push(("expected time", time));
     }
+
     let mut out = table::facts(&facts);
     if plan.rungs.len() > 1 {
         out.push('\n');
@@ -112,5 +118,6 @@ fn describe(plan: &Preview, cost: Option<Cost>, slots: u16) -> String {
             ],
         ));
     }
+
     out
 }

@@ -6,7 +6,7 @@ use bonfire_client::sweep::submit::{Submission, submit};
 use bonfire_client::sweep::{origin, own};
 use bonfire_client::{Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
-use bonfire_domain::admit::Notices;
+use bonfire_domain::admission::Notices;
 use bonfire_domain::spec::{ModelSpec, Notify, Period, Spec, SplitBy, is_hidden_address};
 use bonfire_domain::view::TrialDocument;
 
@@ -24,7 +24,8 @@ const NAME_MAX: usize = 64;
 const LEVEL_RATE_SUM: f64 = 4.0;
 
 /// # Errors
-/// The trial has no built-in or custom model, no best checkpoint, or has used all rows already; or the fleet's refusal.
+/// The trial has no built-in or custom model, no best checkpoint, or has used all rows already; or
+/// the fleet's refusal.
 pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         let fleet = &front.link.fleet;
@@ -100,7 +101,8 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Error> {
     }
 }
 
-/// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint or [`rounds_to_follow_time`].
+/// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint or
+/// [`rounds_to_follow_time`].
 pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
     let epoch = epoch.max(rounds_to_follow_time(&spec).unwrap_or(0));
     // A tree without the time would take the month for it, and predict old levels for later months.
@@ -123,8 +125,9 @@ pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
     spec
 }
 
-/// The rounds that trees need at least if the time of their split is a feature. If the label's level changes within the validation rows,
-/// the best round there is an early one, at which the trees have learnt little of any level.
+/// The rounds that trees need at least if the time of their split is a feature. If the label's
+/// level changes within the validation rows, the best round there is an early one, at which the
+/// trees have learnt little of any level.
 fn rounds_to_follow_time(spec: &Spec) -> Option<u64> {
     let ModelSpec::Trees(trees) = &spec.model else {
         return None;

@@ -1,4 +1,5 @@
-//! `validate --rehearse`: runs a trial in a temporary fleet, kills its worker after a checkpoint, and continues on a new worker.
+//! `validate --rehearse`: runs a trial in a temporary fleet, kills its worker after a checkpoint,
+//! and continues on a new worker.
 
 mod evidence;
 mod scratch;
@@ -13,7 +14,7 @@ use bonfire_client::logs::LogReader;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit;
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::command::TrialAction;
+use bonfire_domain::messages::command::TrialAction;
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::{Spec, parameter_names};
 use bonfire_domain::view::{SweepStatus, TrialStatus};
@@ -68,12 +69,14 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
         return Err(Error::invalid("a rehearsal always runs in a copy")
             .hint("add --set workdir=shared, and replace {trial} by a name"));
     }
+
     let mut signals = Signals::watch()?;
     spec::warn(&file);
     warn_always(ABSOLUTE_PATHS);
     let scratch = Scratch::new(MARK)?;
     reduce(&mut file.spec, &scratch);
     let data = Some(scratch.path.join("fleet"));
+
     let own = Global {
         coordinator: Vec::new(),
         token: None,
@@ -98,6 +101,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
             documents::sweep(&link.fleet, &stage.sweep).await?.warnings,
         ))
     };
+
     let ((first, second, other), warnings) = tokio::select! {
         played = play => played?,
         () = signals.next() => return Err(Error::failed("interrupted")),
@@ -110,6 +114,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
             .and_then(|other| evidence::unseen_effects(&first, other)),
     ];
     doubts.iter().flatten().for_each(|doubt| warn(doubt));
+
     let checks = judge(
         &file.spec,
         &first,
@@ -179,7 +184,7 @@ fn reduce(spec: &mut Spec, scratch: &Scratch) {
 impl Stage<'_> {
     /// The first start, the one after the kill, and that of another trial.
     async fn play(&self) -> Result<(Start, Option<Start>, Option<Start>), Error> {
-        let has_objective = !self.spec.objective.metric.is_empty();
+        let has_objective = self.spec.has_objective();
         let began = Instant::now();
         let is_saved = |start: &Start| {
             start
@@ -188,9 +193,11 @@ impl Stage<'_> {
                 .any(|value| value.is_some() || !has_objective)
                 || start.saved.len().min(start.values.len()) >= 4
         };
+
         note("1/3 training until the third checkpoint");
         let mut worker = self.worker("first")?;
-        // After three epochs, it shows if a script begins with the first one again. Long epochs are not worth that.
+        // After three epochs, it shows if a script begins with the first one again. Long epochs are
+        // not worth that.
         let first = self
             .watch(0, None, |start| {
                 is_saved(start)
@@ -199,6 +206,7 @@ impl Stage<'_> {
             })
             .await?;
         let _ = File::create(self.scratch.path.join("killed"));
+
         let mut second = None;
         if first.end.is_none() && !first.saved.is_empty() {
             note("2/3 killing the worker, and continuing in another folder");
@@ -208,6 +216,7 @@ impl Stage<'_> {
             worker = self.worker("second")?;
             second = Some(self.watch(0, Some(&first), is_saved).await?);
         }
+
         let mut other = None;
         if !parameter_names(self.spec).is_empty() && !first.values.is_empty() {
             note("3/3 training with other parameters");
@@ -228,6 +237,7 @@ impl Stage<'_> {
                 .await?,
             );
         }
+
         drop(worker);
         Ok((first, second, other))
     }
@@ -241,6 +251,7 @@ impl Stage<'_> {
             .map(crate::connect::local::LocalCoordinator::address)
             .unwrap_or_default();
         let slots = (u32::from(resources.workers) * u32::from(resources.slots)).to_string();
+
         let started = std::env::current_exe().and_then(|binary| {
             let mut command = Command::new(binary);
             command.args([
@@ -267,12 +278,14 @@ impl Stage<'_> {
                 .stderr(Stdio::null())
                 .spawn()
         });
+
         started
             .map(RehearsalWorker)
             .map_err(|error| Error::failed(format!("cannot start a worker: {error}")))
     }
 
-    /// Follows a trial until it has shown enough, has ended, or its time is over. `killed`: the start that it continues.
+    /// Follows a trial until it has shown enough, has ended, or its time is over. `killed`: the
+    /// start that it continues.
     async fn watch(
         &self,
         number: u32,
@@ -286,6 +299,7 @@ impl Stage<'_> {
         let earlier = killed.map_or(0, |first| first.attempts);
         let notes = || fs::read_to_string(self.scratch.path.join("notes")).unwrap_or_default();
         let old_notes = notes().lines().count();
+
         while start.end.is_none() && !is_enough(&start) {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let sweep = documents::sweep(fleet, &self.sweep).await?;
@@ -298,6 +312,7 @@ impl Stage<'_> {
                         TrialStatus::Completed | TrialStatus::Failed
                     )
                 });
+
             if let Some((trial, attempt)) = trial
                 .as_ref()
                 .and_then(|trial| Some((trial, trial.attempt_history.get(earlier)?)))
@@ -343,6 +358,7 @@ impl Stage<'_> {
                 ));
                 return Err(error.hint("ask for less, for example with --set resources.gpu=0"));
             }
+
             if has_ended {
                 start.end = Some(
                     trial
@@ -355,14 +371,17 @@ impl Stage<'_> {
                 break;
             }
         }
+
         notes()
             .lines()
             .skip(old_notes)
             .skip_while(|line| !line.starts_with(r#"{"folder""#))
             .for_each(|line| start.survey.add_note(line));
+
         if number == 0 && killed.is_none() {
             start.written = checkpoints::candidates(&start.survey, true);
         }
+
         for line in LogReader::default()
             .all(fleet, &name)
             .await
@@ -370,6 +389,7 @@ impl Stage<'_> {
         {
             start.survey.add_line(line.text.as_bytes());
         }
+
         let new: Vec<_> = notes()
             .lines()
             .skip(old_notes)

@@ -1,4 +1,5 @@
-//! `run SPEC --resume`: finds the sweep with the same spec, also if an earlier release has created it.
+//! `run SPEC --resume`: finds the sweep with the same spec, also if an earlier release has created
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,9 @@ use bonfire_client::sweep::steering::{self, Steering};
 use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
-use bonfire_domain::admit::completed;
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::admission::completed;
 use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
 use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
@@ -21,7 +22,8 @@ use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::{edit, run, spec, validate};
 
-/// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and `search.confirm`.
+/// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and
+/// `search.confirm`.
 pub(super) struct Match {
     pub row: SweepRow,
     pub spec: Spec,
@@ -45,7 +47,8 @@ impl Match {
     }
 }
 
-/// Continues the newest sweep with the same spec. It first gets raised limits, and another priority or number of parallel trials.
+/// Continues the newest sweep with the same spec. It first gets raised limits, and another priority
+/// or number of parallel trials.
 /// One that has ended also gets new ranges and `search.confirm`.
 ///
 /// # Errors
@@ -77,6 +80,7 @@ pub(super) async fn update(
             "{name} continues with its original files; to use the changed ones, leave out --resume"
         ));
     }
+
     let is_same = !matched.adds_work();
     let mut edits = matched.edits.unwrap_or_default();
     if !is_same || is_open(&matched.row) {
@@ -85,6 +89,7 @@ pub(super) async fn update(
     if is_same && (matched.steering.edits.is_empty() || !is_open(&matched.row)) {
         return Ok(matched.row);
     }
+
     let raised = matched.limits.raise(&matched.spec);
     raised.map_err(|problem| {
         let hint = format!(
@@ -94,6 +99,7 @@ pub(super) async fn update(
         failure.conflict = Some(Conflict::LowerLimits);
         failure
     })?;
+
     let mut limits = matched.limits;
     if !edits.is_empty() {
         // The edit has the other limits, so that no new trial starts with the old ranges.
@@ -103,6 +109,7 @@ pub(super) async fn update(
             ..Limits::default()
         };
     }
+
     edits.extend(matched.steering.edits);
     let changed = change(&front.link, &name, limits, edits).await;
     changed.map_err(|failure| failure.context(&name))?;
@@ -147,8 +154,9 @@ pub async fn find_exact(
     front: &mut Foreground,
     file: &SpecFile,
 ) -> Result<Option<SweepRow>, Error> {
-    let matched = find(front, file).await?;
-    let matched = matched.filter(|matched| distance(matched) == (false, false, false));
+    let matched = find(front, file)
+        .await?
+        .filter(|matched| distance(matched) == (false, false, false));
     Ok(matched.map(|matched| matched.row))
 }
 
@@ -158,13 +166,15 @@ pub(super) fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Er
         return Ok(false);
     };
     let files = file.program_files()?;
-    let current = (!files.is_empty()).then(|| files.blob()).transpose();
-    let current =
-        current.map_err(|e| Error::failed(format!("cannot read the files of the command: {e}")))?;
+    let current = (!files.is_empty())
+        .then(|| files.blob())
+        .transpose()
+        .map_err(|e| Error::failed(format!("cannot read the files of the command: {e}")))?;
     Ok(current != program.archive)
 }
 
-/// The newest sweep with the same spec, or else the newest one with other limits, or else with another search.
+/// The newest sweep with the same spec, or else the newest one with other limits, or else with
+/// another search.
 async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
     let rows = own::sweeps(&front.link.fleet).await?;
     find_among(front, file, &rows).await
@@ -196,7 +206,8 @@ fn distance(to: &Match) -> (bool, bool, bool) {
     (to.edits.is_some(), has_limits, to.steering.differs)
 }
 
-/// Compares the spec of a sweep with the file; `None` if it cannot continue with it. Adds the manifest of its dataset to `manifests`.
+/// Compares the spec of a sweep with the file; `None` if it cannot continue with it. Adds the
+/// manifest of its dataset to `manifests`.
 async fn compare(
     front: &Foreground,
     file: &SpecFile,
@@ -209,6 +220,7 @@ async fn compare(
     let Ok(spec) = Spec::from_canonical(&text) else {
         return Ok(None); // it was written by a later release
     };
+
     let stored_dataset = spec
         .data
         .as_ref()
@@ -254,7 +266,8 @@ async fn compare(
             if let (Some(old), Some(new)) = (&spec.data, &mut wanted.data)
                 && old.reading.day_first == Some(!manifest.day_first)
             {
-                // This is set when the same rows were first imported from a source with the other order.
+                // This is set when the same rows were first imported from a source with the other
+                // order.
                 new.reading.day_first.get_or_insert(!manifest.day_first);
             }
             let version = manifest.version;
@@ -263,15 +276,18 @@ async fn compare(
         }
         _ => return Ok(None),
     };
+
     let steering = steering::take(&mut wanted, &spec, written);
     let found = match written.continues(&text, &wanted) {
         Some(limits) => Some((limits, None)),
-        // Other ranges may be those from before an edit, which must not be undone while the sweep runs.
+        // Other ranges may be those from before an edit, which must not be undone while the sweep
+        // runs.
         None if is_open(&row) => None,
         None => written
             .edits(&text, &wanted)
             .map(|(limits, edits)| (limits, Some(edits))),
     };
+
     Ok(found.map(|(limits, edits)| Match {
         row,
         spec,
@@ -282,7 +298,8 @@ async fn compare(
     }))
 }
 
-/// The digest of the files in the field `key` of a spec, and the version if the field names a dataset in the fleet.
+/// The digest of the files in the field `key` of a spec, and the version if the field names a
+/// dataset in the fleet.
 async fn source_of(
     fleet: &Fleet,
     file: &SpecFile,
@@ -303,8 +320,9 @@ async fn source_of(
     })
 }
 
-/// The sweeps whose rows were read from the same files. If there are none, those with the same rows. The files are compared first, because
-/// this release may read them differently than an earlier one. Validation rows must come from the same files.
+/// The sweeps whose rows were read from the same files. If there are none, those with the same
+/// rows. The files are compared first, because this release may read them differently than an
+/// earlier one. Validation rows must come from the same files.
 async fn with_same_data(
     front: &mut Foreground,
     file: &SpecFile,
@@ -319,6 +337,7 @@ async fn with_same_data(
             .iter()
             .all(|one| one.data_files == files)
     });
+
     let fleet = &front.link.fleet;
     if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
         let mut same = Vec::new();
@@ -337,9 +356,11 @@ async fn with_same_data(
         }
         matches = same;
     }
+
     let Some((source, version)) = source_of(fleet, file, DATASET, &file.source).await? else {
         return Ok(matches);
     };
+
     let is_same = |matched: &Match| {
         let dataset = matched.dataset.and_then(|dataset| manifests.get(&dataset));
         dataset.is_some_and(|d| d.source_digest == source || Some(d.version) == version)
@@ -347,6 +368,7 @@ async fn with_same_data(
     if matches.iter().any(is_same) || version.is_some() || file.is_outdated {
         return Ok(matches.into_iter().filter(is_same).collect());
     }
+
     file.check_data()?;
     let link = &front.link;
     let submission = spec::prepare(link, file).await?;

@@ -1,4 +1,5 @@
-//! `sweep retry`: runs the failed trials of a sweep again, with the command and files as they are now.
+//! `sweep retry`: runs the failed trials of a sweep again, with the command and files as they are
+//! now.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::{files, own, program};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_domain::view::SweepStatus;
 use ignore::WalkBuilder;
@@ -64,7 +65,8 @@ pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
     .await
 }
 
-/// Uploads the current files, and returns the canonical spec with them. `None` if the sweep has nothing to replace.
+/// Uploads the current files, and returns the canonical spec with them. `None` if the sweep has
+/// nothing to replace.
 async fn corrected_spec(
     front: &mut Foreground,
     sweep: &str,
@@ -81,12 +83,14 @@ async fn corrected_spec(
         }
         _ => return Ok(None),
     };
+
     let read = |spec| {
         spec::read_all(&SpecArgs {
             spec,
             overrides: args.overrides.clone(),
         })
     };
+
     let file = match &args.spec {
         Some(path) => {
             let mut files = read(path.clone())?;
@@ -112,11 +116,13 @@ async fn corrected_spec(
         return Err(Error::invalid(text)
             .hint("repeat the --set options of the sweep, or start a new one with bonfire run"));
     }
+
     let places =
         |spec: &Spec| -> Vec<String> { spec.step.sources().map(|source| source.place()).collect() };
     if places(&file.spec) != places(&stored) {
         return Err(Error::invalid(format!("inputs of {path} differs from that of {sweep}")).hint("start a new sweep with bonfire run; in a pipeline, --resume keeps the earlier steps"));
     }
+
     spec::warn(&file);
     program::check(&file)?;
     let mut new = program::upload(&front.link, &file).await?;
@@ -142,6 +148,7 @@ async fn corrected_spec(
             note("data.files stays as it was submitted: changed data needs a new sweep");
         }
     }
+
     if let Some(bytes) =
         file.spec.resources.memory.filter(|bytes| {
             Some(*bytes) > stored.resources.memory && stored.resources.memory.is_some()
@@ -155,6 +162,7 @@ async fn corrected_spec(
         .await?;
         note(&super::edit::describe(sweep, &edited.changes));
     }
+
     stored.program = new;
     Ok(Some(stored.canonical()))
 }

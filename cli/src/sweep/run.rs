@@ -4,7 +4,7 @@ use bonfire_client::sweep::pipeline::find_predecessors;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::{
     SEVERAL_MODELS, SuggestionsDocument, SweepDocument, SweepRow, SweepStatus, TrialStatus,
 };
@@ -46,15 +46,18 @@ async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Out
     if files.len() > 1 {
         return pipeline::run(global, args, files).await;
     }
+
     let mut file = files.remove(0);
     let console = Console::new(args.console)?;
     if args.console.has_input() {
         super::console::prepare(&mut file.spec)?;
     }
+
     spec::warn(&file);
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
     }
+
     let if_missing = if args.resume {
         IfMissing::Fail
     } else {
@@ -81,7 +84,8 @@ async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Out
             };
             let resume = resume_command(args, front, &ending.document);
             let exit = report(front, &ending, &resume).await;
-            // A script that calls `run` expects the results, so it must notice if the user has left before the end.
+            // A script that calls `run` expects the results, so it must notice if the user has left
+            // before the end.
             Ok(match (ending.why, ending.document.exit_code()) {
                 (EndReason::Detached, _) => Exit::Failed,
                 (EndReason::Ended, Some(code)) if front.is_job => Exit::Program(code),
@@ -116,7 +120,8 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
     }
 }
 
-/// A job has neither the address nor a token of its fleet. Its sweep would go into a new data directory that nobody runs.
+/// A job has neither the address nor a token of its fleet. Its sweep would go into a new data
+/// directory that nobody runs.
 async fn check_not_lost(global: &Global) -> Result<(), Error> {
     let is_in_job = std::env::var_os(bonfire_launch::variables::METRICS).is_some();
     if is_in_job
@@ -238,8 +243,9 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
 
 fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> String {
     let flags = front.link.flags();
-    // The workers of a remote fleet continue the sweep without this command, so the spec is not needed. After an edit the spec no longer
-    // matches the sweep, and one from standard input is gone.
+    // The workers of a remote fleet continue the sweep without this command, so the spec is not
+    // needed. After an edit the spec no longer matches the sweep, and one from standard input is
+    // gone.
     let is_needed = !front.link.is_remote() && !document.was_edited() && document.step.is_none();
     let Some(spec) = args
         .work
@@ -273,7 +279,8 @@ pub(super) fn with_resume(args: &Run, spec: &SpecArgs, flags: &str) -> String {
     )
 }
 
-/// Prints the result of a sweep and returns its exit code. In JSON, only the document; otherwise the best trials and useful commands.
+/// Prints the result of a sweep and returns its exit code. In JSON, only the document; otherwise
+/// the best trials and useful commands.
 ///
 /// - `resume`: the command that resumes the sweep.
 pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
@@ -291,11 +298,13 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         warn_always(&text::visible(&format!("{name} goes on waiting: {why}")));
         return Exit::Failed;
     }
+
     if let Some(next) = pipeline::follower_without_workers(front, document) {
         hint(&format!(
             "{next} comes next; run it with: bonfire sweep resume {next}{flags}"
         ));
     }
+
     let is_paused = document.state == SweepStatus::Paused || ending.why == EndReason::Paused;
     // Resuming the sweep would leave such a trial paused.
     let in_place = document
@@ -308,12 +317,14 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         .filter(|_| is_paused)
         .unwrap_or(resume);
     let is_detached = ending.why == EndReason::Detached;
+
     let follow_again = if front.is_local() {
         resume.to_owned()
     } else {
         // On a running fleet, `sweep resume` does not wait.
         format!("bonfire sweep watch {name}{flags}")
     };
+
     if is_json() {
         json::print(document);
         if is_paused {
@@ -326,10 +337,12 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         }
         return ending.exit();
     }
+
     print(&leaderboard(document, BEST_MAX));
     if let Some(baseline) = baseline::describe(&front.link, document).await {
         print(&format!("\nbaseline: {baseline}"));
     }
+
     // A program without a search has no objective, and so no table and no best trial.
     let program = document.only_trial();
     if program.is_some()
@@ -337,9 +350,11 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     {
         print(&format!("\nlast metrics: {metrics}"));
     }
+
     if let Some(space) = bonfire_client::sweep::space::describe(document) {
         print(&format!("\nspace: {space}"));
     }
+
     let hints = [
         not_kept(document),
         super::logs::replaced_checkpoints(&front.link.fleet, document).await,
@@ -350,6 +365,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     for hint in hints.into_iter().flatten() {
         print(&format!("\n{hint}"));
     }
+
     let mut commands = Vec::new();
     if document.state == SweepStatus::Failed && has_remaining_trials(front, document).await {
         let again = format!("bonfire sweep resume {name}{flags}");
@@ -360,6 +376,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         };
         commands.push((what, again));
     }
+
     if document
         .trials
         .iter()
@@ -367,7 +384,8 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         && !front.is_job
         && has_files(&front.link, name).await
     {
-        // A retry can neither change the objective, nor read the values from before a trial's checkpoint.
+        // A retry can neither change the objective, nor read the values from before a trial's
+        // checkpoint.
         commands.push(if document.has_missed_objective() {
             (
                 "start anew with corrected files",
@@ -380,12 +398,14 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
             )
         });
     }
+
     if is_paused {
         commands.push(("resume it", resume.to_owned()));
     }
     if is_detached {
         commands.push(("follow it again", follow_again));
     }
+
     if let Some(best) = &document.best
         && !document
             .warnings
@@ -402,6 +422,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
             ),
         ));
     }
+
     if let Some(program) = program
         && let Ok(trial) = documents::trial(&front.link.fleet, &program.trial).await
         && let Some(last) = trial.checkpoints.last()
@@ -413,6 +434,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         );
         commands.push(("export the last checkpoint", export));
     }
+
     let best = document.best.as_ref().map(|best| &best.trial);
     // Without an objective there is no best trial, so the first task of an array stands for all.
     if let Some(trial) = best.or(document.trials.first().map(|first| &first.trial))
@@ -433,6 +455,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         );
         commands.push(("get the outputs", get));
     }
+
     commands.push((
         "export all trials",
         format!("bonfire sweep export {name} {name}.csv{flags}"),
@@ -449,7 +472,8 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     ending.exit()
 }
 
-/// Whether `sweep resume` would run more trials of a failed sweep, because it ended early at `limit.failed_trials`.
+/// Whether `sweep resume` would run more trials of a failed sweep, because it ended early at
+/// `limit.failed_trials`.
 async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> bool {
     if !document.has_too_many_failures() {
         return false;
@@ -471,7 +495,8 @@ async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> b
                 .is_ok_and(has_points)
 }
 
-/// End of the file name for the best checkpoint of a trial; `None` if no checkpoint has a value, or the fleet does not answer.
+/// End of the file name for the best checkpoint of a trial; `None` if no checkpoint has a value, or
+/// the fleet does not answer.
 async fn export_suffix(front: &Foreground, trial: &str) -> Option<String> {
     let trial = documents::trial(&front.link.fleet, trial).await.ok()?;
     let mut checkpoints = trial.checkpoints.iter();
@@ -486,12 +511,15 @@ async fn export_suffix(front: &Foreground, trial: &str) -> Option<String> {
     })
 }
 
-/// The last metrics of the first trial, such as `accuracy 0.93, loss 0.21`; `None` if there are none, or the fleet does not answer.
+/// The last metrics of the first trial, such as `accuracy 0.93, loss 0.21`; `None` if there are
+/// none, or the fleet does not answer.
 async fn last_metrics(front: &Foreground, sweep: &str) -> Option<String> {
     let trials = documents::last_values(&front.link.fleet, sweep).await;
     let first = trials.ok()?.next().await.ok()??.into_iter().next()?;
-    let metrics = first.metrics.into_iter();
-    let metrics = metrics.map(|(name, value)| format!("{name} {}", text::optional(value)));
-    let metrics: Vec<String> = metrics.collect();
+    let metrics: Vec<String> = first
+        .metrics
+        .into_iter()
+        .map(|(name, value)| format!("{name} {}", text::optional(value)))
+        .collect();
     (!metrics.is_empty()).then(|| text::visible(&metrics.join(", ")))
 }

@@ -47,6 +47,7 @@ fn simulate(args: &Sim) -> Result<SimDocument, Error> {
         let text = "search.from: a simulation has no other sweeps to learn from";
         return Err(Error::invalid(text).hint("leave search.from out"));
     }
+
     let columns = read_table(&args.table)?;
     let names = Columns {
         metric: args.metric.clone(),
@@ -58,13 +59,15 @@ fn simulate(args: &Sim) -> Result<SimDocument, Error> {
         seed: args.seed,
         mtbf_ms: args.mtbf.map(|mtbf| mtbf.0),
     };
-    let fleet = TableFleet::new(&spec, &columns, &names, setting);
-    let mut fleet = fleet.map_err(|problems| refuse(args, &problems))?;
+    let mut fleet = TableFleet::new(&spec, &columns, &names, setting)
+        .map_err(|problems| refuse(args, &problems))?;
+
     let failed = |error: &dyn std::fmt::Display| {
         let failure = Error::failed(format!("the simulation failed: {error}"));
         failure.hint("this is a fault in bonfire, please report it")
     };
     let mut transfer = Transfer::new(format!("simulating {}", spec.name), "trials");
+
     loop {
         let progress = fleet
             .advance(EVENTS_PER_UPDATE)
@@ -74,6 +77,7 @@ fn simulate(args: &Sim) -> Result<SimDocument, Error> {
         }
         transfer.update(progress.rested.into(), progress.limit.map(u64::from));
     }
+
     drop(transfer);
     fleet.document().ok_or_else(|| failed(&"it has no sweep"))
 }
@@ -201,7 +205,9 @@ mod tests {
             found == expected || found.as_f64() == expected.as_f64()
         };
         assert!(["alpha", "depth", "kind"].into_iter().all(same), "{best:?}");
-        // There are four trials of each depth. They take 10, 20 and 30 s, and each needs 5 ms to start.
+
+        // There are four trials of each depth. They take 10, 20 and 30 s, and each needs 5 ms to
+        // start.
         assert!((document.virtual_seconds - 240.06).abs() < 1e-9);
         let four = simulated(&table(), SPEC, &["--workers", "4"]).unwrap();
         assert!(
@@ -210,6 +216,7 @@ mod tests {
             four.virtual_seconds
         );
         let json = serde_json::to_value(&four).unwrap();
+
         for key in [
             "sweep",
             "state",
@@ -220,6 +227,7 @@ mod tests {
         ] {
             assert!(json.get(key).is_some(), "{key}");
         }
+
         assert!(json.get("curve").is_none());
     }
 
@@ -267,6 +275,7 @@ mod tests {
         );
         refused(|_| (), &["--cost", "s"], "no column s for the cost");
         refused(|_| (), &["--curve", "c"], "no column c for the curve");
+
         refused(
             |table| table.iter_mut().for_each(|(_, cells)| drop(cells.pop())),
             &[],
@@ -281,6 +290,7 @@ mod tests {
             &[],
             "rows 5 and 13 have the same configuration",
         );
+
         for bad in [Cell::Real(f64::NAN), Cell::Null] {
             refused(
                 |table| table[3].1[2] = bad,

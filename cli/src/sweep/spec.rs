@@ -75,12 +75,14 @@ pub fn check_parameter_file(file: &SpecFile) -> Result<(), Error> {
     else {
         return Ok(());
     };
+
     let problem = |text: &str| {
         file.problems(vec![Problem::at_path(
             "parameter_file",
             format!("{name} {text}"),
         )])
     };
+
     let files = file.program_files()?;
     let sent = files
         .iter()
@@ -99,12 +101,14 @@ pub fn check_parameter_file(file: &SpecFile) -> Result<(), Error> {
         .flat_map(|parameter| &parameter.when)
         .map(|condition| condition.parameter.as_str())
         .collect();
+
     let is_passed = |key: &str| {
         program
             .command
             .iter()
             .any(|word| prefix_of_all(word).is_some() || word.contains(&format!("{{{key}")))
     };
+
     match parameter_names(&file.spec)
         .into_iter()
         .find(|key| !(found.has(key) || is_passed(key) || *key == SEED || choosers.contains(key)))

@@ -47,14 +47,17 @@ fn describe(sweep: &str, suggestion: &SuggestionDocument) -> String {
     if let Some(expected) = &suggestion.expected {
         lines.push(format!("  {}", prediction(expected)));
     }
-    let similar = suggestion.neighbours.iter().map(|similar| {
-        let value = text::number(similar.value);
-        format!(
-            "{} ({value}, similarity {:.2})",
-            similar.trial, similar.likeness
-        )
-    });
-    let similar: Vec<String> = similar.collect();
+    let similar: Vec<String> = suggestion
+        .neighbours
+        .iter()
+        .map(|similar| {
+            let value = text::number(similar.value);
+            format!(
+                "{} ({value}, similarity {:.2})",
+                similar.trial, similar.likeness
+            )
+        })
+        .collect();
     if !similar.is_empty() {
         lines.push(format!("  most similar trials: {}", similar.join(", ")));
     }

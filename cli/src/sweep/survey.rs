@@ -1,5 +1,5 @@
-//! What one run of a command has shown: its output, and the notes of `bonfire_survey.py`. `init` and the rehearsal
-//! judge by this evidence. Only `contents` does I/O.
+//! What one run of a command has shown: its output, and the notes of `bonfire_survey.py`. `init`
+//! and the rehearsal judge by this evidence. Only `contents` does I/O.
 
 pub mod checkpoints;
 pub mod contents;
@@ -150,7 +150,8 @@ impl Survey {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// PyTorch 2.6 has made `weights_only` the default, so many older scripts cannot load their own checkpoints.
+    /// PyTorch 2.6 has made `weights_only` the default, so many older scripts cannot load their own
+    /// checkpoints.
     pub fn has_refused_pickle(&self) -> bool {
         self.lines
             .iter()
@@ -207,6 +208,7 @@ impl Survey {
         let Ok(note) = serde_json::from_str(line) else {
             return;
         };
+
         match note {
             SurveyNote::Value(channel, name, value, steps) => {
                 let known = self.values.entry((channel, name)).or_default();

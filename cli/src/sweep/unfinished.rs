@@ -2,7 +2,8 @@
 
 use bonfire_domain::view::{SweepDocument, TrialStatus};
 
-/// Names the command that trains the best trial to its last epoch; `None` if this trial was not stopped early, or may still continue.
+/// Names the command that trains the best trial to its last epoch; `None` if this trial was not
+/// stopped early, or may still continue.
 pub fn hint(document: &SweepDocument, flags: &str) -> Option<String> {
     let best = document.best.as_ref()?;
     let trial = document.trials.iter().find(|t| t.trial == best.trial)?;

@@ -1,11 +1,12 @@
-//! Checks the spec of a sweep against its data, without running it, and prints what its admission has noticed.
+//! Checks the spec of a sweep against its data, without running it, and prints what its admission
+//! has noticed.
 
 use bonfire_client::Error;
 use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
 use bonfire_client::sweep::{cut, data_files, findings};
-use bonfire_domain::admit::{KnownData, Notices, Table, Workers, describe_memory};
+use bonfire_domain::admission::{KnownData, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
 use bonfire_sources::pretrained;
@@ -23,7 +24,8 @@ pub struct DatasetSummary {
     pub memory: Option<String>,
 }
 
-/// Checks a spec against its data in files or in the fleet. `None` if there is no data, or no fleet to ask.
+/// Checks a spec against its data in files or in the fleet. `None` if there is no data, or no fleet
+/// to ask.
 ///
 /// # Errors
 /// All problems.
@@ -37,6 +39,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             data_files::find(&link.fleet, file, source).await?;
         }
     }
+
     let summary = match file.check_data()? {
         Some(summary) => {
             admit(

@@ -8,7 +8,7 @@ use bonfire_client::{Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::{check_artifact_name, list_names};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::{Links, follow_links, link_target};
+use bonfire_domain::model::outputs::{Links, follow_links, link_target};
 use bonfire_domain::view::{ArtifactDocument, SweepDocument, TrialDocument, TrialStatus};
 use bonfire_proto::wire::AddArtifact;
 use bonfire_store::AtomicFile;
@@ -41,6 +41,7 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
     let blob = digest_of(&args.file)?;
     let link = Link::open(global, IfMissing::Fail).await?;
     own::check(&link.fleet, &args.trial).await?;
+
     // Checked first, so that nothing is uploaded for a trial that does not exist.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let uploaded = link.fleet.blobs().put_file(blob.digest, &args.file).await;
@@ -129,6 +130,7 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
         }
         document => document?,
     };
+
     // Times have one format, so they compare as text.
     let last_start = document.attempt_history.last().map(|last| &last.started);
     let warn_if_earlier = |artifact: &ArtifactDocument| {
@@ -139,12 +141,14 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
             ));
         }
     };
+
     let row = &document.row;
     let artifacts = &document.artifacts;
     let name = args.name.trim_start_matches("./").trim_end_matches('/');
     let last = name.rsplit('/').next().unwrap_or(name);
     let to = args.file.clone().unwrap_or_else(|| last.into());
     let file = to.display().to_string();
+
     // A link that is asked for by its name gives its target.
     let followed =
         follow_links(&document.links, name).filter(|_| artifacts.iter().all(|a| a.name != name));
@@ -155,27 +159,32 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
         let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
         return print_result(&document, || format!("{name} is written to {file}"));
     }
-    let found = artifacts
+
+    let found: Vec<(&str, &ArtifactDocument)> = artifacts
         .iter()
-        .filter_map(|a| Some((below(name, &a.name)?, a)));
-    let found: Vec<(&str, &ArtifactDocument)> = found.collect();
+        .filter_map(|a| Some((below(name, &a.name)?, a)))
+        .collect();
     for lost in &row.not_kept {
         note(&format!("{}: {}", row.trial, text::visible(lost)));
     }
+
     if found.is_empty() {
         let trial = &row.trial;
         let hint = format!("see bonfire trial artifact list {trial}{}", link.flags());
         return Err(Error::not_found(format!("{trial} has no artifact {}", args.name)).hint(hint));
     }
+
     // Without a target, all files would replace those of the project itself.
     if args.file.is_none() && matches!(name, "" | ".") {
         return Err(Error::invalid("name the folder for all files")
             .hint(format!("bonfire trial artifact get {} . FOLDER", row.trial)));
     }
+
     for (path, artifact) in &found {
         warn_if_earlier(artifact);
         download_below(&link, artifact, &to, path).await?;
     }
+
     make_links(&document.links, artifacts, name, &to)?;
     let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();
     let files: Vec<&str> = found.iter().map(|(path, _)| *path).collect();
@@ -192,6 +201,7 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
     let mut bytes = 0;
     let mut incomplete = Vec::new();
     let mut transfer = link.reporter.transfer("fetching outputs", "trials");
+
     for (done, row) in (1..).zip(&sweep.trials) {
         let TrialDocument {
             row,
@@ -199,6 +209,7 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
             links,
             ..
         } = documents::trial(&link.fleet, &row.trial).await?;
+
         artifacts.retain(|one| one.name == name || below(name, &one.name).is_some());
         for artifact in &artifacts {
             download_below(
@@ -211,16 +222,20 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
             files.push(format!("{}/{}", row.number, artifact.name));
             bytes += artifact.bytes;
         }
+
         let wanted = links
             .into_iter()
             .filter(|(link, _)| below(name, link).is_some())
             .collect();
         make_links(&wanted, &artifacts, "", &to.join(row.number.to_string()))?;
+
         if artifacts.is_empty() || row.state != TrialStatus::Completed || !row.not_kept.is_empty() {
             incomplete.push(row.trial);
         }
+
         transfer.update(done, Some(sweep.trials.len() as u64));
     }
+
     drop(transfer);
     if files.is_empty() {
         return Err(Error::not_found(format!(
@@ -228,18 +243,21 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
             sweep.sweep, args.name
         )));
     }
+
     if !incomplete.is_empty() {
         warn_always(&format!(
             "these trials have not completed, or lack files: {}; see bonfire trial show",
             list_names(&incomplete)
         ));
     }
+
     if sweep.state.is_open() {
         warn_always(&format!(
             "{} has not ended, so more files may come",
             sweep.sweep
         ));
     }
+
     let file = to.display().to_string();
     let document = json!({ "name": name, "bytes": bytes, "file": file, "files": files, "incomplete": incomplete });
     print_result(&document, || {
@@ -250,8 +268,8 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
     })
 }
 
-/// Makes the links below `folder` that stay within that folder, and names the others. Must be called after the downloads, so that no
-/// download goes through a link.
+/// Makes the links below `folder` that stay within that folder, and names the others. Must be
+/// called after the downloads, so that no download goes through a link.
 fn make_links(
     links: &Links,
     artifacts: &[ArtifactDocument],
@@ -285,11 +303,13 @@ fn make_links(
             .map_err(cannot_write(&path))?;
         made.push((path, shown));
     }
+
     let dangling = made
         .into_iter()
         .filter(|(path, _)| !path.exists())
         .map(|(_, shown)| shown)
         .collect();
+
     for (problem, names) in [
         (
             "are not made, because they lead out of the folder or a file has their name",
@@ -301,6 +321,7 @@ fn make_links(
             warn_always(&format!("these links {problem}: {}", list_names(&names)));
         }
     }
+
     Ok(())
 }
 
@@ -330,8 +351,10 @@ async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Resu
     let digest = Digest::parse(&artifact.digest)
         .ok_or_else(|| Error::failed(format!("{} is not a digest", artifact.digest)))?;
     let (target, permissions) = AtomicFile::target(file).map_err(cannot_write(file))?;
-    // An incomplete download has the extension `part`. Without a name of its own, it could replace another file of the user.
-    // The name also depends on the target, since several commands may fetch the same content into one folder.
+    // An incomplete download has the extension `part`. Without a name of its own, it could replace
+    // another file of the user.
+    // The name also depends on the target, since several commands may fetch the same content into
+    // one folder.
     let name = target.file_name().unwrap_or_default().as_encoded_bytes();
     let name = Digest::of(&[&digest.0, name].concat());
     let download = target.with_file_name(format!(".{}.download", name.hex()));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::command::ClientReport;
+use bonfire_domain::messages::command::ClientReport;
 use bonfire_domain::view::{AskDocument, TellDocument};
 use bonfire_proto::wire;
 
@@ -31,6 +31,7 @@ pub async fn ask(global: &Global, args: &Ask) -> Outcome {
         json::print(&document);
         return Ok(Exit::Done);
     }
+
     match document {
         AskDocument::Given {
             trial,
@@ -62,13 +63,15 @@ pub async fn ask(global: &Global, args: &Ask) -> Outcome {
             ));
         }
     }
+
     Ok(Exit::Done)
 }
 
 /// Reports a result of a trial.
 ///
 /// # Errors
-/// Exit 1 for an old attempt or a trial that has ended; an unknown trial; a value that is not finite.
+/// Exit 1 for an old attempt or a trial that has ended; an unknown trial; a value that is not
+/// finite.
 pub async fn tell(global: &Global, args: &Tell) -> Outcome {
     let report = match (args.value, args.at) {
         (Some(value), Some(at)) => ClientReport::Intermediate { at, value },
@@ -85,11 +88,16 @@ pub async fn tell(global: &Global, args: &Tell) -> Outcome {
             return Err(Error::invalid(text).hint("give each metric once"));
         }
     }
-    let tell = tell.and_then(|tell| tell.with_metrics(metrics));
-    let tell = tell.map_err(|e| Error::invalid(e.to_string()))?;
+
+    let tell = tell
+        .and_then(|tell| tell.with_metrics(metrics))
+        .map_err(|e| Error::invalid(e.to_string()))?;
     let link = Link::open(global, IfMissing::Fail).await?;
-    let response = link.fleet.tell(tell).await;
-    let response = response.map_err(|e| Error::from(e).context(&args.trial))?;
+    let response = link
+        .fleet
+        .tell(tell)
+        .await
+        .map_err(|e| Error::from(e).context(&args.trial))?;
     let document: TellDocument = documents::read(&response.json)?;
     let remark = match (document.repeated, document.kept) {
         (true, true) => " (this result was already reported)",
@@ -97,6 +105,7 @@ pub async fn tell(global: &Global, args: &Tell) -> Outcome {
         (false, true) => "",
         (false, false) => " (ignored: the trial was stopped before)",
     };
+
     let next = match (args.at, document.proceed) {
         (Some(_), true) => "; continue training",
         (Some(_), false) => "; stop training",

@@ -32,8 +32,8 @@ pub async fn exec(global: &Global, args: &Exec) -> Outcome {
         &args.trial,
         &Open::Exec(args.program.clone(), console.terminal()),
     )
-    .await?;
-    let stream = stream.ok_or_else(|| {
+    .await?
+    .ok_or_else(|| {
         Error::failed("its program has not started yet, or has just ended").context(&args.trial)
     })?;
     let mut signals = Signals::watch()?;
@@ -58,12 +58,14 @@ pub async fn forward(global: &Global, args: &Forward) -> Outcome {
             "choose another local port, or a free one with 0:{port}"
         ))
     })?;
+
     let mut signals = Signals::watch()?;
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     print_result(
         &json!({ "trial": trial, "port": port, "address": address }),
         || format!("port {port} of {trial} is at http://{address}"),
     )?;
+
     loop {
         tokio::select! {
             () = signals.next() => return Ok(Exit::Done),

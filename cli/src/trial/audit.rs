@@ -1,9 +1,10 @@
-//! `trial audit`: checks that each row was used exactly once in each epoch, whichever worker trained on it.
+//! `trial audit`: checks that each row was used exactly once in each epoch, whichever worker
+//! trained on it.
 
 use std::collections::BTreeMap;
 
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::metric::{ROWS_COMPLETE, ROWS_COUNTED};
+use bonfire_domain::model::metric::{ROWS_COMPLETE, ROWS_COUNTED};
 use serde::Serialize;
 
 use crate::args::Global;
@@ -29,6 +30,7 @@ pub async fn run(global: &Global, trial: &str) -> Outcome {
         );
         return Err(Error::not_found(text));
     }
+
     print_result(&epochs, || {
         let verdict = |epoch: &Epoch| {
             if epoch.complete {
@@ -46,6 +48,7 @@ pub async fn run(global: &Global, trial: &str) -> Outcome {
             ],
         )
     })?;
+
     match epochs.iter().filter(|epoch| !epoch.complete).count() {
         0 => Ok(Exit::Done),
         incomplete => {

@@ -1,4 +1,5 @@
-//! `--set` of `trial resume` and `trial fork` for the workers and the device. These belong to the sweep, so it is edited.
+//! `--set` of `trial resume` and `trial fork` for the workers and the device. These belong to the
+//! sweep, so it is edited.
 
 use bonfire_client::{Error, text};
 use bonfire_domain::spec::is_placement_key;
@@ -25,13 +26,15 @@ pub fn split(overrides: &[(String, String)]) -> (Overrides, Overrides) {
 /// # Errors
 /// The coordinator's refusal. Then nothing is changed.
 pub async fn change(link: &Link, sweep: &str, settings: &Overrides) -> Result<(), Error> {
-    let edited = edit::send(link, sweep, settings).await;
-    let edited = edited.map_err(|failure| failure.context(sweep))?;
+    let edited = edit::send(link, sweep, settings)
+        .await
+        .map_err(|failure| failure.context(sweep))?;
     show(sweep, &edited.changes, &edited.warnings);
     Ok(())
 }
 
-/// Edits a sweep, and resumes or forks one of its trials. Returns the name of the trial that trains.
+/// Edits a sweep, and resumes or forks one of its trials. Returns the name of the trial that
+/// trains.
 ///
 /// # Errors
 /// As [`edit::send_with`].

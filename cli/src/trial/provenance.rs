@@ -77,10 +77,12 @@ pub(super) fn differences(first: &Provenance, second: &Provenance) -> Vec<Differ
         }
     };
     compare("results", |one| &one.results);
+
     compare("parameters", |one| &one.parameters);
     compare("source", |one| &one.source);
     compare("data", |one| &one.data);
     compare("packages", |one| &one.packages);
+
     // After a retry, the earlier settings and variables are unknown.
     if !first.settings.is_empty() && !second.settings.is_empty() {
         compare("settings", |one| &one.settings);
@@ -88,6 +90,7 @@ pub(super) fn differences(first: &Provenance, second: &Provenance) -> Vec<Differ
             compare("variables", |one| &one.variables);
         }
     }
+
     found
 }
 
@@ -120,11 +123,11 @@ fn describe(diff: &Diff) -> String {
     for group in diff.differences.chunk_by(|a, b| a.group == b.group) {
         let sides = group
             .iter()
-            .flat_map(|one| [('-', &one.name, &one.first), ('+', &one.name, &one.second)]);
-        let sides = sides
+            .flat_map(|one| [('-', &one.name, &one.first), ('+', &one.name, &one.second)])
             .filter_map(|(sign, name, value)| Some(format!("{sign} {name}: {}", value.as_ref()?)));
         section(group[0].group.to_owned(), sides.collect());
     }
+
     for file in &diff.code.files {
         let patch = file
             .patch
@@ -138,11 +141,13 @@ fn describe(diff: &Diff) -> String {
                 .collect(),
         );
     }
+
     match &diff.code.not_compared {
         Some(why) => section(format!("not compared: {why}"), Vec::new()),
         None if diff.differences.is_empty() => section("nothing differs".to_owned(), Vec::new()),
         None => {}
     }
+
     lines
         .iter()
         .map(|line| text::visible(line) + "\n")
@@ -156,6 +161,7 @@ pub(super) async fn files(global: &Global, args: &TrialFiles) -> Outcome {
     if let Some(why) = read(&link, trial).await?.no_files {
         return Err(Error::invalid(format!("the files of {trial} are {why}")));
     }
+
     let Some(digest) = document.files.as_deref().and_then(Digest::parse) else {
         let hint = format!(
             "for what the trial has written, see bonfire trial artifact list {trial}{}",
@@ -163,6 +169,7 @@ pub(super) async fn files(global: &Global, args: &TrialFiles) -> Outcome {
         );
         return Err(Error::not_found(format!("{trial} ran without uploaded files")).hint(hint));
     };
+
     let Some(folder) = &args.folder else {
         let files: Vec<StoredFile> = link
             .api()
@@ -178,10 +185,12 @@ pub(super) async fn files(global: &Global, args: &TrialFiles) -> Outcome {
             )
         });
     };
+
     let shown = folder.display().to_string();
     if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Error::invalid(format!("{shown} is not empty")).hint("name a new folder"));
     }
+
     let (scratch, _lock) = link.scratch()?;
     let archive = scratch.path().join("files.tar.zst");
     link.fleet.blobs().get_file(digest, &archive).await?;

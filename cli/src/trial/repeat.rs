@@ -2,7 +2,7 @@
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::metric::measures_time;
+use bonfire_domain::model::metric::measures_time;
 use bonfire_domain::view::{Provenance, SweepStatus};
 use bonfire_proto::bodies::Submitted;
 use http::Method;
@@ -58,7 +58,8 @@ pub async fn repeat(global: &Global, args: &RepeatTrial) -> Outcome {
     .await
 }
 
-/// Says whether the results are the same. Packages are those of the worker, so they may have changed.
+/// Says whether the results are the same. Packages are those of the worker, so they may have
+/// changed.
 fn compare(first: &Provenance, second: &Provenance, flags: &str) {
     let old = &first.trial;
     let new = &second.trial;
@@ -69,6 +70,7 @@ fn compare(first: &Provenance, second: &Provenance, flags: &str) {
             && one.second.is_some()
             && !measures_time(one.name.trim_start_matches("last "))
     });
+
     for group in ["packages", "results"] {
         let describe = |one: &Difference| {
             Some(format!(
@@ -78,6 +80,7 @@ fn compare(first: &Provenance, second: &Provenance, flags: &str) {
                 one.first.as_ref()?
             ))
         };
+
         let named: Vec<_> = all
             .iter()
             .filter(|one| one.group == group)

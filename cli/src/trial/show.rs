@@ -35,14 +35,15 @@ pub async fn show(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, selector).await?;
     // Old coordinators lack this document, and the rest is useful without it.
-    let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
-    let mut system: SystemUsage = system.unwrap_or_default();
+    let mut system: SystemUsage = documents::of_trial(&link.fleet, &document.row.trial, "system")
+        .await
+        .unwrap_or_default();
     // `trial why` has the sums of these metrics, whose means would say nothing.
-    system.retain(|key, _| !key.starts_with(bonfire_domain::time_use::PREFIX));
+    system.retain(|key, _| !key.starts_with(bonfire_domain::model::time_use::PREFIX));
     let shown = Shown {
         provenance: provenance::read(&link, &document.row.trial).await.ok(),
         document,
-        slow_member: bonfire_domain::pace::slow_member(&system),
+        slow_member: bonfire_domain::model::pace::slow_member(&system),
         system,
     };
     print_result(&shown, || {
@@ -84,6 +85,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             .time_limit
             .map(|limit| ("time limit", limit.to_owned())),
     );
+
     let positive = document.outline().positive;
     facts.extend(positive.map(|class| ("positive class", text::visible(class))));
     if let Some(command) = &document.command {
@@ -98,13 +100,16 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             ),
         ));
     }
+
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));
     }
+
     facts.extend(document.image.clone().map(|digest| ("image", digest)));
     if let Some(provenance) = provenance {
         add_provenance(&mut facts, provenance);
     }
+
     if let Some(feasible) = row.feasible {
         let violation = text::optional(row.violation);
         facts.push((
@@ -116,6 +121,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             },
         ));
     }
+
     for (name, value) in &row.metrics {
         // The value of the trial may be that of an earlier evaluation.
         let when = if row.epochs > 1 {
@@ -125,20 +131,24 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
         };
         facts.push((name.as_str(), format!("{}{when}", text::number(*value))));
     }
+
     if let Some(reason) = &row.reason {
         facts.insert(2, ("reason", reason.clone()));
     }
     if let Some(parent) = &row.parent {
         facts.push(("forked from", parent.clone()));
     }
+
     facts.extend(
         row.not_kept
             .iter()
             .map(|note| ("files", text::visible(note))),
     );
+
     if row.checkpoints_dropped {
         facts.push(("checkpoints", DROPPED.to_owned()));
     }
+
     if !document.exact {
         facts.push((
             "exact",
@@ -146,6 +156,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
                 .to_owned(),
         ));
     }
+
     facts.retain(|(_, value)| !value.is_empty());
     let mut out = table::facts(&facts);
     if !document.attempt_history.is_empty() {
@@ -165,10 +176,12 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             ],
         ));
     }
+
     if !document.checkpoints.is_empty() {
         out.push('\n');
         out.push_str(&table::checkpoints(&document.checkpoints));
     }
+
     if !document.artifacts.is_empty() {
         out.push('\n');
         let count = document.artifacts.len();
@@ -182,6 +195,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             ));
         }
     }
+
     out
 }
 
@@ -200,6 +214,7 @@ fn add_provenance<'a>(facts: &mut Vec<(&'a str, String)>, provenance: &'a Proven
         .iter()
         .map(|(name, version)| format!("{name}=={version}"))
         .collect();
+
     let mut results: Vec<_> = provenance
         .results
         .iter()
@@ -209,6 +224,7 @@ fn add_provenance<'a>(facts: &mut Vec<(&'a str, String)>, provenance: &'a Proven
         let more = results.drain(RESULTS_MAX..).count();
         results.push(format!("and {more} more in -o json"));
     }
+
     for (mut title, parts) in [("packages", packages), ("results", results)] {
         let lines = text::wrap(
             &parts

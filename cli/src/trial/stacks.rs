@@ -1,7 +1,7 @@
 //! `trial stacks`: where the Python processes of a running trial are.
 
 use bonfire_client::{documents, text};
-use bonfire_domain::stacks::{self, StacksDocument};
+use bonfire_domain::messages::stacks::{self, StacksDocument};
 
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};

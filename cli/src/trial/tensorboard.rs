@@ -1,8 +1,8 @@
 //! `trial export`: writes metrics as event files for TensorBoard.
 //!
-//! A file is a sequence of records: length, checksum of the length, an `Event` of TensorFlow's protocol buffers, checksum of the event. In
-//! protocol buffers, each field begins with its number, shifted by three bits, and its type: 0 varint, 1 eight bytes, 2 with a length, 5
-//! four bytes.
+//! A file is a sequence of records: length, checksum of the length, an `Event` of TensorFlow's
+//! protocol buffers, checksum of the event. In protocol buffers, each field begins with its number,
+//! shifted by three bits, and its type: 0 varint, 1 eight bytes, 2 with a length, 5 four bytes.
 //!
 //! Source: <https://www.tensorflow.org/tutorials/load_data/tfrecord>.
 
@@ -36,6 +36,7 @@ pub async fn export(global: &Global, args: &ExportTrial) -> Outcome {
             .iter()
             .for_each(|point| record(&mut events, &event(point)));
     }
+
     // Each trial has its own folder, so that they can be compared.
     let folder = args.folder.join(run_id(&trial));
     write(&folder, &events)
@@ -46,12 +47,14 @@ pub async fn export(global: &Global, args: &ExportTrial) -> Outcome {
         let points = text::count(count, "point");
         format!("{points} of {trial} written to {folder}")
     })?;
+
     if !is_json() {
         note(&format!(
             "show them with: tensorboard --logdir {}",
             text::quoted(&args.folder.to_string_lossy())
         ));
     }
+
     Ok(Exit::Done)
 }
 

@@ -1,6 +1,6 @@
 //! Who has made the request that the current task handles.
 
-use bonfire_domain::limits::UserLimits;
+use bonfire_domain::admission::user_limits::UserLimits;
 
 use super::permissions::Party;
 
@@ -43,14 +43,17 @@ tokio::task_local! {
     pub(crate) static CALLER: Option<Caller>;
 }
 
-/// The name of the named token that the current request has sent. `None` if it has sent the fleet's own token.
+/// The name of the named token that the current request has sent. `None` if it has sent the fleet's
+/// own token.
 ///
-/// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check permissions only in the handler itself.
+/// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check
+/// permissions only in the handler itself.
 pub(crate) fn caller() -> Option<String> {
     current()?.name
 }
 
-/// Whose work the current request creates. Unlike [`caller`], never the token of a worker that forwards it.
+/// Whose work the current request creates. Unlike [`caller`], never the token of a worker that
+/// forwards it.
 pub(crate) fn user() -> Option<String> {
     let caller = current()?;
     caller
@@ -58,7 +61,8 @@ pub(crate) fn user() -> Option<String> {
         .filter(|_| matches!(caller.party, Party::Token(_)))
 }
 
-/// The submitter for whom the current request is made, if there is one. As for [`caller`], only ask in the handler itself.
+/// The submitter for whom the current request is made, if there is one. As for [`caller`], only ask
+/// in the handler itself.
 pub(crate) fn submitter() -> Option<Submitter> {
     current()?.submitter
 }

@@ -1,4 +1,5 @@
-//! Who may do what: one table puts each route and call into a group, and another says which callers may use a group. No I/O.
+//! Who may do what: one table puts each route and call into a group, and another says which callers
+//! may use a group. No I/O.
 
 use http::Method;
 
@@ -51,8 +52,8 @@ pub(crate) enum Group {
     ReportJob,
     /// Set the rows of the step that the path names.
     ReportRows,
-    /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only do so with its own: see
-    /// `api/owners.rs` and `tracking/owners.rs`.
+    /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only do
+    /// so with its own: see `api/owners.rs` and `tracking/owners.rs`.
     Change,
     /// Change what all users share: workers, deployments, rollouts and experiments.
     Control,
@@ -60,7 +61,8 @@ pub(crate) enum Group {
     Administer,
 }
 
-/// The groups of routes: methods and a path, in which `*` stands for one part and `**` for the rest. The first match counts.
+/// The groups of routes: methods and a path, in which `*` stands for one part and `**` for the
+/// rest. The first match counts.
 #[rustfmt::skip]
 const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Public,      "GET",        "/healthz"),
@@ -95,7 +97,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/logged-models/**"),
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/registered-models|model-versions/create|update|set-tag"),
     (Group::Log,         "PUT",        "/api/2.0/mlflow-artifacts/artifacts/**"),
-    // All changes of a rollout except for reports of servers also need `Control`. Only the body shows which change it is.
+    // All changes of a rollout except for reports of servers also need `Control`. Only the body
+    // shows which change it is.
     (Group::ReportModel, "POST",       "/v1/rollouts|monitoring/*"),
     (Group::Announce,    "POST",       "/v1/deployments/*/replicas"),
     (Group::ReportJob,   "POST",       "/v1/deployments/*/retrainings/*"),
@@ -110,7 +113,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::ReportRows,  "POST",       "/v1/steps/*/rows"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
     (Group::Change,      "DELETE",     "/v1/datasets|features/*"),
-    // The address of a source may contain a key. So everything but the results of feature views also needs `Change`.
+    // The address of a source may contain a key. So everything but the results of feature views
+    // also needs `Change`.
     (Group::AddRows,     "GET PUT",    "/v1/sources/*"),
     (Group::Change,      "GET",        "/v1/sources/*/consent"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
@@ -126,7 +130,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Administer,  "*",          "/files/**"),
 ];
 
-/// The group of a request. `None` if it has no row, in which case only the fleet's own token reaches a handler.
+/// The group of a request. `None` if it has no row, in which case only the fleet's own token
+/// reaches a handler.
 pub(crate) fn group(method: &Method, path: &str) -> Option<Group> {
     if is_page(path) {
         return Some(Group::Public);
@@ -177,7 +182,8 @@ impl Party {
         group == Public || groups.contains(&group)
     }
 
-    /// Whether it may make a request of this group. Servers and jobs may only report about their own model and deployment.
+    /// Whether it may make a request of this group. Servers and jobs may only report about their
+    /// own model and deployment.
     pub(crate) fn may_request(&self, group: Group, path: &str) -> bool {
         let named = || path.split('/').nth(3).map(decode);
         self.may(group)

@@ -1,4 +1,5 @@
-//! Encrypts the connections of a coordinator: selects a certificate for each of them, and keeps the certificates up to date.
+//! Encrypts the connections of a coordinator: selects a certificate for each of them, and keeps the
+//! certificates up to date.
 
 mod authority;
 mod custom;
@@ -28,7 +29,8 @@ use authority::{Authority, Issued};
 use custom::CustomCertificate;
 use names::Names;
 
-/// Minimum time between two checks whether a certificate must be replaced. A new connection starts the check.
+/// Minimum time between two checks whether a certificate must be replaced. A new connection starts
+/// the check.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Encrypts the connections of a coordinator. Cheap to clone.
@@ -41,7 +43,8 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Opens or creates the authority of a data directory, and signs a new certificate for this coordinator.
+    /// Opens or creates the authority of a data directory, and signs a new certificate for this
+    /// coordinator.
     ///
     /// # Errors
     /// A file cannot be read or written, or does not contain a valid certificate or key.
@@ -75,8 +78,8 @@ impl Encryption {
         self.resolver.lock().names.own()
     }
 
-    /// Sets the names and IP addresses of the other coordinators. They forward connections to the leader without decrypting them, so its
-    /// certificate must be valid for all.
+    /// Sets the names and IP addresses of the other coordinators. They forward connections to the
+    /// leader without decrypting them, so its certificate must be valid for all.
     pub(crate) fn set_other_names(&self, names: BTreeSet<String>) {
         let mut certificates = self.resolver.lock();
         certificates.names.others = names;

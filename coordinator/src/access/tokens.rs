@@ -1,5 +1,6 @@
-//! Named tokens, each with a role. The fleet's own token has no name and allows everything. The file of named tokens only has their
-//! digests. A running coordinator notices changes within a second, and several coordinators share their tokens.
+//! Named tokens, each with a role. The fleet's own token has no name and allows everything. The
+//! file of named tokens only has their digests. A running coordinator notices changes within a
+//! second, and several coordinators share their tokens.
 
 mod current;
 pub(crate) mod jobs;
@@ -10,7 +11,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::limits::UserLimits;
+use bonfire_domain::admission::user_limits::UserLimits;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use bonfire_store::Lock;
@@ -39,7 +40,8 @@ pub enum Role {
     User,
     /// Read everything.
     Read,
-    /// Submit sweeps within limits, change only its own work, and read everything but the `env` of others.
+    /// Submit sweeps within limits, change only its own work, and read everything but the `env` of
+    /// others.
     Submitter,
 }
 
@@ -64,13 +66,15 @@ pub struct NamedToken {
     /// From this time on, it does not work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<WallMs>,
-    /// When it was revoked. Revoked tokens stay in the file, so that other coordinators learn about it.
+    /// When it was revoked. Revoked tokens stay in the file, so that other coordinators learn about
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revoked: Option<WallMs>,
     /// For the token of a job: whether its worker has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_joined: bool,
-    /// For the token of a job: it came with a copy of a data directory, and its worker has not connected since.
+    /// For the token of a job: it came with a copy of a data directory, and its worker has not
+    /// connected since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inherited: bool,
 }
@@ -81,8 +85,9 @@ impl NamedToken {
         self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
     }
 
-    /// Of two tokens with the same name, the one with the higher value counts: it was changed last. Coordinators of older versions pass
-    /// tokens on without `expires` or `account`; such a copy counts less. An edit counts last, so it never undoes a revocation.
+    /// Of two tokens with the same name, the one with the higher value counts: it was changed last.
+    /// Coordinators of older versions pass tokens on without `expires` or `account`; such a copy
+    /// counts less. An edit counts last, so it never undoes a revocation.
     fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool, Option<WallMs>) {
         let time = self.revoked.unwrap_or(self.created);
         (
@@ -94,7 +99,8 @@ impl NamedToken {
         )
     }
 
-    /// The time for a new change. It is later than the last change, even if a coordinator whose clock is ahead has made that.
+    /// The time for a new change. It is later than the last change, even if a coordinator whose
+    /// clock is ahead has made that.
     fn next_change(&self, now: WallMs) -> WallMs {
         now.max(WallMs(self.last_change().0.0 + 1))
     }
@@ -135,8 +141,11 @@ pub(crate) fn all(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
 /// Prevents other changes of any token until the result is dropped.
 fn lock(data: &Path) -> Result<fs::File, StartError> {
     let path = data.join(FILE).with_extension("lock");
-    let lock = Lock::EXCLUSIVE.creating().waiting().take(&path);
-    let lock = lock.map_err(|e| io_error(&path, e))?;
+    let lock = Lock::EXCLUSIVE
+        .creating()
+        .waiting()
+        .take(&path)
+        .map_err(|e| io_error(&path, e))?;
     give_to_owner(&lock, &path);
     Ok(lock)
 }
@@ -170,11 +179,11 @@ fn change<T>(
 /// Adds the named tokens of another coordinator.
 pub(crate) fn merge(data: &Path, other_tokens: Vec<NamedToken>) -> Result<(), TokensError> {
     change(data, |tokens| {
-        let positions = tokens
+        let mut positions: BTreeMap<String, usize> = tokens
             .iter()
             .enumerate()
-            .map(|(at, t)| (t.name.clone(), at));
-        let mut positions: BTreeMap<String, usize> = positions.collect();
+            .map(|(at, t)| (t.name.clone(), at))
+            .collect();
         for other in other_tokens {
             let at = *positions.entry(other.name.clone()).or_insert(tokens.len());
             match tokens.get_mut(at) {
@@ -233,10 +242,12 @@ pub fn create_limited_token(
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
         return Err(TokensError::Name(name.to_owned()));
     }
+
     let counts = |token: &&NamedToken| token.is_valid(now) && jobs::job_of(&token.name).is_none();
     if tokens.iter().filter(counts).count() >= TOKENS_MAX {
         return Err(TokensError::Full);
     }
+
     let path = data.join(TOKEN);
     let authority = read_token(&path)?.authority().map(str::to_owned);
     let token = random_token(&path)?.with_authority(authority);
@@ -253,6 +264,7 @@ pub fn create_limited_token(
         has_joined: false,
         is_inherited: false,
     };
+
     change(data, |tokens| {
         if tokens.iter().any(|t| t.name == name && t.is_valid(now)) {
             return Err(TokensError::Taken(name.to_owned()));
@@ -317,7 +329,8 @@ fn change_one<T>(
     })
 }
 
-/// The token in the file [`WORKER_TOKEN`], with which workers join. If there is none or it is revoked, creates a named token for it.
+/// The token in the file [`WORKER_TOKEN`], with which workers join. If there is none or it is
+/// revoked, creates a named token for it.
 ///
 /// - `authority`: the fingerprint, if the coordinator encrypts.
 pub(crate) fn open_worker_token(

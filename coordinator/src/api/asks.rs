@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::{Effect, Refusal};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::view::{AskDocument, TellDocument};
 use bonfire_proto::wire::{Ask, Tell};
 
@@ -18,8 +18,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns a trial, or the reason why there is none now.
 pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, CommandError> {
-    // Not `read_local`: if there are no more trials, nothing is written to the log, so only this read shows whether this coordinator still
-    // leads.
+    // Not `read_local`: if there are no more trials, nothing is written to the log, so only this
+    // read shows whether this coordinator still leads.
     context.app.read(|_| ()).await?;
     let sweep = find_sweep(context, request.sweep).await?;
     let request_id = match request.request_id {
@@ -39,6 +39,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
         report,
         metrics,
     } = request;
+
     let id = find_trial(context, trial).await?;
     let at = context.clock.wall();
     let mark = context.restore_mark;
@@ -46,6 +47,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
     let Some(own) = mark.of_client(attempt.0) else {
         return Err(outdated.into());
     };
+
     let attempt_id = AttemptId {
         trial: id,
         attempt: own,
@@ -64,6 +66,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
             at,
         }
     };
+
     let effects = match context.app.propose(command).await {
         // That refusal has the number in the state, which the client does not know.
         Err(AppError::Refused(Refusal::Fenced { .. })) if mark.0 != 0 => {
@@ -71,6 +74,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
         }
         effects => effects?,
     };
+
     let result = effects.iter().find_map(|e| match e {
         Effect::TrialReported {
             repeated,
@@ -86,6 +90,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
         let state = sweep.trial(id.number)?.state;
         Some((sweep.label_of(id.number), state.name().to_owned()))
     });
+
     // The sweep was deleted in the meantime.
     let deleted = CommandError::App(AppError::Refused(Refusal::NoSuchTrial));
     let (trial, state) = shown.await?.ok_or(deleted)?;

@@ -1,5 +1,6 @@
-//! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC calls. Callers can set a shorter limit
-//! (`grpc-timeout`). When a token is revoked, expires or is replaced, its gRPC streams end.
+//! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC
+//! calls. Callers can set a shorter limit (`grpc-timeout`). When a token is revoked, expires or is
+//! replaced, its gRPC streams end.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -24,7 +25,8 @@ use crate::access::tokens::{Holder, Role, Tokens};
 use crate::api::grants;
 use crate::app::{App, AppError};
 
-/// A header that our own pages send. Other sites cannot set it, so it protects against cross-site request forgery.
+/// A header that our own pages send. Other sites cannot set it, so it protects against cross-site
+/// request forgery.
 const CSRF_HEADER: &str = "x-bonfire";
 
 /// Parameters of [`guard`]. Cheap to clone.
@@ -105,8 +107,9 @@ pub(crate) fn cookie_name(port: u16) -> String {
     format!("bonfire-{port}")
 }
 
-/// The secret part of the token of a request, from the authorization header or this cookie. Clients may also send the complete content of
-/// the token file, where a dot and a fingerprint follow the secret.
+/// The secret part of the token of a request, from the authorization header or this cookie. Clients
+/// may also send the complete content of the token file, where a dot and a fingerprint follow the
+/// secret.
 pub(crate) fn secret<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     let token = token(headers, cookie_name)?;
     token.split(|byte| *byte == b'.').next()
@@ -126,7 +129,8 @@ fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     })
 }
 
-/// Whether the request changes something, and may come from another site that uses the cookie of a logged-in user.
+/// Whether the request changes something, and may come from another site that uses the cookie of a
+/// logged-in user.
 fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
     let is_write = !matches!(*method, Method::GET | Method::HEAD);
     is_write && !headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(CSRF_HEADER)
@@ -162,10 +166,12 @@ async fn check(
     if group == Some(Group::Public) {
         return Ok(None);
     }
+
     let mut caller = identify(rules, headers, method)?;
     // Workers upload files and forward metrics all the time. Only their sessions are logged.
     let is_routine = caller.party == Party::Token(Role::Worker) && !path.ends_with("/Session");
-    // A request that a worker forwards has the permissions of the attempt, even if the worker has the fleet's own token.
+    // A request that a worker forwards has the permissions of the attempt, even if the worker has
+    // the fleet's own token.
     if let Some(value) = headers.get(forwarded_for::HEADER) {
         let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
         let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
@@ -183,6 +189,7 @@ async fn check(
         let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
         (caller.party, caller.submitter) = party.await??.ok_or_else(ended)?;
     }
+
     let request = || format!("{method} {path}");
     match group {
         Some(group) if caller.party.may_request(group, path) => {}
@@ -190,10 +197,12 @@ async fn check(
         None if caller.party.may(Group::ReadModels) => return Err(AuthError::Unknown(request())),
         _ => return Err(caller.forbid(group, &request())),
     }
+
     let only_reads = group.is_some_and(|group| Party::Token(Role::Read).may(group));
     if let Some(name) = caller.name.as_ref().filter(|_| !only_reads && !is_routine) {
         tracing::info!(by = name, %method, path, "a request that may change something");
     }
+
     Ok(Some(caller))
 }
 
@@ -261,8 +270,8 @@ impl AuthError {
     }
 }
 
-/// The body of a gRPC response that ends when the token of the request becomes invalid. The handler of a stream notices this, because the
-/// stream is closed.
+/// The body of a gRPC response that ends when the token of the request becomes invalid. The handler
+/// of a stream notices this, because the stream is closed.
 struct RevocableBody {
     body: Body,
     /// Completes when the token becomes invalid.
@@ -293,8 +302,8 @@ impl HttpBody for RevocableBody {
     }
 }
 
-/// Checks that the current request also has the permission for another group. For handlers in which method and path do not show what a
-/// request does.
+/// Checks that the current request also has the permission for another group. For handlers in which
+/// method and path do not show what a request does.
 ///
 /// - `what`: what it does, for the error.
 pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
@@ -306,7 +315,8 @@ pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
     }
 }
 
-/// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be the outermost layer of a router.
+/// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be
+/// the outermost layer of a router.
 pub(crate) async fn guard(
     State(rules): State<AuthRules>,
     request: Request,
@@ -321,17 +331,21 @@ pub(crate) async fn guard(
         Err(error) if path.starts_with("/serve/") => return error.inference_response(),
         Err(error) => return error.response(path.starts_with("/api/")),
     };
-    // HTTP requests have no deadline; stalled uploads are ended by `STALL_TIMEOUT` in `http/blobs.rs`. For gRPC streams, the deadline only
-    // covers the response headers.
+
+    // HTTP requests have no deadline; stalled uploads are ended by `STALL_TIMEOUT` in
+    // `http/blobs.rs`. For gRPC streams, the deadline only covers the response headers.
     let deadline_max = rules.deadline_max;
     let deadline = is_grpc(headers)
         .then(|| grpc_timeout(headers).map_or(deadline_max, |t| t.min(deadline_max)));
-    let secret = caller.as_ref().and(secret(headers, &rules.cookie_name));
-    let secret = secret.map(<[u8]>::to_vec);
+    let secret = caller
+        .as_ref()
+        .and(secret(headers, &rules.cookie_name))
+        .map(<[u8]>::to_vec);
     let response = CALLER.scope(caller, next.run(request));
     let Some(deadline) = deadline else {
         return response.await;
     };
+
     // The handler is dropped at the deadline. Proposed commands are applied nevertheless.
     let text = "the call took longer than its deadline";
     let expired = |_| Status::deadline_exceeded(text).into_http();
@@ -341,6 +355,7 @@ pub(crate) async fn guard(
     let Some(secret) = secret else {
         return response;
     };
+
     let revoked = Box::pin(rules.tokens.wait_invalid(secret));
     response.map(|body| Body::new(RevocableBody { body, revoked }))
 }

@@ -1,12 +1,13 @@
-//! Changes stored sweeps and their trials: edits, resumes, forks and the like. [`bonfire_domain::change`] plans the steps; this module
-//! admits their specs, and proposes their commands.
+//! Changes stored sweeps and their trials: edits, resumes, forks and the like.
+//! [`bonfire_domain::admission::change`] plans the steps; this module admits their specs, and
+//! proposes their commands.
 
 use std::sync::Arc;
 
-use bonfire_domain::admit::Stage;
-use bonfire_domain::change::{ChangePlan, ChangeStep, plan};
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::effect::{Effect, Refusal};
+use bonfire_domain::admission::Stage;
+use bonfire_domain::admission::change::{ChangePlan, ChangeStep, plan};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, SweepId};
 use bonfire_proto::wire::{Action, Change, Changed};
@@ -15,12 +16,13 @@ use tokio::task::spawn_blocking;
 use crate::access::caller::caller;
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
-use crate::api::needed;
+use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::app::AppError;
-use crate::duties::admit::admit;
+use crate::controllers::admission::admit;
 
-/// How often steps are planned anew, because others have changed the spec meanwhile, or a parent has replaced its last checkpoint.
+/// How often steps are planned anew, because others have changed the spec meanwhile, or a parent
+/// has replaced its last checkpoint.
 const REPEATS_MAX: usize = 50;
 
 /// Changes settings of a sweep.
@@ -33,7 +35,8 @@ pub(crate) async fn edit(
     take_steps(context, id, &[ChangeStep::Edit(settings)]).await
 }
 
-/// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new trial.
+/// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new
+/// trial.
 pub(crate) async fn act(context: &Context, action: Action) -> Result<String, CommandError> {
     let settings = Vec::new();
     Ok(change(context, Change { settings, action }).await?.name)
@@ -47,7 +50,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
         Action::Sweep(control) => {
             let id = find_sweep(context, control.sweep).await?;
             if control.action == SweepAction::Delete {
-                needed::check_sweep(context, id).await?;
+                deletion_guard::check_sweep(context, id).await?;
             }
             (id, [Some(ChangeStep::Sweep(control.action)), edit])
         }
@@ -75,11 +78,13 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             (parent.sweep, [edit, Some(fork)])
         }
     };
+
     let steps: Vec<_> = steps.into_iter().flatten().collect();
     take_steps(context, id, &steps).await
 }
 
-/// Whether a step only ends work. That is allowed even if somebody else has raised the sweep above the limits of its owner.
+/// Whether a step only ends work. That is allowed even if somebody else has raised the sweep above
+/// the limits of its owner.
 fn only_stops(step: &ChangeStep) -> bool {
     use SweepAction::{Cancel, Delete, Pause, SetAside, Stop};
     matches!(
@@ -130,21 +135,23 @@ async fn take_all(
         if !is_admitted {
             changed.warnings.clear();
             if !steps.iter().all(only_stops) {
-                super::personal::check_steps(context, id, &stored, steps).await?;
+                super::personal_sweeps::check_steps(context, id, &stored, steps).await?;
                 // The last spec has the changes of all steps.
                 let last = plan.specs.last().map(|(_, spec)| spec);
                 check_limits(context, last.unwrap_or(&stored)).await?;
             }
+
             for (stored, spec) in plan.specs {
                 let limits = spec.limits;
-                // The maximum is the operator's own rule, so the fleet's own token may make an exception.
+                // The maximum is the operator's own rule, so the fleet's own token may make an
+                // exception.
                 if limits.time != stored.limits.time && caller().is_some() {
                     super::owners::check_time(context, &spec)?;
                 }
                 let kept = context
                     .app
-                    .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits));
-                let kept = kept.await?;
+                    .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits))
+                    .await?;
                 let admitted = admit(
                     &context.app,
                     &context.pools,
@@ -158,8 +165,10 @@ async fn take_all(
                 warnings.retain(|warning| !changed.warnings.contains(warning));
                 changed.warnings.extend(warnings);
             }
+
             is_admitted = true;
         }
+
         let is_edit = matches!(step, ChangeStep::Edit(_));
         let proposed = match plan.command {
             // Unlike other actions, an edit is also recorded if the token has no name.
@@ -171,6 +180,7 @@ async fn take_all(
             Some(command) => context.app.propose(command).await,
             None => Ok(Vec::new()),
         };
+
         let refusal = match proposed {
             Ok(effects) => {
                 if !is_edit || changed.name.is_empty() {
@@ -183,19 +193,23 @@ async fn take_all(
             Err(AppError::Refused(refusal)) => refusal,
             Err(error) => return Err(error.into()),
         };
+
         repeats += 1;
         match (&refusal, step) {
             (Refusal::SpecChanged, _) if repeats < REPEATS_MAX => is_admitted = false,
-            // The specs stay the same. Without admitting them again, the fork is quicker than the parent's next checkpoint.
+            // The specs stay the same. Without admitting them again, the fork is quicker than the
+            // parent's next checkpoint.
             (Refusal::NoSuchCheckpoint { .. }, ChangeStep::Fork { step: None, .. })
                 if repeats < REPEATS_MAX => {}
             _ => return Err(CommandError::refused(refusal, is_edit)),
         }
     }
+
     Ok(())
 }
 
-/// The plan for the remaining steps, the name of the sweep, the version of its dataset, and its spec.
+/// The plan for the remaining steps, the name of the sweep, the version of its dataset, and its
+/// spec.
 async fn plan_next(
     context: &Context,
     id: SweepId,
@@ -205,8 +219,9 @@ async fn plan_next(
         1 => context.app.read(move |v| v.cluster.excerpt(id)).await?,
         _ => context.app.snapshot().await?,
     };
-    let sweep = cluster.sweep(id);
-    let sweep = sweep.ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
+    let sweep = cluster
+        .sweep(id)
+        .ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
     let name = sweep.name.clone();
     let dataset = sweep.dataset;
     let at = context.clock.wall();

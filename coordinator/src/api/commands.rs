@@ -1,15 +1,16 @@
-//! Converts requests of clients to commands: resolves names, creates names for sweeps, and checks that blobs exist.
+//! Converts requests of clients to commands: resolves names, creates names for sweeps, and checks
+//! that blobs exist.
 
 use std::sync::Arc;
 
-use bonfire_domain::admit::Stage;
-use bonfire_domain::change::{PlanError, try_command};
+use bonfire_domain::admission::Stage;
+use bonfire_domain::admission::change::{PlanError, try_command};
 use bonfire_domain::cluster::check_artifact_name;
-use bonfire_domain::command::Command;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
-use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::select::SelectError;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::view::selector::SelectError;
 use bonfire_domain::{Cluster, Digest, TrialId};
 use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, Submit};
 
@@ -17,14 +18,15 @@ use crate::access::caller::{submitter, user};
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::api::owners::{Claim, check_limits, find_trial};
-use crate::api::{hidden_addresses, needed, steps};
+use crate::api::{deletion_guard, hidden_addresses, steps};
 use crate::app::{AppError, View};
-use crate::duties::admit::{admit, describe};
+use crate::controllers::admission::{admit, describe};
 
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 pub(crate) const SUFFIX_CHARS: usize = 3;
-/// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps may have the same beginning.
+/// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps
+/// may have the same beginning.
 pub(crate) const NAME_ATTEMPTS_MAX: usize = 16;
 
 /// Why a request failed.
@@ -71,7 +73,8 @@ impl From<PlanError> for CommandError {
     }
 }
 
-/// Submits a spec that a client has completed. Its text is stored as it is, since it also shows which fields the client's release has.
+/// Submits a spec that a client has completed. Its text is stored as it is, since it also shows
+/// which fields the client's release has.
 pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
     // A repeated request gets its sweep, even if the workers have changed since.
     if let Some(name) = requested_sweep(context, request.request_id).await? {
@@ -117,7 +120,8 @@ pub(crate) async fn requested_sweep(
     context.app.read_local(find).await
 }
 
-/// The spec of a request as the log gets it: with what the coordinator adds for this caller, and within the caller's limits.
+/// The spec of a request as the log gets it: with what the coordinator adds for this caller, and
+/// within the caller's limits.
 pub(crate) async fn spec_for_log(
     context: &Context,
     request: &Submit,
@@ -127,7 +131,7 @@ pub(crate) async fn spec_for_log(
     // The command refuses a spec that cannot be read.
     if let Ok(sent) = Spec::from_canonical(&text) {
         let mut spec = sent.clone();
-        super::personal::complete(context, &mut spec).await?;
+        super::personal_sweeps::complete(context, &mut spec).await?;
         super::owners::limit_time(context, &mut spec)?;
         if spec != sent {
             text = spec.canonical();
@@ -158,7 +162,8 @@ async fn submit_command(
     })
 }
 
-/// Checks that [`create_sweep`] would succeed now. It also depends on other sweeps, such as those of `search.from`.
+/// Checks that [`create_sweep`] would succeed now. It also depends on other sweeps, such as those
+/// of `search.from`.
 pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(), CommandError> {
     let suffix = random_suffix(SUFFIX_CHARS)?;
     let command = if steps::is_step(request) {
@@ -175,7 +180,8 @@ pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(),
     }
 }
 
-/// Creates a sweep whose spec is admitted. Returns its name, which usually gets a random suffix of three characters.
+/// Creates a sweep whose spec is admitted. Returns its name, which usually gets a random suffix of
+/// three characters.
 pub(crate) async fn create_sweep(
     context: &Context,
     request: Submit,
@@ -248,8 +254,8 @@ pub(crate) fn random_suffix(chars: usize) -> Result<String, CommandError> {
         .collect())
 }
 
-/// Adds a dataset version whose files are already uploaded. Returns the version, and whether it has become the newest version of the
-/// dataset.
+/// Adds a dataset version whose files are already uploaded. Returns the version, and whether it has
+/// become the newest version of the dataset.
 pub(crate) async fn add_dataset(
     context: &Context,
     request: AddDataset,
@@ -259,7 +265,8 @@ pub(crate) async fn add_dataset(
     let manifest = parsed
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
     if let Claim::Taken(refusal) = Claim::of(context, &request.name).await? {
-        // Earlier clients add the rows of a spec under the name of their file. Rows that are the newest version already change nothing.
+        // Earlier clients add the rows of a spec under the name of their file. Rows that are the
+        // newest version already change nothing.
         let name = request.name;
         let version = manifest.version;
         let is_newest = context.app.read(move |view| {
@@ -274,6 +281,7 @@ pub(crate) async fn add_dataset(
             )))
         };
     }
+
     let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, manifest.files.iter().map(|f| f.blob).collect()).await?;
     let command = Command::AddDataset {
@@ -281,7 +289,8 @@ pub(crate) async fn add_dataset(
         manifest: request.manifest,
         at: context.clock.wall(),
     };
-    // The job that imports the rows of a step has no token, but acts for the submitter of that step.
+    // The job that imports the rows of a step has no token, but acts for the submitter of that
+    // step.
     let command = match user().or(submitter().map(|who| who.name)) {
         Some(who) => Command::By {
             who,
@@ -340,7 +349,7 @@ pub(crate) async fn delete_checkpoint(
     request: DeleteCheckpoint,
 ) -> Result<String, CommandError> {
     let trial = find_trial(context, request.trial).await?;
-    needed::check_sweep(context, trial.sweep).await?;
+    deletion_guard::check_sweep(context, trial.sweep).await?;
     context
         .app
         .propose(Command::DeleteCheckpoint {
@@ -356,8 +365,9 @@ pub(crate) async fn delete_checkpoint(
     ))
 }
 
-/// Finds the object that a request names. If there is none, the state of this coordinator may be outdated, so the search is repeated after
-/// the other coordinators have confirmed that this one leads.
+/// Finds the object that a request names. If there is none, the state of this coordinator may be
+/// outdated, so the search is repeated after the other coordinators have confirmed that this one
+/// leads.
 pub(crate) async fn find<T: Send + 'static>(
     context: &Context,
     find: impl Fn(&Cluster) -> Result<T, SelectError> + Send + Sync + 'static,

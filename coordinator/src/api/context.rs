@@ -10,7 +10,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::cluster::{SweepState, TrialState};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::leader;
-use bonfire_domain::restore::RestoreMark;
+use bonfire_domain::messages::restore_mark::RestoreMark;
 use bonfire_domain::view::machines;
 use tokio_util::sync::CancellationToken;
 
@@ -23,8 +23,8 @@ use crate::blobs::janitor::Janitor;
 use crate::blobs::places::Places;
 use crate::config::Limits;
 use crate::config::store::StoreFault;
-use crate::duties::pools::PoolsHandle;
-use crate::duties::replicas::Replicas;
+use crate::controllers::pools::PoolsHandle;
+use crate::controllers::replicas::Replicas;
 use crate::observe::clock::Clock;
 use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::{Levels, Metrics};
@@ -50,7 +50,8 @@ pub(crate) struct Context {
     /// Running servers of deployed models, and an HTTP client for them.
     pub(crate) replicas: Replicas,
     pub(crate) http: Http,
-    /// The disk was full when a blob was uploaded within the last minute, and no later upload has succeeded.
+    /// The disk was full when a blob was uploaded within the last minute, and no later upload has
+    /// succeeded.
     pub(crate) is_full: Arc<AtomicBool>,
     pub(crate) health: Health,
     pub(crate) metrics: Arc<Metrics>,
@@ -97,7 +98,8 @@ impl Context {
         self.health.problems().or_else(disk_full)
     }
 
-    /// The missing ones among the blobs that a command needs. When this returns, a majority of the coordinators has the others.
+    /// The missing ones among the blobs that a command needs. When this returns, a majority of the
+    /// coordinators has the others.
     pub(crate) async fn missing_blobs(
         &self,
         blobs: Vec<BlobRef>,
@@ -111,8 +113,8 @@ impl Context {
         for digest in &missing {
             doubtful.remove(digest);
         }
-        // An upload from before this leader began may have been copied to a coordinator that has lost its disk since. A new coordinator
-        // only copies the blobs that the log refers to.
+        // An upload from before this leader began may have been copied to a coordinator that has
+        // lost its disk since. A new coordinator only copies the blobs that the log refers to.
         replicator.remove_fresh(&mut doubtful);
         if !doubtful.is_empty() {
             let unused = self.app.read_local(move |view| {
@@ -142,8 +144,12 @@ impl Context {
         let drift = self.runs.read(move |db| bonfire_records::drifts(db, since));
         // If the database cannot be read, the other metrics are still useful.
         let drift = drift.await.unwrap_or_default();
-        let failed_checks = self.runs.read(bonfire_records::failed_checks).await;
-        let failed_checks = failed_checks.unwrap_or_default();
+        let failed_checks = self
+            .runs
+            .read(bonfire_records::failed_checks)
+            .await
+            .unwrap_or_default();
+
         let data = Arc::clone(&self.data);
         let disk_free_bytes = tokio::task::spawn_blocking(move || free_bytes(&data));
         let disk_free_bytes = disk_free_bytes.await.unwrap_or_default();
@@ -152,6 +158,7 @@ impl Context {
             Some(replicator) => replicator.unreachable_peers().await.len(),
             None => 0,
         };
+
         let levels = self.app.read(move |view| {
             let cluster = view.cluster;
             let sweeps_in = |state: SweepState| {

@@ -19,7 +19,8 @@
 //! | `/v1/fleet`, `/v1/queue` | nodes and workers; what runs and waits, and GPU hours |
 //! | `/v1/fleet/machines`, `/v1/queue/hours?period=P` | each GPU with its owner and load; the GPU hours of a period |
 //!
-//! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the sweep of a colleague.
+//! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the
+//! sweep of a colleague.
 
 mod curves;
 mod pieces;
@@ -35,8 +36,8 @@ mod why;
 use std::collections::BTreeSet;
 
 use bonfire_domain::cluster::{Cluster, Sweep};
-use bonfire_domain::select::{self, SelectError};
 use bonfire_domain::spec::{hidden_address, with_notify_address};
+use bonfire_domain::view::selector::{self, SelectError};
 use bonfire_domain::view::{self, FleetDocument, NodeDocument};
 use bonfire_domain::{SweepId, WallMs};
 use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document};
@@ -182,6 +183,7 @@ fn create_from_state(
         waiting_reasons.add_epochs(sweep.id, &mut row.running);
         row
     };
+
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
     let is_sample = matches!(request, Request::SweepSample(_));
     match request {
@@ -191,7 +193,7 @@ fn create_from_state(
             encode(&own.map(row).collect::<Vec<_>>())
         }
         Request::Sweep(name) | Request::SweepSample(name) => {
-            let id = select::sweep(cluster, &name)?;
+            let id = selector::sweep(cluster, &name)?;
             let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
             waiting_reasons.add(
                 id,
@@ -206,17 +208,17 @@ fn create_from_state(
             encode(&document)
         }
         Request::SweepSummary(name) => {
-            let id = select::sweep(cluster, &name)?;
+            let id = selector::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
             encode(&row(sweep))
         }
         Request::SweepTrials(name) => {
-            let id = select::sweep(cluster, &name)?;
+            let id = selector::sweep(cluster, &name)?;
             let document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
             encode(&document.trials)
         }
         Request::SweepSpec(name) => {
-            let id = select::sweep(cluster, &name)?;
+            let id = selector::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
             let url = hidden_address(&sweep.spec.tracking.notify.url);
             let text = view::without_shell(with_notify_address(&sweep.spec_text, &url));
@@ -227,16 +229,16 @@ fn create_from_state(
             })
         }
         Request::SweepNext { name, count } => {
-            let id = select::sweep(cluster, &name)?;
+            let id = selector::sweep(cluster, &name)?;
             encode(&view::suggestions(cluster, id, count).ok_or_else(|| deleted(&name))?)
         }
         Request::TrialCheckpoints(text) => {
-            let id = select::trial(cluster, &text)?;
+            let id = selector::trial(cluster, &text)?;
             let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
             encode(&document.checkpoints)
         }
         Request::Checkpoint { text, best } => {
-            let (id, step) = select::checkpoint(cluster, &text, best)?;
+            let (id, step) = selector::checkpoint(cluster, &text, best)?;
             let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
             let found = document.checkpoints.into_iter().find(|c| c.step == step);
             encode(&found.ok_or_else(|| deleted(&text))?)
@@ -298,6 +300,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         None => BTreeSet::new(),
     };
     let conditions = Conditions::of(context);
+
     let read = context.app.read(move |view| {
         let is_leading = view.leader.is_some();
         let node = |(node, address): (u64, String)| {
@@ -317,7 +320,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
             .map(|leader| view::lost_workers(view.cluster, leader));
         let away = view
             .leader
-            .map(|leader| view::away_workers(view.cluster, leader));
+            .map(|leader| view::unreachable_workers(view.cluster, leader));
         let document = FleetDocument {
             leader: is_leading.then_some(own_id),
             term: view.term,
@@ -328,7 +331,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
             closed: Some(view::closed_workers(view.cluster, view.leader)),
             notices: conditions.notices(view),
             pools: conditions.pools,
-            settings: bonfire_domain::settings::known(),
+            settings: bonfire_domain::model::settings::known(),
         };
         (document, view.cluster.applied().0)
     });
@@ -338,7 +341,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
 async fn logs(context: &Context, text: &str, range: LogRange) -> Result<Document, DocumentError> {
     let text = text.to_owned();
     let read = context.app.read(move |view| {
-        select::trial(view.cluster, &text).map(|id| (id, view.cluster.applied().0))
+        selector::trial(view.cluster, &text).map(|id| (id, view.cluster.applied().0))
     });
     let (trial, revision) = read.await??;
     let found = pieces::find(context, vec![trial]).await?;

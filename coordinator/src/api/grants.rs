@@ -1,9 +1,11 @@
-//! Finds out for which attempt a worker forwards a request. The attempt has its permissions as long as it runs on that worker.
+//! Finds out for which attempt a worker forwards a request. The attempt has its permissions as long
+//! as it runs on that worker.
 
 use std::path::Path;
 
-use bonfire_domain::retraining::JOB_TAG;
-use bonfire_domain::select::DEPLOYMENT;
+use bonfire_domain::spec::DEPLOYMENT_TAG;
+use bonfire_domain::spec::RETRAINING_TAG;
+use bonfire_domain::spec::SweepKind;
 use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, Cluster, WorkerId};
 
@@ -11,13 +13,15 @@ use crate::access::caller::Submitter;
 use crate::access::permissions::Party;
 use crate::access::tokens::Tokens;
 
-/// Whether the worker is lost, but gets this attempt back if it joins again now. `id`: as the worker knows it.
+/// Whether the worker is lost, but gets this attempt back if it joins again now. `id`: as the
+/// worker knows it.
 pub(crate) fn may_return(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> bool {
     cluster.worker(worker).is_none() && cluster.can_resume(cluster.restore_mark().attempt(id))
 }
 
-/// The attempt as a party, and its owner if that is a submitter. `None` if it has ended, or belongs to another worker. Ids of workers are
-/// random, and the role `worker` cannot list them. `id`: as the worker knows it.
+/// The attempt as a party, and its owner if that is a submitter. `None` if it has ended, or belongs
+/// to another worker. Ids of workers are random, and the role `worker` cannot list them. `id`: as
+/// the worker knows it.
 pub(crate) fn party(
     cluster: &Cluster,
     tokens: &Tokens,
@@ -31,8 +35,9 @@ pub(crate) fn party(
     let sweep = cluster.sweep(id.trial.sweep)?;
     let submitter = sweep.owner().and_then(|owner| tokens.submitter(owner));
     let run = run_id(&sweep.label_of(trial.number));
+
     let party = match sweep.spec.program.as_ref()?.command.as_slice() {
-        _ if sweep.spec.step.hands_over => Party::HandOver {
+        _ if sweep.spec.kind() == SweepKind::HandOver => Party::HandOver {
             step: sweep.spec.step.inputs_of.clone()?,
         },
         // A submitter must not gain rights by the choice of its command.
@@ -46,12 +51,12 @@ pub(crate) fn party(
             };
             Party::Server {
                 model: model.split('@').next().unwrap_or_default().to_owned(),
-                deployment: sweep.spec.tracking.tags.get(DEPLOYMENT).cloned(),
+                deployment: sweep.spec.tracking.tags.get(DEPLOYMENT_TAG).cloned(),
             }
         }
         [program, noun, verb, ..] if [program, noun, verb] == ["bonfire", "deployment", "job"] => {
             Party::Job {
-                deployment: sweep.spec.tracking.tags.get(JOB_TAG)?.clone(),
+                deployment: sweep.spec.tracking.tags.get(RETRAINING_TAG)?.clone(),
             }
         }
         _ => Party::Trial { run },

@@ -1,5 +1,6 @@
-//! Addresses of notifications in deployments and submitted specs. Documents show a placeholder instead. Clients may send a document or spec
-//! back with its placeholder, which then stands for the stored address.
+//! Addresses of notifications in deployments and submitted specs. Documents show a placeholder
+//! instead. Clients may send a document or spec back with its placeholder, which then stands for
+//! the stored address.
 
 use bonfire_domain::spec::{
     hidden_address, is_hidden_address, notify_address, with_notify_address,
@@ -22,7 +23,8 @@ pub(crate) fn hide(deployment: &mut Deployment) {
     replace(deployment, hidden_address);
 }
 
-/// Hides the values in the `env` of a deployment's servers, and of the specs with which it retrains.
+/// Hides the values in the `env` of a deployment's servers, and of the specs with which it
+/// retrains.
 pub(crate) fn hide_env(deployment: &mut Deployment) {
     let mut spec = serde_json::json!(deployment.spec);
     if view::hide_env(&mut spec) {

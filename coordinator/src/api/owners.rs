@@ -1,8 +1,8 @@
-//! Finds the sweep that a request changes, and checks that a submitter only changes its own sweeps and datasets, within its limits.
-//! `tracking/owners.rs` does that for runs and models.
+//! Finds the sweep that a request changes, and checks that a submitter only changes its own sweeps
+//! and datasets, within its limits. `tracking/owners.rs` does that for runs and models.
 
-use bonfire_domain::select::{self, Asker, SelectError};
 use bonfire_domain::spec::Spec;
+use bonfire_domain::view::selector::{self, Asker, SelectError};
 use bonfire_domain::{Cluster, SweepId, TrialId};
 
 use crate::access::caller::{Submitter, submitter, user};
@@ -13,7 +13,7 @@ use crate::app::AppError;
 /// Finds a sweep that the caller may change.
 pub(crate) async fn find_sweep(context: &Context, name: String) -> Result<SweepId, CommandError> {
     find_own(context, move |cluster, asker| {
-        let id = select::sweep(cluster, &asker.sweep(cluster, &name)?)?;
+        let id = selector::sweep(cluster, &asker.sweep(cluster, &name)?)?;
         Ok((id, id))
     })
     .await
@@ -22,7 +22,7 @@ pub(crate) async fn find_sweep(context: &Context, name: String) -> Result<SweepI
 /// Finds a trial that the caller may change.
 pub(crate) async fn find_trial(context: &Context, name: String) -> Result<TrialId, CommandError> {
     find_own(context, move |cluster, asker| {
-        let id = select::trial(cluster, &asker.trial(cluster, &name)?)?;
+        let id = selector::trial(cluster, &asker.trial(cluster, &name)?)?;
         Ok((id.sweep, id))
     })
     .await
@@ -34,7 +34,7 @@ pub(crate) async fn find_checkpoint(
     name: String,
 ) -> Result<(TrialId, u64), CommandError> {
     find_own(context, move |cluster, asker| {
-        let found = select::checkpoint(cluster, &asker.trial(cluster, &name)?, false)?;
+        let found = selector::checkpoint(cluster, &asker.trial(cluster, &name)?, false)?;
         Ok((found.0.sweep, found))
     })
     .await
@@ -148,13 +148,13 @@ pub(crate) async fn check_dataset(context: &Context, name: &str) -> Result<(), C
     }
 }
 
-/// The name under which the caller stores files that are called `name`. Many people have a `train.csv`, and a submitter cannot add its
-/// own to the dataset of a colleague.
+/// The name under which the caller stores files that are called `name`. Many people have a
+/// `train.csv`, and a submitter cannot add its own to the dataset of a colleague.
 pub(crate) async fn usable_name(context: &Context, name: String) -> Result<String, AppError> {
     let Some(submitter) = submitter() else {
         return Ok(name);
     };
-    let other = select::dataset_of_user(&name, &submitter.name);
+    let other = selector::dataset_of_user(&name, &submitter.name);
     // Once it has the other name, it keeps it.
     let is_kept = Claim::of(context, &other).await? == Claim::Allowed;
     let is_taken = matches!(Claim::of(context, &name).await?, Claim::Taken(_));

@@ -1,12 +1,14 @@
-//! Asks the workers of a trial for the stacks of its processes. Neither the question nor the answers are stored.
+//! Asks the workers of a trial for the stacks of its processes. Neither the question nor the
+//! answers are stored.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bonfire_domain::order::Order;
-use bonfire_domain::stacks::{MemberStacks, ProcessStack, StacksDocument, StacksReply};
-use bonfire_domain::{AttemptId, Cluster, WorkerId, select};
+use bonfire_domain::messages::order::Order;
+use bonfire_domain::messages::stacks::{MemberStacks, ProcessStack, StacksDocument, StacksReply};
+use bonfire_domain::view::selector;
+use bonfire_domain::{AttemptId, Cluster, WorkerId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -87,7 +89,7 @@ pub(crate) async fn collect(
 
 /// The full name of a running trial, and its members.
 fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member>), DocumentError> {
-    let id = select::trial(cluster, selector)?;
+    let id = selector::trial(cluster, selector)?;
     let (Some(sweep), Some(trial)) = (cluster.sweep(id.sweep), cluster.trial(id)) else {
         return Err(DocumentError::NotFound(format!("{selector} was deleted")));
     };
@@ -99,11 +101,13 @@ fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member
         return Err(DocumentError::InvalidRequest(text));
     }
     let members = cluster.fleet().members(sweep.attempt_of(&trial));
-    let members = members.into_iter().filter_map(|(id, slot)| {
-        let worker = cluster.worker(slot.worker)?;
-        Some((id, slot.worker, worker.info.name.clone()))
-    });
-    let members: Vec<Member> = members.collect();
+    let members: Vec<Member> = members
+        .into_iter()
+        .filter_map(|(id, slot)| {
+            let worker = cluster.worker(slot.worker)?;
+            Some((id, slot.worker, worker.info.name.clone()))
+        })
+        .collect();
     if members.is_empty() {
         let state = trial.state.name();
         let text = format!(

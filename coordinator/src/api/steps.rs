@@ -1,12 +1,13 @@
-//! Submits the steps of a pipeline with one command: finds their predecessors, names the steps, and adds their hand-over jobs.
+//! Submits the steps of a pipeline with one command: finds their predecessors, names the steps, and
+//! adds their hand-over jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bonfire_domain::command::{Command, NewStep};
-use bonfire_domain::effect::Refusal;
-use bonfire_domain::select::{self, Asker};
+use bonfire_domain::messages::command::{Command, NewStep};
+use bonfire_domain::messages::effect::Refusal;
 use bonfire_domain::spec::{INPUTS, Problem, Spec, check};
+use bonfire_domain::view::selector::{self, Asker};
 use bonfire_proto::wire::Submit;
 use serde_json::json;
 
@@ -107,9 +108,11 @@ async fn new_step(
     if !spec.step.rows.is_empty() && !spec.awaits_rows() && spec.step.inputs_of.is_none() {
         *spec.step = Default::default();
     }
+
     if spec.awaits_rows() && spec.step.predecessors().is_empty() {
         return Err(problem("data.dataset", "names no input"));
     }
+
     let mut names = BTreeMap::new();
     let mut ancestors = BTreeSet::new();
     let mut needs_job = spec.awaits_rows();
@@ -127,6 +130,7 @@ async fn new_step(
         ancestors.extend(found.ancestors.into_iter().chain([found.name.clone()]));
         names.insert(written.to_owned(), found.name);
     }
+
     let shares_files = |other: &&Predecessor| {
         other
             .spec
@@ -135,6 +139,7 @@ async fn new_step(
             .zip(spec.program.as_ref())
             .is_some_and(|(old, new)| old.shares_checkpoints_with(new))
     };
+
     if let Some(other) = earlier
         .values()
         .filter(shares_files)
@@ -148,6 +153,7 @@ async fn new_step(
             ),
         ));
     }
+
     spec.step.rename(&names);
     let step = NewStep {
         request: request.request_id,
@@ -166,6 +172,7 @@ async fn new_step(
             .then(|| hand_over_spec(context, &name, &spec))
             .transpose()?,
     };
+
     earlier.insert(
         request.name.clone(),
         Predecessor {
@@ -177,7 +184,8 @@ async fn new_step(
     Ok(step)
 }
 
-/// Every role that may submit may also read the outputs and checkpoints of all sweeps. An input never has a program's own files.
+/// Every role that may submit may also read the outputs and checkpoints of all sweeps. An input
+/// never has a program's own files.
 async fn in_fleet(
     context: &Context,
     key: &str,
@@ -188,7 +196,7 @@ async fn in_fleet(
         only_reads: false,
     };
     let found = find(context, move |cluster| {
-        let id = select::sweep(cluster, &asker.sweep(cluster, &selector)?)?;
+        let id = selector::sweep(cluster, &asker.sweep(cluster, &selector)?)?;
         Ok(cluster.sweep(id).map(|sweep| Predecessor {
             name: sweep.name.clone(),
             spec: Arc::clone(&sweep.spec),
@@ -222,7 +230,7 @@ fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, 
         .experiment
         .clone_from(&step.tracking.experiment);
     if let Some(program) = &mut spec.program {
-        program.account = super::personal::account(context);
+        program.account = super::personal_sweeps::account(context);
     }
     Ok(spec.canonical())
 }

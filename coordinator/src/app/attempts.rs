@@ -1,4 +1,5 @@
-//! The current attempt of each trial. Report streams read it here, so that they need not ask the main loop for each batch.
+//! The current attempt of each trial. Report streams read it here, so that they need not ask the
+//! main loop for each batch.
 
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::SweepState;
-use bonfire_domain::command::Admission;
-use bonfire_domain::effect::Effect;
+use bonfire_domain::messages::command::Admission;
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Cluster, Leader, SweepId};
 
 /// The reasons why sweeps wait are checked after this many ticks.
@@ -29,8 +29,7 @@ impl EventLogger {
             Effect::SweepEnded { sweep } => {
                 if let Some(sweep) = cluster.sweep(*sweep) {
                     let state = sweep.state.name();
-                    let reason = sweep.reason.as_deref();
-                    let reason = reason.unwrap_or_default();
+                    let reason = sweep.reason.as_deref().unwrap_or_default();
                     tracing::info!(sweep = sweep.name, state, reason, "a sweep ended");
                 }
             }
@@ -40,8 +39,7 @@ impl EventLogger {
                 {
                     let name = format!("{}/{}", sweep.name, trial.number);
                     let attempt = trial.attempt.0;
-                    let reason = trial.reason.as_deref();
-                    let reason = reason.unwrap_or_default();
+                    let reason = trial.reason.as_deref().unwrap_or_default();
                     tracing::info!(trial = name, attempt, reason, "an attempt failed");
                 }
             }
@@ -76,12 +74,14 @@ impl EventLogger {
         }
     }
 
-    /// The names of sweeps whose reason to wait has changed, with the new reason. Of sweeps that wait with the same needs, only the first
-    /// one is listed.
+    /// The names of sweeps whose reason to wait has changed, with the new reason. Of sweeps that
+    /// wait with the same needs, only the first one is listed.
     fn changed_reasons(&mut self, cluster: &Cluster, leader: &Leader) -> Vec<(String, String)> {
         let mut changed = Vec::new();
-        let foremost = leader.foremost_sweeps().into_iter();
-        let foremost = foremost.filter_map(|id| cluster.sweep(id));
+        let foremost = leader
+            .foremost_sweeps()
+            .into_iter()
+            .filter_map(|id| cluster.sweep(id));
         let running: Vec<_> = foremost
             .filter(|s| s.state == SweepState::Running)
             .collect();
@@ -112,8 +112,8 @@ fn without_progress(reason: &str) -> &str {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use bonfire_domain::command::Command;
     use bonfire_domain::leader::Time;
+    use bonfire_domain::messages::command::Command;
     use bonfire_domain::{LeaderConfig, LogIndex, WallMs, spec};
 
     use super::*;

@@ -2,11 +2,12 @@
 
 use super::waiting_clients::AskReply;
 use bonfire_consensus::LogDone;
-use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::leader::{self, Leader, Time};
-use bonfire_domain::order::{Order, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::messages::order::{Order, WorkerStatus};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::{SweepId, WorkerId};
 use bonfire_proto::ToWorker;
 use tokio::sync::{mpsc, oneshot};
@@ -28,11 +29,12 @@ pub(crate) enum Input {
     /// A worker opened a control stream. An older stream of the same worker is closed.
     Connected {
         info: WorkerInfo,
-        abilities: Abilities,
+        capabilities: Capabilities,
         status: WorkerStatus,
         stream: Stream,
     },
-    /// A message on a control stream of a worker. Messages on older streams of the worker are ignored.
+    /// A message on a control stream of a worker. Messages on older streams of the worker are
+    /// ignored.
     WorkerMessage {
         worker: WorkerId,
         stream: u64,
@@ -107,7 +109,8 @@ impl View<'_> {
     }
 }
 
-/// Why the main loop did not apply a command or answer a read. After some errors, the command may be applied later.
+/// Why the main loop did not apply a command or answer a read. After some errors, the command may
+/// be applied later.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AppError {
     #[error("{0}")]

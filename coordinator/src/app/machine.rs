@@ -3,14 +3,16 @@
 use std::sync::{Arc, Mutex};
 
 use bonfire_consensus::{RestoreError, StateMachine};
+use bonfire_domain::LogIndex;
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::effect::Effect;
-use bonfire_domain::{LogIndex, command};
+use bonfire_domain::messages::command;
+use bonfire_domain::messages::effect::Effect;
 
 use super::special_entries::{MEMBERSHIP_PREFIX, MembershipChange, RUNS_PREFIX, RunsEntries};
 
-/// A snapshot that is decoded before the main loop needs it, with its index. Decoding may take seconds. If the loop answered no heartbeat
-/// for that long, a leader with this one follower would step down.
+/// A snapshot that is decoded before the main loop needs it, with its index. Decoding may take
+/// seconds. If the loop answered no heartbeat for that long, a leader with this one follower would
+/// step down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Decoded(Arc<Mutex<Option<(u64, Cluster)>>>);
 
@@ -50,14 +52,16 @@ impl ClusterMachine {
         &self.cluster
     }
 
-    /// The first entry that this version cannot decode. Nothing is applied after it, and the coordinator must stop.
+    /// The first entry that this version cannot decode. Nothing is applied after it, and the
+    /// coordinator must stop.
     pub(crate) fn unreadable(&self) -> Option<(u64, &command::DecodeError)> {
         self.unreadable
             .as_ref()
             .map(|(index, error)| (*index, error))
     }
 
-    /// The change of the group of coordinators that has ended this log, with its index. Later entries are ignored.
+    /// The change of the group of coordinators that has ended this log, with its index. Later
+    /// entries are ignored.
     pub(crate) fn change(&self) -> Option<(u64, &MembershipChange)> {
         self.change.as_ref().map(|(index, change)| (*index, change))
     }
@@ -123,12 +127,12 @@ impl StateMachine for ClusterMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bonfire_domain::command::Command;
+    use bonfire_domain::messages::command::Command;
 
     #[test]
     fn entries_after_a_membership_change_are_ignored() {
         let mut machine = ClusterMachine::default();
-        let command = command::encode(&[Command::Condemn { chunks: vec![] }]);
+        let command = command::encode(&[Command::MarkForDeletion { chunks: vec![] }]);
         let change = MembershipChange {
             generation: 2,
             addresses: [(7, "a:1".to_owned())].into(),
@@ -144,7 +148,7 @@ mod tests {
     #[test]
     fn entries_after_an_unreadable_one_are_not_applied() {
         let mut machine = ClusterMachine::default();
-        let command = command::encode(&[Command::Condemn { chunks: vec![] }]);
+        let command = command::encode(&[Command::MarkForDeletion { chunks: vec![] }]);
         assert_eq!(machine.apply(1, &command).len(), 1);
         assert_eq!(machine.apply(2, &[9, 0, 1]), vec![]);
         assert_eq!(machine.apply(3, &command), vec![]);

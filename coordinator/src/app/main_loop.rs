@@ -1,4 +1,5 @@
-//! The main loop. It runs on its own thread and handles inputs in batches until it is stopped or the log fails.
+//! The main loop. It runs on its own thread and handles inputs in batches until it is stopped or
+//! the log fails.
 
 mod actions;
 mod outputs;
@@ -10,8 +11,8 @@ use std::sync::{Arc, RwLock};
 use bonfire_consensus::{
     DiskLog, Host, HostConfig, Input as HostInput, LogDone, LogError, LogThread, Output, Recovered,
 };
-use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{self, Leader, LeaderConfig, Time};
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Digest, WorkerId};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -31,9 +32,11 @@ use crate::replication::messages::Peers;
 
 /// The node id of a single coordinator.
 pub(crate) const SINGLE_NODE: u64 = 1;
-/// Maximum number of inputs that are handled together. Their commands are written to the log in one batch.
+/// Maximum number of inputs that are handled together. Their commands are written to the log in one
+/// batch.
 const BATCH_INPUTS_MAX: usize = 1_024;
-/// While the log has more than this many unapplied commands of clients, new ones are collected and then proposed together.
+/// While the log has more than this many unapplied commands of clients, new ones are collected and
+/// then proposed together.
 const PROPOSALS_IN_LOG_MAX: usize = 8;
 /// Time between two checks whether the runs database has all logged changes.
 const RUNS_STORED_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
@@ -71,9 +74,11 @@ pub(crate) struct RaftGroup {
 /// Handles to the running main loop.
 pub(crate) struct RunningLoop {
     pub(crate) app: App,
-    /// Signals that this coordinator leads and has applied the whole log, or that its disk is full. Dropped if the loop ends before that.
+    /// Signals that this coordinator leads and has applied the whole log, or that its disk is full.
+    /// Dropped if the loop ends before that.
     pub(crate) ready: oneshot::Receiver<Result<(), LogError>>,
-    /// The result of the loop; dropped if it panicked. Not a join handle, so that the runtime can end without waiting for the loop.
+    /// The result of the loop; dropped if it panicked. Not a join handle, so that the runtime can
+    /// end without waiting for the loop.
     pub(crate) end: oneshot::Receiver<Result<(), RunError>>,
 }
 
@@ -81,7 +86,8 @@ impl RunningLoop {
     /// Starts the main loop on its own thread.
     ///
     /// # Errors
-    /// [`RunError::Open`] if the snapshot cannot be restored; [`RunError::Thread`] if no thread can be started.
+    /// [`RunError::Open`] if the snapshot cannot be restored; [`RunError::Thread`] if no thread can
+    /// be started.
     pub(crate) fn start(parts: MainLoopParts) -> Result<RunningLoop, RunError> {
         let (id, voters) = match &parts.group {
             Some(group) => (group.id, group.voters.clone()),
@@ -93,21 +99,26 @@ impl RunningLoop {
         let machine = ClusterMachine::new(runs_entries.clone());
         let opened = Host::open(config, parts.recovered, machine);
         let (host, first_outputs) = opened.map_err(|e| RunError::Open(Box::new(e)))?;
+
         if let Some(runs_entries) = runs_entries {
             runs_entries.open();
         }
+
         let (inputs, queue) = mpsc::channel(INPUTS_MAX);
         let (applied_index, changes) = watch::channel(host.applied());
         let (became_ready, ready) = oneshot::channel();
-        let condemned: Arc<RwLock<BTreeSet<Digest>>> = Arc::default();
+        let marked_blobs: Arc<RwLock<BTreeSet<Digest>>> = Arc::default();
         let attempts = Attempts::default();
         let weak_inputs = inputs.downgrade();
-        // Waits while the loop's queue is full. This is safe, because the loop never waits for the log.
+
+        // Waits while the loop's queue is full. This is safe, because the loop never waits for the
+        // log.
         let on_log_done = move |done| {
             if let Some(inputs) = weak_inputs.upgrade() {
                 let _ = inputs.blocking_send(Input::Log(done));
             }
         };
+
         let log = TimedLog {
             decoded: host.machine().decoded.clone(),
             log: parts.log,
@@ -134,7 +145,7 @@ impl RunningLoop {
             metrics: parts.metrics,
             messages: parts.messages,
             applied_index,
-            condemned: condemned.clone(),
+            marked_blobs: marked_blobs.clone(),
             attempts: attempts.clone(),
             became_ready: Some(became_ready),
             is_clock_shift_proposed: false,
@@ -143,16 +154,18 @@ impl RunningLoop {
             has_lost_lead: false,
             is_serving: false,
         };
+
         let builder = std::thread::Builder::new().name("coordinator".into());
         let (ended, end) = oneshot::channel();
         // Fails only while the process ends.
         let run = move || drop(ended.send(main_loop.run(queue, first_outputs)));
         builder.spawn(run).map_err(RunError::Thread)?;
+
         Ok(RunningLoop {
             app: App {
                 inputs,
                 changes,
-                condemned,
+                marked_blobs,
                 attempts,
                 next_client: Arc::default(),
             },
@@ -191,15 +204,17 @@ struct MainLoop {
     metrics: Arc<Metrics>,
     messages: mpsc::UnboundedSender<LoopMessage>,
     applied_index: watch::Sender<u64>,
-    condemned: Arc<RwLock<BTreeSet<Digest>>>,
+    marked_blobs: Arc<RwLock<BTreeSet<Digest>>>,
     attempts: Attempts,
     became_ready: Option<oneshot::Sender<Result<(), LogError>>>,
-    /// [`bonfire_domain::command::Command::ShiftTimes`] has been proposed and is not applied yet.
+    /// [`bonfire_domain::messages::command::Command::ShiftTimes`] has been proposed and is not
+    /// applied yet.
     is_clock_shift_proposed: bool,
     group: Option<RaftGroup>,
     /// Reads that wait until the other coordinators confirm that this one leads, by tag.
     pending_reads: BTreeMap<u64, StateReader>,
-    /// This coordinator no longer leads. The loop ends, and the coordinator starts again as a follower.
+    /// This coordinator no longer leads. The loop ends, and the coordinator starts again as a
+    /// follower.
     has_lost_lead: bool,
     /// Workers can connect. Until then, their time for that does not run.
     is_serving: bool,
@@ -233,19 +248,25 @@ impl MainLoop {
             }
             is_running &= result.is_ok();
         }
-        // When the lead is lost, a caller whose read fails may stop this loop before it ends by itself.
+
+        // When the lead is lost, a caller whose read fails may stop this loop before it ends by
+        // itself.
         if result.is_ok() && self.has_lost_lead {
             result = Err(RunError::Deposed);
         }
-        // Closed before the threads are stopped, because they could otherwise wait for room in the queue forever.
+
+        // Closed before the threads are stopped, because they could otherwise wait for room in the
+        // queue forever.
         drop(queue);
         self.log.stop();
         self.suggesters.stop();
+
         if let Err(error) = &result
             && !error.is_role_change()
         {
             tracing::error!(%error, "the coordinator stops");
         }
+
         result
     }
 
@@ -276,7 +297,7 @@ impl MainLoop {
             }
             Input::Connected {
                 info,
-                abilities,
+                capabilities,
                 status,
                 stream,
             } => {
@@ -287,7 +308,7 @@ impl MainLoop {
                     time,
                     leader::Input::Connected {
                         info,
-                        abilities,
+                        capabilities,
                         status,
                     },
                 );
@@ -332,11 +353,12 @@ impl MainLoop {
             Input::Peer { from, message } => self.queued.push(HostInput::Peer { from, message }),
             Input::Stop => return Ok(false),
         }
+
         Ok(true)
     }
 
-    /// Ticks that have piled up while the loop was busy count as one. No heartbeat is sent between them, so a leader would step down
-    /// without having asked its followers.
+    /// Ticks that have piled up while the loop was busy count as one. No heartbeat is sent between
+    /// them, so a leader would step down without having asked its followers.
     fn queue_tick(&mut self) {
         let is_tick = |input: &HostInput| matches!(input, HostInput::Tick);
         if !self.queued.iter().any(is_tick) {
@@ -379,7 +401,8 @@ impl MainLoop {
                 self.queued.push(HostInput::SnapshotStored { index });
             }
             LogDone::Full(error) => {
-                // If the disk is full at the start, a single coordinator reports it and ends. Later it waits for space.
+                // If the disk is full at the start, a single coordinator reports it and ends. Later
+                // it waits for space.
                 if self.group.is_none()
                     && let Some(ready) = self.became_ready.take()
                 {
@@ -398,6 +421,7 @@ impl MainLoop {
             }
             LogDone::Failed(error) => return Err(RunError::Log(error)),
         }
+
         Ok(())
     }
 
@@ -422,7 +446,8 @@ impl MainLoop {
             let outputs = self.host.step_many(std::mem::take(&mut self.queued));
             self.handle_outputs(time, outputs)?;
         }
-        // The next leader may need the vote of this coordinator, which is only sent after it is stored.
+        // The next leader may need the vote of this coordinator, which is only sent after it is
+        // stored.
         if self.has_lost_lead && self.host.is_settled() {
             return Err(RunError::Deposed);
         }
@@ -432,7 +457,8 @@ impl MainLoop {
         Ok(())
     }
 
-    /// Passes an input to the `Leader`, if this coordinator leads, and starts the resulting actions.
+    /// Passes an input to the `Leader`, if this coordinator leads, and starts the resulting
+    /// actions.
     fn step_leader(&mut self, time: Time, input: leader::Input) {
         if let Some(leader) = self.leader.as_mut() {
             let actions = leader.step(time, self.host.machine().cluster(), input);
@@ -444,9 +470,10 @@ impl MainLoop {
     fn publish_state(&self) {
         let blobs = self.host.machine().cluster().library().blobs();
         let has_changed =
-            *self.condemned.read().unwrap_or_else(|e| e.into_inner()) != *blobs.condemned();
+            *self.marked_blobs.read().unwrap_or_else(|e| e.into_inner()) != *blobs.marked_blobs();
         if has_changed {
-            *self.condemned.write().unwrap_or_else(|e| e.into_inner()) = blobs.condemned().clone();
+            *self.marked_blobs.write().unwrap_or_else(|e| e.into_inner()) =
+                blobs.marked_blobs().clone();
         }
         self.applied_index.send_replace(self.host.applied());
     }

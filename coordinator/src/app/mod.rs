@@ -1,7 +1,7 @@
 //! The main loop of the coordinator, and [`App`], the handle through which other parts use it.
 //!
-//! The loop owns the Raft node and the `Leader`. It never waits for a disk, a sampler or another coordinator: it starts the work, and the
-//! result comes back as an input.
+//! The loop owns the Raft node and the `Leader`. It never waits for a disk, a sampler or another
+//! coordinator: it starts the work, and the result comes back as an input.
 
 mod attempts;
 mod event_logger;
@@ -17,11 +17,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 
-use bonfire_domain::cluster::{Cluster, act_of};
-use bonfire_domain::command::{self, Command};
+use bonfire_domain::cluster::{Cluster, audit_entry_of};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::effect::Effect;
-use bonfire_domain::{Digest, SweepId, select};
+use bonfire_domain::messages::command::{self, Command};
+use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::view::selector;
+use bonfire_domain::{Digest, SweepId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::caller::caller;
@@ -38,7 +39,8 @@ const INPUTS_MAX: usize = 4_096;
 
 /// Messages from the main loop to the janitor.
 pub(crate) enum LoopMessage {
-    /// Nothing refers to these blobs any more. Delete them, and send `leader::Input::BlobsDeleted` afterwards.
+    /// Nothing refers to these blobs any more. Delete them, and send `leader::Input::BlobsDeleted`
+    /// afterwards.
     DeleteBlobs(Vec<Digest>),
     SweepDeleted(SweepId),
     /// Comes before the deletion of the journal's earlier segment.
@@ -55,7 +57,7 @@ pub(crate) struct App {
     /// The index of the last applied log entry, which changes with the state.
     changes: watch::Receiver<u64>,
     /// Blobs that are being deleted.
-    condemned: Arc<RwLock<BTreeSet<Digest>>>,
+    marked_blobs: Arc<RwLock<BTreeSet<Digest>>>,
     attempts: Attempts,
     /// The number for the next client that asks for a trial.
     next_client: Arc<AtomicU64>,
@@ -70,7 +72,7 @@ impl std::fmt::Debug for App {
 impl App {
     /// Proposes a command and waits until it is applied.
     pub(crate) async fn propose(&self, command: Command) -> Result<Vec<Effect>, AppError> {
-        let command = match caller().filter(|_| act_of(&command).is_some()) {
+        let command = match caller().filter(|_| audit_entry_of(&command).is_some()) {
             Some(token_name) => Command::By {
                 who: token_name,
                 command: Box::new(command),
@@ -80,14 +82,15 @@ impl App {
         self.append(command::encode(&[command])).await
     }
 
-    /// Proposes a change of the runs database, and waits until a majority of the coordinators has it.
+    /// Proposes a change of the runs database, and waits until a majority of the coordinators has
+    /// it.
     pub(crate) async fn append_runs_change(&self, data: &[u8]) -> Result<(), AppError> {
         let entry = [&special_entries::RUNS_PREFIX, data].concat();
         self.append(entry).await.map(drop)
     }
 
-    /// Proposes a change of the group of coordinators, which ends this log. Always returns an error: [`AppError::Stopping`] after a
-    /// success.
+    /// Proposes a change of the group of coordinators, which ends this log. Always returns an
+    /// error: [`AppError::Stopping`] after a success.
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), AppError> {
         self.append(change.encode()).await.map(drop)
     }
@@ -99,8 +102,8 @@ impl App {
         self.wait_for_answer(answer).await?
     }
 
-    /// Reads the state in the main loop, after the other coordinators have confirmed that this one leads (a linearizable read). `read` must
-    /// only take microseconds.
+    /// Reads the state in the main loop, after the other coordinators have confirmed that this one
+    /// leads (a linearizable read). `read` must only take microseconds.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View<'_>) -> T + Send + 'static,
@@ -108,8 +111,9 @@ impl App {
         self.read_with(Input::Read, read).await
     }
 
-    /// Like [`App::read`], but without asking the other coordinators, so the state may be outdated. This is sufficient if the caller also
-    /// proposes a command, because that fails if this coordinator does not lead.
+    /// Like [`App::read`], but without asking the other coordinators, so the state may be outdated.
+    /// This is sufficient if the caller also proposes a command, because that fails if this
+    /// coordinator does not lead.
     pub(crate) async fn read_local<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View<'_>) -> T + Send + 'static,
@@ -130,8 +134,8 @@ impl App {
         self.wait_for_answer(answer).await
     }
 
-    /// An input that is sent while the loop ends can stay in the closed queue for ever, and with it the sender of its answer. So the
-    /// loop's end counts, too.
+    /// An input that is sent while the loop ends can stay in the closed queue for ever, and with it
+    /// the sender of its answer. So the loop's end counts, too.
     async fn wait_for_answer<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, AppError> {
         match self.unless_ended(&mut answer).await {
             Ok(answer) => answer.map_err(|_| AppError::Stopping),
@@ -161,16 +165,18 @@ impl App {
         self.inputs.is_closed()
     }
 
-    /// A copy of the state, for work that takes longer. Finished trials are shared, but each sweep is copied.
+    /// A copy of the state, for work that takes longer. Finished trials are shared, but each sweep
+    /// is copied.
     pub(crate) async fn snapshot(&self) -> Result<Cluster, AppError> {
         self.read(|view| view.cluster.clone()).await
     }
 
-    /// Like [`App::snapshot`], but only with the sweep that `name` selects (see [`Cluster::excerpt`]). If it selects none, the whole state
-    /// is copied, so that selecting it again gives the same error.
+    /// Like [`App::snapshot`], but only with the sweep that `name` selects (see
+    /// [`Cluster::excerpt`]). If it selects none, the whole state is copied, so that selecting it
+    /// again gives the same error.
     pub(crate) async fn snapshot_of(&self, name: &str) -> Result<Cluster, AppError> {
         let name = name.to_owned();
-        self.read(move |view| match select::sweep(view.cluster, &name) {
+        self.read(move |view| match selector::sweep(view.cluster, &name) {
             Ok(id) => view.cluster.excerpt(id),
             Err(_) => view.cluster.clone(),
         })
@@ -199,8 +205,8 @@ impl App {
     }
 
     /// Whether a blob is being deleted. It then counts as missing.
-    pub(crate) fn is_condemned(&self, digest: Digest) -> bool {
-        self.condemned
+    pub(crate) fn is_marked_for_deletion(&self, digest: Digest) -> bool {
+        self.marked_blobs
             .read()
             .unwrap_or_else(|e| e.into_inner())
             .contains(&digest)
@@ -221,7 +227,7 @@ mod tests {
         let app = App {
             inputs,
             changes: watch::channel(0).1,
-            condemned: Arc::default(),
+            marked_blobs: Arc::default(),
             attempts: Attempts::default(),
             next_client: Arc::default(),
         };

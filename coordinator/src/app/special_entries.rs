@@ -1,4 +1,5 @@
-//! Log entries that are not commands for the `Cluster`: changes of the runs database, and changes of the group of coordinators.
+//! Log entries that are not commands for the `Cluster`: changes of the runs database, and changes
+//! of the group of coordinators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,12 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-/// Start of an entry with a change of the runs database. Commands start with a format number instead.
+/// Start of an entry with a change of the runs database. Commands start with a format number
+/// instead.
 pub(super) const RUNS_PREFIX: [u8; 2] = [0xFE, 0xFF];
 /// Start of an entry with a change of the group of coordinators.
 pub(super) const MEMBERSHIP_PREFIX: [u8; 2] = [0xFD, 0xFF];
 
-/// A change of the group of coordinators. It ends the log, and the new group begins a new log with the current state.
+/// A change of the group of coordinators. It ends the log, and the new group begins a new log with
+/// the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipChange {
     pub(crate) generation: u64,
@@ -36,7 +39,8 @@ pub(crate) enum RunsEntry {
         index: u64,
         data: Vec<u8>,
     },
-    /// The state was replaced by a snapshot of the leader. Changes of the runs database are missing, because snapshots do not contain it.
+    /// The state was replaced by a snapshot of the leader. Changes of the runs database are
+    /// missing, because snapshots do not contain it.
     Skipped,
 }
 
@@ -46,7 +50,8 @@ pub(crate) struct RunsEntries {
     entries: mpsc::UnboundedSender<RunsEntry>,
     /// Index of the last entry.
     last: Arc<AtomicU64>,
-    /// The log has been opened. Only snapshots that replace the state after that mean that entries are missing.
+    /// The log has been opened. Only snapshots that replace the state after that mean that entries
+    /// are missing.
     is_open: Arc<AtomicBool>,
 }
 

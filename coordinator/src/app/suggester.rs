@@ -1,6 +1,8 @@
-//! Runs the sampler of each sweep on its own thread. So a slow sampler delays only its own sweep, and a panic ends only one search.
+//! Runs the sampler of each sweep on its own thread. So a slow sampler delays only its own sweep,
+//! and a panic ends only one search.
 //!
-//! A sampler is created from the state when it is first asked, so sweeps that wait for their first slot have no thread.
+//! A sampler is created from the state when it is first asked, so sweeps that wait for their first
+//! slot have no thread.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,8 +11,8 @@ use std::thread::JoinHandle;
 
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::leader;
+use bonfire_domain::leader::suggester::Suggester;
 use bonfire_domain::search::Event;
-use bonfire_domain::suggest::Suggester;
 use bonfire_domain::{LogIndex, SweepId};
 use tokio::sync::mpsc;
 
@@ -35,8 +37,9 @@ struct SuggesterHandle {
     thread: JoinHandle<()>,
 }
 
-/// The threads of the samplers, at most one for each sweep. Their queues need no limit, because the leader sends at most one
-/// request at a time for each sweep, and events arrive only as fast as the log is written.
+/// The threads of the samplers, at most one for each sweep. Their queues need no limit, because the
+/// leader sends at most one request at a time for each sweep, and events arrive only as fast as the
+/// log is written.
 pub(super) struct Suggesters {
     inputs: mpsc::WeakSender<Input>,
     handles: BTreeMap<SweepId, SuggesterHandle>,
@@ -88,7 +91,8 @@ impl Suggesters {
 
     fn send(&self, sweep: SweepId, job: SamplerRequest) {
         if let Some(handle) = self.handles.get(&sweep) {
-            // Fails only if the thread has ended because of a panic. The search of the sweep has ended then.
+            // Fails only if the thread has ended because of a panic. The search of the sweep has
+            // ended then.
             let _ = handle.jobs.send(job);
         }
     }
@@ -110,8 +114,12 @@ impl Suggesters {
 
     /// Ends all threads after their current jobs. The main loop's queue must be closed or drained.
     pub(super) fn stop(self) {
-        let threads = self.handles.into_values().map(|handle| handle.thread);
-        let threads: Vec<_> = threads.chain(self.ending).collect();
+        let threads: Vec<_> = self
+            .handles
+            .into_values()
+            .map(|handle| handle.thread)
+            .chain(self.ending)
+            .collect();
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("the thread of a sampler panicked");
@@ -133,6 +141,7 @@ fn run_sampler(
         suggester.rebuild_sweep(&cluster, sweep);
         (suggester, cluster.applied())
     }));
+
     drop(cluster);
     let mut sampler = sampler.ok();
     while let Ok(job) = queue.recv() {
@@ -151,12 +160,14 @@ fn run_sampler(
             }
             SamplerRequest::Suggest { first, count, seen } => (first, count, seen),
         };
+
         let suggestions = sampler.as_ref().and_then(|(suggester, _)| {
             catch_unwind(AssertUnwindSafe(|| suggester.suggest(sweep, first, count))).ok()
         });
         if suggestions.is_none() {
             sampler = None;
         }
+
         let (parameters, exhausted) =
             suggestions.unwrap_or_else(|| (vec![], Some(PANIC_REASON.to_owned())));
         let suggested = Input::Leader(leader::Input::Suggested {
@@ -166,10 +177,12 @@ fn run_sampler(
             parameters,
             exhausted,
         });
+
         // Fails only if the main loop has ended.
         let Some(inputs) = inputs.upgrade() else {
             return;
         };
+
         if inputs.blocking_send(suggested).is_err() {
             return;
         }

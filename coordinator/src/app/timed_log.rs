@@ -1,4 +1,5 @@
-//! Measures how long the log takes to store entries, and decodes the leader's snapshots on the log's thread.
+//! Measures how long the log takes to store entries, and decodes the leader's snapshots on the
+//! log's thread.
 
 use std::time::Instant;
 

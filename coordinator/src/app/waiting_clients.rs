@@ -27,7 +27,8 @@ impl WaitingClients {
         self.waiting.insert(key, (client, reply));
     }
 
-    /// Removes a client that no longer waits. Returns false if it was answered, or another client has replaced it.
+    /// Removes a client that no longer waits. Returns false if it was answered, or another client
+    /// has replaced it.
     pub(super) fn remove(&mut self, key: (SweepId, u64), client: u64) -> bool {
         let is_waiting = self
             .waiting
@@ -47,7 +48,8 @@ impl WaitingClients {
             return;
         };
         let document = match answer {
-            // If the trial has just ended or was given to another client, this client gets another trial when it asks again.
+            // If the trial has just ended or was given to another client, this client gets another
+            // trial when it asks again.
             Answer::Given { trial, attempt } => {
                 let id = AttemptId { trial, attempt };
                 view::ask_document(cluster, leader, id).ok_or(AppError::Busy)
@@ -60,7 +62,8 @@ impl WaitingClients {
             Answer::Refused(refusal) => Err(AppError::Refused(refusal)),
             Answer::Busy => Err(AppError::Busy),
         };
-        // The client may have disconnected. The trial is then given to another client after its time limit.
+        // The client may have disconnected. The trial is then given to another client after its
+        // time limit.
         let _ = reply.send(document);
     }
 
@@ -72,7 +75,8 @@ impl WaitingClients {
     }
 }
 
-/// Tells the main loop that the client no longer waits, so that a disconnected client gets no trial.
+/// Tells the main loop that the client no longer waits, so that a disconnected client gets no
+/// trial.
 struct CancelOnDrop<'a> {
     app: &'a App,
     key: (SweepId, u64),
@@ -83,7 +87,8 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let key = self.key;
         let client = self.client;
-        // If this fails because the main loop is busy, the client gets a trial, which is given to another client after its time limit.
+        // If this fails because the main loop is busy, the client gets a trial, which is given to
+        // another client after its time limit.
         let _ = self.app.try_send(Input::CancelAskTrial { key, client });
     }
 }

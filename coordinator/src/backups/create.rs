@@ -28,13 +28,15 @@ pub struct Created {
     pub gaps: Gaps,
     /// The other coordinators do not know yet that they must keep its blobs in the store.
     pub is_unannounced: bool,
-    /// Why nobody knows whether the store has all files. That is no gap: a backup needs no credentials.
+    /// Why nobody knows whether the store has all files. That is no gap: a backup needs no
+    /// credentials.
     pub store_problem: Option<String>,
     /// The sources of datasets in place. No backup has their files.
     pub in_place: BTreeSet<String>,
 }
 
-/// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on the disk.
+/// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on
+/// the disk.
 ///
 /// - `scratch`: an empty folder on the disk of `data`, so that blobs can be linked.
 /// - `step`: gets each step as it begins, for users who wonder what takes so long.
@@ -59,6 +61,7 @@ pub async fn create_backup(
     let gets_more = has_others(data) && caught_up.is_ok();
     step("checking that no file is missing");
     let mut missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
+
     let mut store_problem = None;
     if let Some(address) = store_of(data) {
         match lost_in_store(&address, &references).await {
@@ -66,6 +69,7 @@ pub async fn create_backup(
             Err(fault) => store_problem = Some(fault.to_string()),
         }
     }
+
     let mut gaps = Gaps::default();
     let tracker = copy.join(TRACKER);
     match caught_up {
@@ -81,6 +85,7 @@ pub async fn create_backup(
             fs::write(copy.join(BEHIND), behind.to_string())?;
         }
     }
+
     let added = gaps.add_files(&state, &missing, "");
     added.map_err(io::Error::other)?;
     let library = state.cluster.library();
@@ -93,11 +98,13 @@ pub async fn create_backup(
         .filter_map(|manifest| manifest.tree?.place.and(Some(manifest.source)))
         .collect();
     drop(state); // closes the database
+
     step("waiting for the coordinator to tell the store which files to keep");
     let is_unannounced = !backup.finish(&copy, &references)?;
     drop(backup); // deletions may go on
     step("writing the backup");
     files::write(&copy, output)?;
+
     Ok(Created {
         gaps,
         is_unannounced,
@@ -106,7 +113,8 @@ pub async fn create_backup(
     })
 }
 
-/// Copies one moment of `data` to the folder `copy`. The copy is unreadable if the log grew past the place that was being copied.
+/// Copies one moment of `data` to the folder `copy`. The copy is unreadable if the log grew past
+/// the place that was being copied.
 fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed> {
     let mut tries = 1;
     loop {
@@ -125,8 +133,8 @@ fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed
     }
 }
 
-/// The blobs that `copy` lacks. `gets_more`: the coordinator is one of several. A blob is acknowledged when a majority has it, so this one
-/// may still be copying it.
+/// The blobs that `copy` lacks. `gets_more`: the coordinator is one of several. A blob is
+/// acknowledged when a majority has it, so this one may still be copying it.
 async fn wait_for_blobs(
     data: &Path,
     copy: &Path,

@@ -1,7 +1,8 @@
 //! Copies the files of a data directory while a coordinator may write to them, and packs them.
 //!
-//! While deletions wait, the log and the database of runs are copied at one moment. Metrics and blobs follow, so that the copy has everything
-//! that these refer to. Blobs are also linked before, because a coordinator of an earlier version does not wait with deleting them.
+//! While deletions wait, the log and the database of runs are copied at one moment. Metrics and
+//! blobs follow, so that the copy has everything that these refer to. Blobs are also linked before,
+//! because a coordinator of an earlier version does not wait with deleting them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,8 +16,8 @@ use crate::blobs::store::STORE_FILE;
 use crate::config::data_dir::LOG;
 use crate::replication::group;
 
-/// Files of the data directory that are part of a backup. Other files describe the running coordinator, or are written again when the copy
-/// is started.
+/// Files of the data directory that are part of a backup. Other files describe the running
+/// coordinator, or are written again when the copy is started.
 const FILES: [&str; 8] = [
     "format",
     "token",
@@ -33,7 +34,8 @@ pub(super) const BLOBS: &str = "blobs";
 pub(super) const RUNS_FILES: &str = "runs/files";
 /// An empty file that is reserved for the log.
 const SPARE: &str = "spare.log";
-/// Extension of files that are written at a clean shutdown. They would not match a copy made while running.
+/// Extension of files that are written at a clean shutdown. They would not match a copy made while
+/// running.
 const SHUTDOWN: &str = "note";
 /// Extension of incomplete uploads.
 const UPLOAD: &str = "part";
@@ -73,7 +75,8 @@ pub(super) fn write(copy: &Path, output: AtomicFile) -> io::Result<()> {
     let mut encoder = zstd::Encoder::new(output, COMPRESSION)?;
     encoder.include_checksum(true)?;
     let mut archive = tar::Builder::new(encoder);
-    archive.sparse(false); // otherwise a file without blocks, as small files are on some file systems, becomes zeros
+    // Otherwise a file without blocks, as small files are on some file systems, becomes zeros.
+    archive.sparse(false);
     archive.append_dir_all(".", copy)?;
     let mut output = archive.into_inner()?.finish()?;
     output.flush()?;

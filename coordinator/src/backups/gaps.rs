@@ -57,6 +57,7 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
     let library = state.cluster.library();
     let mut names = Vec::new();
     let mut unnamed = files.blobs.clone();
+
     // Registered models come first, because they cannot be trained again from what is left.
     let paths = bonfire_records::file_paths(&state.db).map_err(StartError::Runs)?;
     for (digest, path) in paths {
@@ -64,15 +65,17 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
             names.push(format!("file {path}"));
         }
     }
+
     names.sort_by_key(|name| !name.starts_with("file registered/"));
     let mut check = |digests: Vec<Digest>, name: &dyn Fn() -> String| {
-        let lacking = digests.iter().filter(|d| files.blobs.contains(d));
-        let lacking: BTreeSet<&Digest> = lacking.collect();
+        let lacking: BTreeSet<&Digest> =
+            digests.iter().filter(|d| files.blobs.contains(d)).collect();
         names.extend((!lacking.is_empty()).then(name));
         for digest in lacking {
             unnamed.remove(digest);
         }
     };
+
     for (name, versions) in library.datasets() {
         for manifest in versions.iter().filter_map(|v| library.version(*v)) {
             let digests = manifest.files.iter().map(|file| file.blob.digest).collect();
@@ -81,6 +84,7 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
             });
         }
     }
+
     for sweep in cluster.sweeps() {
         check(sweep.spec.blobs(), &|| {
             format!("files of the spec of {}", sweep.name)
@@ -112,11 +116,13 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
             }
         }
     }
+
     if !unnamed.is_empty() {
         names.push("prepared rows, or the files of a deployment's retraining".to_owned());
     }
     if !files.segments.is_empty() {
         names.push("metrics and log lines of trials".to_owned());
     }
+
     Ok(names)
 }

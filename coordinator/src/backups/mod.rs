@@ -1,6 +1,7 @@
 //! Makes backups and restores them. Both run in the process of a command.
 //!
-//! Blobs in an object store are not part of a backup, because they may not fit on a disk. The store keeps them for a time.
+//! Blobs in an object store are not part of a backup, because they may not fit on a disk. The store
+//! keeps them for a time.
 
 mod create;
 mod files;
@@ -11,5 +12,6 @@ pub use create::{Created, create_backup};
 pub use gaps::Gaps;
 pub use restore::{Restored, restore_backup};
 
-/// A file in a backup, with the reason why it may lack the last changes of its group of coordinators.
+/// A file in a backup, with the reason why it may lack the last changes of its group of
+/// coordinators.
 const BEHIND: &str = "behind";

@@ -1,10 +1,11 @@
-//! Makes an unpacked backup another fleet than the one that it comes from (decision 0039), and finds what it lacks.
+//! Makes an unpacked backup another fleet than the one that it comes from (decision 0039), and
+//! finds what it lacks.
 
 use std::fs;
 use std::path::Path;
 
 use bonfire_consensus::{DiskLog, LogStore, SnapshotFile};
-use bonfire_domain::restore::RestoreMark;
+use bonfire_domain::messages::restore_mark::RestoreMark;
 use bonfire_store::LocalBlobs;
 
 use super::BEHIND;
@@ -43,7 +44,8 @@ pub async fn restore_backup(
 ) -> Result<Restored, StartError> {
     let dir = DataDir::open(data)?;
     let mut state = replay(data)?;
-    // Before the attempts end, because that may release checkpoints, and the store would seem to have files that the backup does not know.
+    // Before the attempts end, because that may release checkpoints, and the store would seem to
+    // have files that the backup does not know.
     let references = state.references()?;
     let stored = restore_store(&dir, &references, store, progress).await?;
 
@@ -95,7 +97,8 @@ fn begin_anew(dir: &DataDir, state: &mut Replayed) -> Result<(), StartError> {
     let now_ms = i64::try_from(now.0).unwrap_or(0);
     bonfire_records::skip_experiment_ids(&state.db, now_ms).map_err(StartError::Runs)?;
     if is_joined(dir.path()) {
-        // As `--anew` does. With another state, it must never follow the coordinators of the backup again.
+        // As `--anew` does. With another state, it must never follow the coordinators of the backup
+        // again.
         read_nodes(dir.path(), true)?;
     }
     let path = dir.log();

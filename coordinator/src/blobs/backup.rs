@@ -1,4 +1,5 @@
-//! Makes a copy of a data directory one moment of the fleet, while a coordinator may run in it. The caller copies the files.
+//! Makes a copy of a data directory one moment of the fleet, while a coordinator may run in it. The
+//! caller copies the files.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,19 +8,20 @@ use std::time::{Duration, Instant};
 
 use bonfire_consensus::DiskLog;
 use bonfire_domain::Cluster;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_store::{Journal, LocalBlobs, journal};
 use rusqlite::{Connection, ErrorCode};
 
 use crate::app::{ClusterMachine, RunsEntries, RunsEntry};
 use crate::blobs::references::References;
-use crate::blobs::store::{kept, store_of};
+use crate::blobs::store::{retained_blobs, store_of};
 use crate::config::data_dir::check_restore_finished;
 use crate::config::error::{RunError, StartError};
 use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
 
-/// How long to try to get between two transactions or deletions of the coordinator, and the pause between two attempts.
+/// How long to try to get between two transactions or deletions of the coordinator, and the pause
+/// between two attempts.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
 /// How long to wait until one of several coordinators has moved a list to the store.
@@ -51,17 +53,20 @@ impl Backup {
             .filter_map(|dir| hold_deletions(dir).transpose());
         let backup = Backup {
             data: data.to_owned(),
-            name: store_of(data).map(|_| kept::new_name()).transpose()?,
+            name: store_of(data)
+                .map(|_| retained_blobs::new_name())
+                .transpose()?,
             _locks: locks.collect::<io::Result<_>>()?,
         };
         if let Some(name) = &backup.name {
-            kept::write(data, name, None).map_err(io::Error::other)?;
+            retained_blobs::write(data, name, None).map_err(io::Error::other)?;
             backup.wait_until_published();
         }
         Ok(backup)
     }
 
-    /// Copies the database of runs into the directory `copy`, as it is while `copy_log` runs. Changes of runs wait for that long.
+    /// Copies the database of runs into the directory `copy`, as it is while `copy_log` runs.
+    /// Changes of runs wait for that long.
     ///
     /// # Errors
     /// Those of `copy_log`, or the database cannot be copied.
@@ -89,7 +94,8 @@ impl Backup {
         copied.map_err(io::Error::other)
     }
 
-    /// Keeps the blobs in the store that the backup in `copy` names. Returns false if the other coordinators do not know that yet.
+    /// Keeps the blobs in the store that the backup in `copy` names. Returns false if the other
+    /// coordinators do not know that yet.
     ///
     /// # Errors
     /// The list of the blobs cannot be written.
@@ -98,16 +104,19 @@ impl Backup {
             return Ok(true);
         };
         for data in [copy, &self.data] {
-            kept::write(data, name, Some(references)).map_err(io::Error::other)?;
+            retained_blobs::write(data, name, Some(references)).map_err(io::Error::other)?;
         }
         self.name = None;
         Ok(self.wait_until_published())
     }
 
-    /// Returns whether each coordinator that deletes blobs sees the lists. A single one also looks in its data directory.
+    /// Returns whether each coordinator that deletes blobs sees the lists. A single one also looks
+    /// in its data directory.
     fn wait_until_published(&self) -> bool {
         let began = Instant::now();
-        while is_joined(&self.data) && !kept::pending(&self.data).is_ok_and(|p| p.is_empty()) {
+        while is_joined(&self.data)
+            && !retained_blobs::pending(&self.data).is_ok_and(|p| p.is_empty())
+        {
             if began.elapsed() > PUBLISH_TIMEOUT
                 || !self.data.join(crate::config::data_dir::ADDRESS).exists()
             {
@@ -124,7 +133,7 @@ impl Drop for Backup {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             // If this fails, everything is kept for an hour.
-            let _ = kept::write(&self.data, name, Some(&References::default()));
+            let _ = retained_blobs::write(&self.data, name, Some(&References::default()));
         }
     }
 }
@@ -154,7 +163,8 @@ fn stays_locked(path: &Path) -> io::Error {
 fn freeze(path: &Path) -> io::Result<Connection> {
     let connection = Connection::open(path).map_err(io::Error::other)?;
     let began = Instant::now();
-    // SQLite's own pauses are too long to find a gap between the transactions of a busy coordinator.
+    // SQLite's own pauses are too long to find a gap between the transactions of a busy
+    // coordinator.
     connection
         .busy_timeout(Duration::ZERO)
         .map_err(io::Error::other)?;
@@ -205,7 +215,8 @@ pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
     Ok(Replayed { cluster, index, db })
 }
 
-/// Removes the reports of attempts that began after the end of the log. A restored fleet uses their numbers again.
+/// Removes the reports of attempts that began after the end of the log. A restored fleet uses their
+/// numbers again.
 pub(crate) fn drop_later_reports(
     dir: &Path,
     cluster: &Cluster,

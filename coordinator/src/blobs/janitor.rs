@@ -1,12 +1,12 @@
-//! Deletes unused blobs: those that nothing refers to any more, and after an hour also those that nothing ever referred to (orphans).
-//! Also deletes files that no run refers to, if they are older than an hour.
+//! Deletes unused blobs: those that nothing refers to any more, and after an hour also those that
+//! nothing ever referred to (orphans). Also deletes files that no run refers to, if they are older
+//! than an hour.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::command::Command;
-use bonfire_domain::placement::is_server;
+use bonfire_domain::messages::command::Command;
 use bonfire_domain::{Cluster, Digest, WallMs, leader};
 use bonfire_records::{RunsError, Write};
 use bonfire_store::{LocalBlobs, StoreError};
@@ -25,11 +25,12 @@ use crate::observe::metrics::Metrics;
 use crate::tracking::runs::Runs;
 use crate::tracking::tracker::{Tracker, TrackerRequest};
 
-/// Maximum number of blobs in a `Condemn` command.
-const CONDEMN_MAX: usize = 1_000;
+/// Maximum number of blobs in a `MarkForDeletion` command.
+const MARKED_BLOBS_MAX: usize = 1_000;
 /// Maximum time between two searches for orphans.
 const ORPHAN_CHECK_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// While an upload may be under way, orphans stay at most this many times as long: by default three days, for 2 TiB at 100 Mbit/s.
+/// While an upload may be under way, orphans stay at most this many times as long: by default three
+/// days, for 2 TiB at 100 Mbit/s.
 const UPLOAD_AGE_FACTOR: u32 = 72;
 /// Time before a failed deletion is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -76,7 +77,8 @@ impl Janitor {
                     }
                     self.blobs.checks.wait_for_all().await;
                     let deleted = Input::Leader(leader::Input::BlobsDeleted { chunks });
-                    // Fails only while the coordinator stops. The deletion is repeated after the next start.
+                    // Fails only while the coordinator stops. The deletion is repeated after the
+                    // next start.
                     let _ = self.users.app.send(deleted).await;
                 }
             }
@@ -118,7 +120,7 @@ impl Janitor {
         let Some(store) = &self.blobs.store else {
             return true;
         };
-        let deleted = store.delete_condemned(&self.users, chunks).await;
+        let deleted = store.delete_marked(&self.users, chunks).await;
         let report = |fault: &StoreFault| store.report(&fault.to_string());
         deleted.inspect_err(report).is_ok()
     }
@@ -142,7 +144,7 @@ impl Janitor {
         if let Err(error) = self.remove_model_files().await {
             tracing::warn!(%error, "cannot remove the files of deleted models yet");
         }
-        if let Err(error) = self.condemn_orphans().await {
+        if let Err(error) = self.mark_orphans().await {
             tracing::warn!(%error, "cannot search for orphaned blobs");
         }
         self.users.runs.delete_unused_files(age).await;
@@ -152,19 +154,21 @@ impl Janitor {
                 .clean_up(&self.users, now_ms, self.age_beyond_outputs())
                 .await
             {
-                Ok(orphans) => self.condemn(&orphans).await,
+                Ok(orphans) => self.mark_for_deletion(&orphans).await,
                 Err(fault) => store.report(&fault.to_string()),
             }
         }
     }
 
-    /// The usual age of orphans, and more while a worker uploads outputs. Their attempt may have ended, so the state does not show that.
+    /// The usual age of orphans, and more while a worker uploads outputs. Their attempt may have
+    /// ended, so the state does not show that.
     fn age_beyond_outputs(&self) -> Duration {
         let longest = self.blobs.reservations.longest(std::time::Instant::now());
         self.orphan_age.saturating_add(longest)
     }
 
-    /// The time up to which uploads count as finished, in milliseconds since 1970. A newer file may belong to a model that is being registered.
+    /// The time up to which uploads count as finished, in milliseconds since 1970. A newer file may
+    /// belong to a model that is being registered.
     pub(crate) fn uploads_finished(&self) -> i64 {
         let age_ms = self.orphan_age.as_secs().saturating_mul(1_000);
         self.clock.milliseconds().saturating_sub_unsigned(age_ms)
@@ -188,34 +192,42 @@ impl Janitor {
         Ok(())
     }
 
-    /// Condemns all orphans that are old enough. The main loop then sends [`LoopMessage::DeleteBlobs`].
-    async fn condemn_orphans(&self) -> Result<(), StoreFault> {
+    /// Condemns all orphans that are old enough. The main loop then sends
+    /// [`LoopMessage::DeleteBlobs`].
+    async fn mark_orphans(&self) -> Result<(), StoreFault> {
         let Ok(cluster) = self.users.app.snapshot().await else {
             return Ok(()); // the coordinator stops
         };
         let blobs = self.blobs.local.clone();
         let age = age_of_orphans(&cluster, system_time(), self.age_beyond_outputs());
-        let used = References::read(cluster.clone(), &self.users.runs).await;
-        let used = used.map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster.clone(), &self.users.runs)
+            .await
+            .map_err(StoreFault::unavailable)?;
         let found =
             spawn_blocking(move || orphans(&blobs, &cluster, &used, SystemTime::now(), age)).await;
         let orphans = found
             .unwrap_or_else(|_| Ok(vec![]))
             .map_err(StoreFault::unavailable)?;
-        self.condemn(&orphans).await;
+        self.mark_for_deletion(&orphans).await;
         Ok(())
     }
 
-    async fn condemn(&self, orphans: &[Digest]) {
-        for chunks in orphans.chunks(CONDEMN_MAX) {
+    async fn mark_for_deletion(&self, orphans: &[Digest]) {
+        for chunks in orphans.chunks(MARKED_BLOBS_MAX) {
             let chunks = chunks.to_vec();
-            // Fails only if the coordinator is stopping or overloaded. The next search finds these orphans again.
-            let _ = self.users.app.propose(Command::Condemn { chunks }).await;
+            // Fails only if the coordinator is stopping or overloaded. The next search finds these
+            // orphans again.
+            let _ = self
+                .users
+                .app
+                .propose(Command::MarkForDeletion { chunks })
+                .await;
         }
     }
 }
 
-/// Regularly deletes orphans while this coordinator follows. [`Janitor::delete_orphans`] does so while it leads.
+/// Regularly deletes orphans while this coordinator follows. [`Janitor::delete_orphans`] does so
+/// while it leads.
 pub(crate) async fn delete_orphans_as_follower(
     app: App,
     blobs: LocalBlobs,
@@ -246,15 +258,17 @@ pub(crate) async fn delete_orphans_as_follower(
     }
 }
 
-/// The age from which a blob that nothing refers to is an orphan. `usual`: the age if no trial runs.
+/// The age from which a blob that nothing refers to is an orphan. `usual`: the age if no trial
+/// runs.
 ///
-/// The upload of a large checkpoint takes hours, and nothing refers to its chunks before it is complete. It may have begun right after the
-/// last checkpoint of any running trial, so the age counts from then.
+/// The upload of a large checkpoint takes hours, and nothing refers to its chunks before it is
+/// complete. It may have begun right after the last checkpoint of any running trial, so the age
+/// counts from then.
 pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) -> Duration {
     let attempts = cluster.workers().flat_map(|worker| worker.attempts());
     let begins = attempts.filter_map(|(_, id)| {
         let sweep = cluster.sweep(id.trial.sweep)?;
-        let trial = cluster.current(id).filter(|_| !is_server(&sweep.spec))?;
+        let trial = cluster.current(id).filter(|_| !sweep.spec.is_server())?;
         let written = trial.checkpoints.iter().map(|c| c.written);
         written.chain([trial.history.last()?.started]).max()
     });
@@ -263,7 +277,8 @@ pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) ->
     age.min(usual.saturating_mul(UPLOAD_AGE_FACTOR))
 }
 
-/// Finds blobs that nothing refers to and that are older than `age`. Also deletes interrupted uploads that are older.
+/// Finds blobs that nothing refers to and that are older than `age`. Also deletes interrupted
+/// uploads that are older.
 fn orphans(
     blobs: &LocalBlobs,
     cluster: &Cluster,
@@ -277,7 +292,10 @@ fn orphans(
             .duration_since(listed.modified)
             .is_ok_and(|since| since >= age);
         let is_known = used.has(Area::Blobs, &listed.digest)
-            || cluster.library().blobs().is_condemned(&listed.digest);
+            || cluster
+                .library()
+                .blobs()
+                .is_marked_for_deletion(&listed.digest);
         if listed.part && is_old {
             blobs.delete_part(listed.digest);
         } else if is_old && !is_known && !listed.part {
@@ -306,7 +324,7 @@ mod tests {
 
     #[test]
     fn orphans_stay_while_a_running_trial_may_still_upload_their_checkpoint() {
-        use bonfire_domain::order::{SlotInfo, WorkerInfo};
+        use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
         use bonfire_domain::{
             Attempt, AttemptId, LogIndex, Slot, SlotId, SweepId, TrialId, WorkerId,
         };

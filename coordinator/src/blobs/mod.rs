@@ -2,8 +2,8 @@
 
 pub(crate) mod backup;
 pub(crate) mod janitor;
-pub(crate) mod missing;
-mod packed;
+pub(crate) mod missing_blobs;
+mod packed_outputs;
 pub(crate) mod places;
 pub(crate) mod references;
 mod reservations;
@@ -18,7 +18,7 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::config::store::{FaultKind, StoreFault};
 use crate::tracking::runs::Runs;
-use missing::BlobStores;
+use missing_blobs::BlobStores;
 use store::Store;
 
 /// The blobs of a leader, on its disk or in an object store. Cheap to clone.
@@ -29,7 +29,7 @@ pub(crate) struct Blobs {
     pub(crate) store: Option<Store>,
     pub(crate) checks: BlobChecks,
     pub(crate) reservations: reservations::Reservations,
-    manifests: packed::Manifests,
+    manifests: packed_outputs::Manifests,
     /// Has the files of runs, unless there is a `store`.
     runs: Runs,
 }
@@ -79,11 +79,13 @@ impl Blobs {
     }
 }
 
-/// Makes sure that a command is refused if one of its blobs was deleted after the check that the blob exists.
+/// Makes sure that a command is refused if one of its blobs was deleted after the check that the
+/// blob exists.
 ///
-/// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a deletion, [`BlobChecks::wait_for_all`]
-/// waits for these guards before the main loop learns about the deletion. So a command with an outdated check is applied while its blobs
-/// are still marked as condemned, and is refused.
+/// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a
+/// deletion, [`BlobChecks::wait_for_all`] waits for these guards before the main loop learns about
+/// the deletion. So a command with an outdated check is applied while its blobs are still marked as
+/// condemned, and is refused.
 #[derive(Clone, Default)]
 pub(crate) struct BlobChecks(Arc<RwLock<()>>);
 

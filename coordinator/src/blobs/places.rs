@@ -1,4 +1,5 @@
-//! Where the files of datasets may stay in place, and access to their buckets with the coordinator's credentials.
+//! Where the files of datasets may stay in place, and access to their buckets with the
+//! coordinator's credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,8 @@ impl Places {
         }
     }
 
-    /// Checks a file, a folder or a prefix. Folders are left to the machines that have them, since only those can resolve links.
+    /// Checks a file, a folder or a prefix. Folders are left to the machines that have them, since
+    /// only those can resolve links.
     pub(crate) fn check(&self, source: &str) -> Result<(), String> {
         let is_folder = source.starts_with('/');
         let overlaps = |one: &Path, other: &Path| one.starts_with(other) || other.starts_with(one);
@@ -44,6 +46,7 @@ impl Places {
                 Path::new(source).starts_with(place)
             }
         };
+
         let problem = if !is_folder
             && source
                 .split('/')
@@ -68,6 +71,7 @@ impl Places {
         } else {
             return Ok(());
         };
+
         Err(format!(
             "{source} cannot be read in place, because it {problem}"
         ))
@@ -101,7 +105,8 @@ impl Places {
     }
 }
 
-/// The bucket and the path of an address. Several schemes, and forms with an account, name the same bucket.
+/// The bucket and the path of an address. Several schemes, and forms with an account, name the same
+/// bucket.
 fn within_cloud(address: &str) -> PathBuf {
     let Some((_, rest)) = address.split_once("://") else {
         return address.into();

@@ -1,7 +1,9 @@
-//! The one list of the blobs that a fleet needs. The collector, backups and the copying between coordinators all use it.
+//! The one list of the blobs that a fleet needs. The collector, backups and the copying between
+//! coordinators all use it.
 //!
-//! The references of the log are counted, and [`Cluster::blob_uses`] is what the counts must agree with. Those of the database of runs are
-//! read here. Backups copy this list, and keep its blobs for a time (`store/kept.rs`).
+//! The references of the log are counted, and [`Cluster::blob_uses`] is what the counts must agree
+//! with. Those of the database of runs are read here. Backups copy this list, and keep its blobs
+//! for a time (`store/kept.rs`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,7 +31,8 @@ pub(crate) struct References {
     pub(crate) files: BTreeSet<Digest>,
 }
 
-/// The parts of a leader that refer to blobs: the log, the database of runs, and backups. Cheap to clone.
+/// The parts of a leader that refer to blobs: the log, the database of runs, and backups. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(crate) struct BlobUsers {
     pub(crate) app: App,
@@ -103,7 +106,8 @@ impl References {
     }
 }
 
-/// The part of [`References::blobs`] that the log does not count. These blobs must stay even if the log condemns them.
+/// The part of [`References::blobs`] that the log does not count. These blobs must stay even if the
+/// log condemns them.
 pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
     let deployments = bonfire_records::deployments(db)?;
     Ok(deployments.iter().flat_map(of_deployment).collect())
@@ -111,7 +115,8 @@ pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> 
 
 /// The blobs that a deployment needs for retraining.
 pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
-    // Without `..`, so that a new field does not compile until it is decided here whether it refers to blobs.
+    // Without `..`, so that a new field does not compile until it is decided here whether it refers
+    // to blobs.
     let Deployment {
         retrain,
         name: _,
@@ -124,7 +129,8 @@ pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
         retrainings: _,
         revision: _,
     } = deployment;
-    let spec = bonfire_records::Retrain::read(retrain.as_ref()).spec;
-    let spec = spec.and_then(|spec| Spec::from_canonical(&spec).ok());
+    let spec = bonfire_records::Retrain::read(retrain.as_ref())
+        .spec
+        .and_then(|spec| Spec::from_canonical(&spec).ok());
     spec.map(|spec| spec.blobs()).unwrap_or_default()
 }

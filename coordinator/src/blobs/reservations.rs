@@ -1,4 +1,5 @@
-//! Room on the coordinator's disk for outputs that workers are uploading. A new leader knows no reservations.
+//! Room on the coordinator's disk for outputs that workers are uploading. A new leader knows no
+//! reservations.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +9,8 @@ use bonfire_domain::AttemptId;
 
 /// Outputs leave a tenth of the disk for the log, metrics and checkpoints, but no more than this.
 const SPARE_BYTES_MAX: u64 = 2 << 30;
-/// The reservation of a worker that has died ends after a minute, and after the time for its upload at 100 Mbit/s.
+/// The reservation of a worker that has died ends after a minute, and after the time for its upload
+/// at 100 Mbit/s.
 const BYTES_PER_SECOND_MIN: u64 = 12_500_000;
 
 /// The bytes of each attempt, and since when they are reserved. Cheap to clone.
@@ -16,9 +18,11 @@ const BYTES_PER_SECOND_MIN: u64 = 12_500_000;
 pub(crate) struct Reservations(Arc<Mutex<BTreeMap<AttemptId, (u64, Instant)>>>);
 
 impl Reservations {
-    /// Replaces the reservation of an attempt by as much of `bytes` as fits. Returns the most that would fit.
+    /// Replaces the reservation of an attempt by as much of `bytes` as fits. Returns the most that
+    /// would fit.
     ///
-    /// Bytes that have arrived count twice until their delivery. A worker that gets no room for that reason asks again later.
+    /// Bytes that have arrived count twice until their delivery. A worker that gets no room for
+    /// that reason asks again later.
     pub(crate) fn reserve(
         &self,
         id: AttemptId,
@@ -42,7 +46,8 @@ impl Reservations {
         self.valid(now).remove(&id);
     }
 
-    /// For how long the oldest upload has run. Nothing refers to its blobs yet, but they are no orphans.
+    /// For how long the oldest upload has run. Nothing refers to its blobs yet, but they are no
+    /// orphans.
     pub(crate) fn longest(&self, now: Instant) -> Duration {
         self.valid(now)
             .values()

@@ -1,4 +1,5 @@
-//! The data directory: its lock, the fleet's token, the address of the running coordinator, and the paths of all other data.
+//! The data directory: its lock, the fleet's token, the address of the running coordinator, and the
+//! paths of all other data.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,7 +24,8 @@ pub const ADDRESS: &str = "address";
 pub const RESTORING: &str = "restoring";
 pub(crate) const TIME: &str = "time";
 pub(crate) const LOG: &str = "log";
-/// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
+/// This file exists while the running coordinator does not encrypt, although the token file has a
+/// fingerprint.
 const UNENCRYPTED: &str = "unencrypted";
 
 /// A locked data directory. The lock is released when this value is dropped or the process ends.
@@ -37,7 +39,8 @@ impl DataDir {
     /// Locks the directory. Creates it if it does not exist.
     ///
     /// # Errors
-    /// [`StartError::InUse`] if another coordinator uses it; [`StartError::Format`] if a different version has written it.
+    /// [`StartError::InUse`] if another coordinator uses it; [`StartError::Format`] if a different
+    /// version has written it.
     pub(crate) fn open(path: &Path) -> Result<DataDir, StartError> {
         create_private_dir(path)?;
         // An absolute path does not depend on the working directory.
@@ -62,15 +65,17 @@ impl DataDir {
         &self.path
     }
 
-    /// Names the lock of this directory until the machine restarts. Whoever finds the same name in a store knows that the process which
-    /// wrote it has ended. `None` if the system does not tell its start.
+    /// Names the lock of this directory until the machine restarts. Whoever finds the same name in
+    /// a store knows that the process which wrote it has ended. `None` if the system does not tell
+    /// its start.
     pub(crate) fn lock_id(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let lock = self.ownership.lock_file().metadata().ok()?;
         Some(format!("{}.{}.{}", boot.trim(), lock.dev(), lock.ino()))
     }
 
-    /// Differs between a directory and its copies. Renaming it, mounting it again and restarting the machine do not change it.
+    /// Differs between a directory and its copies. Renaming it, mounting it again and restarting
+    /// the machine do not change it.
     pub(crate) fn identity(&self) -> String {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let lock = self.ownership.lock_file().metadata().ok();
@@ -88,11 +93,12 @@ impl DataDir {
         )
     }
 
-    /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file is written at most once, so that nobody
-    /// can copy a token whose fingerprint is still missing.
+    /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file
+    /// is written at most once, so that nobody can copy a token whose fingerprint is still missing.
     ///
     /// - `authority`: the fingerprint, if this coordinator encrypts.
-    /// - `for_command`: the coordinator is part of a command. It then leaves the file as it is, for the fleet's next start.
+    /// - `for_command`: the coordinator is part of a command. It then leaves the file as it is, for
+    ///   the fleet's next start.
     pub(crate) fn open_token(
         &self,
         authority: Option<String>,
@@ -127,7 +133,8 @@ impl DataDir {
         self.path.join("blobs")
     }
 
-    /// The file with the last known time at which a coordinator ran here, in milliseconds since 1970.
+    /// The file with the last known time at which a coordinator ran here, in milliseconds
+    /// since 1970.
     pub(crate) fn time_file(&self) -> PathBuf {
         self.path.join(TIME)
     }
@@ -160,11 +167,12 @@ impl DataDir {
     }
 }
 
-/// The address and the token of the coordinator that uses a data directory. It may be starting or ending, so only a successful call shows
-/// that it is running.
+/// The address and the token of the coordinator that uses a data directory. It may be starting or
+/// ending, so only a successful call shows that it is running.
 pub fn discover(data: &Path) -> Option<(String, Token)> {
     let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
-    // A copy of a directory has the address of the original's coordinator, but that does not hold the copy's lock.
+    // A copy of a directory has the address of the original's coordinator, but that does not hold
+    // the copy's lock.
     if !Lock::SHARED.is_blocked(&data.join(LOCK_FILE)) {
         return None;
     }
@@ -180,7 +188,8 @@ pub fn discover(data: &Path) -> Option<(String, Token)> {
     Some((address.trim().to_owned(), token))
 }
 
-/// Refuses a directory that may lack files, and may name the store of the fleet from whose backup it comes.
+/// Refuses a directory that may lack files, and may name the store of the fleet from whose backup
+/// it comes.
 pub(crate) fn check_restore_finished(data: &Path) -> Result<(), StartError> {
     if data.join(RESTORING).exists() {
         let data = data.to_owned();
@@ -248,7 +257,8 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), StartError>
     write().map_err(|e| io_error(path, e))
 }
 
-/// Gives a new file to the owner of its directory, so that a coordinator can also read the files that root has created with a command.
+/// Gives a new file to the owner of its directory, so that a coordinator can also read the files
+/// that root has created with a command.
 pub(crate) fn give_to_owner(file: &File, path: &Path) {
     if let Some(Ok(dir)) = path.parent().map(fs::metadata) {
         // Other users than root may not do this, and need not.

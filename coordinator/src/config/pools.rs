@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-use bonfire_domain::job::POOL_LABEL;
-use bonfire_domain::pool::{Offer, PoolSettings};
+use bonfire_domain::leader::pool::{Offer, PoolSettings};
+use bonfire_domain::model::allocation::POOL_LABEL;
 use bonfire_domain::spec::{parse_bytes, parse_duration_ms};
 use bonfire_proto::address;
 use serde::Deserialize;
@@ -72,7 +72,8 @@ struct RawOffer {
     labels: BTreeMap<String, String>,
 }
 
-/// Parses a file that only has `[[pools]]`. Templates are relative to `base`, the folder of the file.
+/// Parses a file that only has `[[pools]]`. Templates are relative to `base`, the folder of the
+/// file.
 ///
 /// # Errors
 /// [`ConfigError`] with the pool and the key.
@@ -121,9 +122,11 @@ impl RawPool {
                 "name must have 1 to {NAME_CHARS_MAX} lower-case letters and digits, with - only between them"
             ));
         }
+
         if !(1..=JOBS_MAX).contains(&self.max) {
             return Err(format!("max must be from 1 to {JOBS_MAX}"));
         }
+
         let idle_ms = match &self.idle {
             Some(text) => parse_duration_ms(text)
                 .filter(|ms| *ms >= 1_000)
@@ -131,6 +134,7 @@ impl RawPool {
                 as u64,
             None => IDLE_MS,
         };
+
         let (kind_name, kind) = self.take_kind(base)?;
         // The nodes of Slurm usually see the files of the machine that submits.
         let own_binary = std::env::current_exe()
@@ -144,12 +148,14 @@ impl RawPool {
         if worker.is_empty() {
             return Err("worker must be a command, such as [\"bonfire\", \"worker\"]".to_owned());
         }
+
         let flags = worker.iter().skip_while(|word| *word != "worker");
         if let Some(flag) = find_option(flags, &OWN_FLAGS) {
             return Err(format!(
                 "worker must not have {flag}, because the pool sets it"
             ));
         }
+
         Ok(PoolConfig {
             settings: PoolSettings {
                 kind: kind_name,
@@ -201,6 +207,7 @@ impl RawPool {
                 ));
             }
         };
+
         let left = [
             ("options", self.options.is_some()),
             ("setup", self.setup.is_some()),
@@ -269,7 +276,8 @@ fn check_options(options: &[String]) -> Result<(), String> {
     }
 }
 
-/// `sbatch` also takes the beginning of a long option, and short options with their value or with others in one word.
+/// `sbatch` also takes the beginning of a long option, and short options with their value or with
+/// others in one word.
 fn is_refused(word: &str) -> bool {
     let name = word.split('=').next().unwrap_or_default();
     match name.strip_prefix('-') {
@@ -343,6 +351,7 @@ mod tests {
             "kind = \"kubernetes\"\ntemplate.spec = {}",
             "image is missing",
         );
+
         slurm(
             "namespace = \"x\"",
             "namespace is not for pools of the kind slurm",
@@ -355,6 +364,7 @@ mod tests {
         );
         slurm("offers = { gpu = 1 }", "unknown field `gpu`");
         slurm("offers = { slots = 0 }", "1 to 1024 slots");
+
         slurm(
             "offers = { memory = \"64G\" }",
             "offers.memory must be a size",

@@ -1,14 +1,15 @@
 //! The coordinator's clock, with which time limits are measured.
 //!
-//! Time without a coordinator must not count towards these limits. So after a start, the clock continues from the last stored time, and is
-//! behind the system clock. The leader then logs the difference ([`Command::ShiftTimes`]). This shifts the clock, and also the times from
-//! which the limits of running sweeps and attempts are measured. Other stored times do not change, such as the start times that users see.
-//! The same happens if the system clock was changed.
+//! Time without a coordinator must not count towards these limits. So after a start, the clock
+//! continues from the last stored time, and is behind the system clock. The leader then logs the
+//! difference ([`Command::ShiftTimes`]). This shifts the clock, and also the times from which the
+//! limits of running sweeps and attempts are measured. Other stored times do not change, such as
+//! the start times that users see. The same happens if the system clock was changed.
 //!
 //! Deadlines of external trials are not shifted if clients need no running coordinator, see
 //! [`LeaderConfig::outages_move_deadlines`](bonfire_domain::LeaderConfig::outages_move_deadlines).
 //!
-//! [`Command::ShiftTimes`]: bonfire_domain::command::Command::ShiftTimes
+//! [`Command::ShiftTimes`]: bonfire_domain::messages::command::Command::ShiftTimes
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,18 +20,21 @@ use bonfire_domain::{Now, WallMs};
 
 /// Smaller differences from the system clock are ignored.
 const DIFFERENCE_MS_MAX: u64 = 1_000;
-/// Longest time between two iterations of the main loop, which gets a tick every 100 ms. More passes only if the process was stopped.
+/// Longest time between two iterations of the main loop, which gets a tick every 100 ms. More
+/// passes only if the process was stopped.
 const ITERATION_MS_MAX: u64 = 1_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     started: Instant,
-    /// What this clock showed at `started`, in milliseconds since 1970. [`Clock::shift`] changes it.
+    /// What this clock showed at `started`, in milliseconds since 1970. [`Clock::shift`] changes
+    /// it.
     started_unix_ms: Arc<AtomicU64>,
 }
 
 impl Clock {
-    /// Starts the clock. `last`: the last known time at which a coordinator ran with this data directory. The clock continues from there.
+    /// Starts the clock. `last`: the last known time at which a coordinator ran with this data
+    /// directory. The clock continues from there.
     pub(crate) fn start(last: Option<WallMs>) -> Clock {
         Clock {
             started: Instant::now(),
@@ -56,7 +60,8 @@ impl Clock {
         i64::try_from(self.wall().0).unwrap_or(i64::MAX)
     }
 
-    /// How many milliseconds this clock is behind the system clock, if the difference is not negligible. Negative if it is ahead.
+    /// How many milliseconds this clock is behind the system clock, if the difference is not
+    /// negligible. Negative if it is ahead.
     pub(crate) fn behind_ms(&self) -> Option<i64> {
         let system_time = system_time().0;
         let wall = self.wall().0;
@@ -77,8 +82,9 @@ impl Clock {
     }
 }
 
-/// The time with which the main loop measures how long workers are silent. It leaves out the time in which the process was stopped, for
-/// example by Ctrl-Z: the messages of that time have arrived, but are not read yet.
+/// The time with which the main loop measures how long workers are silent. It leaves out the time
+/// in which the process was stopped, for example by Ctrl-Z: the messages of that time have arrived,
+/// but are not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct LoopTime {
     now: Now,

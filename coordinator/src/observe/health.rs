@@ -39,7 +39,8 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Records the problem of a component. Returns true if it had none before, so that the caller logs only new problems.
+    /// Records the problem of a component. Returns true if it had none before, so that the caller
+    /// logs only new problems.
     pub(crate) fn set_problem(&self, component: Component, problem: impl Into<String>) -> bool {
         self.write().insert(component, problem.into()).is_none()
     }
@@ -60,7 +61,8 @@ impl Health {
         (!problems.is_empty()).then(|| problems.join("\n"))
     }
 
-    /// Records the cause and remedy of a condition. Returns true if it is not shown already, so that the caller logs it once.
+    /// Records the cause and remedy of a condition. Returns true if it is not shown already, so
+    /// that the caller logs it once.
     pub(crate) fn set_notice(&self, notice: Notice, text: impl Into<String>) -> bool {
         if notice == Notice::Store {
             self.store_failures.fetch_add(1, Ordering::Relaxed);
@@ -84,8 +86,9 @@ impl Health {
     /// The notices that are shown at this time.
     pub(crate) fn notices(&self, now: Instant) -> Vec<String> {
         let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
-        let recent = notices.values();
-        let recent = recent.filter(|(set, _)| now.duration_since(*set) < NOTICE_SHOWN);
+        let recent = notices
+            .values()
+            .filter(|(set, _)| now.duration_since(*set) < NOTICE_SHOWN);
         recent.map(|(_, text)| text.clone()).collect()
     }
 

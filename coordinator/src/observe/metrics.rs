@@ -128,6 +128,7 @@ impl Metrics {
         let fsync = Histogram::new(exponential_buckets(1e-4, 4.0, 10));
         let help = "Time to write and sync entries of the replicated log";
         to.register("fsync_seconds", help, fsync.clone());
+
         Metrics {
             fsync,
             disk_free: add(to, "disk_free_bytes", "Free space for the data directory"),
@@ -239,6 +240,7 @@ impl Metrics {
         self.workers.set(to_i64(levels.workers));
         self.workers_connected.set(to_i64(levels.workers_connected));
         self.set_aside.clear();
+
         for (worker, device, state) in &levels.set_aside {
             let labels = SetAside {
                 worker: escape_label(worker),
@@ -247,16 +249,19 @@ impl Metrics {
             };
             self.set_aside.get_or_create(&labels).inc();
         }
+
         for (state, n) in &levels.sweeps {
             self.sweeps
                 .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
+
         for (state, n) in &levels.trials {
             self.trials
                 .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
+
         self.sweeps_waiting.set(to_i64(levels.sweeps_waiting));
         for (user, gpus) in levels.gpus {
             let user = UserLabel {
@@ -266,12 +271,14 @@ impl Metrics {
             let hours = self.gpu_hours.get_or_create(&user);
             hours.inner().store(gpus.hours.to_bits(), Ordering::Relaxed);
         }
+
         self.gpus.set(&levels.machines);
         self.ready.set(i64::from(levels.ready));
         self.store_failing.set(i64::from(levels.store_failing));
         let store_failures = self.store_failures.inner();
         store_failures.store(levels.store_failures, Ordering::Relaxed);
         self.uptime.set(levels.uptime_seconds);
+
         // Removes models that are no longer served.
         self.drift.clear();
         for (model, version, column, psi) in levels.drift {
@@ -282,6 +289,7 @@ impl Metrics {
             };
             self.drift.get_or_create(&column).set(psi);
         }
+
         self.failed_checks.clear();
         for (dataset, check, rows) in levels.failed_checks {
             let dataset = escape_label(&dataset);
@@ -290,6 +298,7 @@ impl Metrics {
             let rows = i64::try_from(rows).unwrap_or(i64::MAX);
             self.failed_checks.get_or_create(&check).set(rows);
         }
+
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);

@@ -1,4 +1,5 @@
-//! Keeps the same on all coordinators what decides about access: named tokens, the fleet's own token, and the names in certificates.
+//! Keeps the same on all coordinators what decides about access: named tokens, the fleet's own
+//! token, and the names in certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,9 +24,11 @@ use crate::replication::replicator::NAMED_TOKENS;
 use crate::server::disk::Disk;
 
 const ROTATION: &str = "/v1/peers/rotation";
-/// Time between two exchanges. They must be repeated, because `bonfire token` changes files without telling the coordinator.
+/// Time between two exchanges. They must be repeated, because `bonfire token` changes files without
+/// telling the coordinator.
 const PAUSE: Duration = Duration::from_secs(2);
-/// A problem is logged once, when it has occurred this many times in a row. Tokens differ for a moment after each replacement.
+/// A problem is logged once, when it has occurred this many times in a row. Tokens differ for a
+/// moment after each replacement.
 const FAILURES_LOGGED: u32 = 3;
 const OTHER_TOKEN: &str = "the fleet's token differs there: copy the file token from the data directory of the coordinator that has the \
                            right one to those of the others";
@@ -93,6 +96,7 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
             let tokens = disk.tokens.clone();
             exchanges.spawn(async move { (exchange(&address, &tokens).await, address) });
         }
+
         while let Some(Ok((result, address))) = exchanges.join_next().await {
             let other = others.entry(address.clone()).or_default();
             match result {
@@ -116,13 +120,14 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
                 encryption.set_other_names(hosts.chain(reported).collect());
             }
         }
+
         // A new token is sent at once.
         let _ = tokio::time::timeout(PAUSE, disk.tokens.clone().wait_replaced(token)).await;
     }
 }
 
-/// Copies the named tokens of another coordinator, or sends it the fleet's token if it has an older one. Returns its names, if it has
-/// told them.
+/// Copies the named tokens of another coordinator, or sends it the fleet's token if it has an older
+/// one. Returns its names, if it has told them.
 ///
 /// # Errors
 /// A problem other than that the coordinator is away.

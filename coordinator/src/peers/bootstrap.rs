@@ -1,5 +1,5 @@
-//! How coordinators find each other at their first start. Each one asks all addresses in its `--join` list. They form a group when all of
-//! them respond and have the same list.
+//! How coordinators find each other at their first start. Each one asks all addresses in its
+//! `--join` list. They form a group when all of them respond and have the same list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::config::CoordinatorConfig;
 use crate::config::data_dir::has_log;
 use crate::config::data_dir::{TOKEN, create_private_dir, io_error, write_private, write_token};
 use crate::config::error::{RunError, StartError};
-use crate::duties::membership::JoinRequest;
+use crate::controllers::membership::JoinRequest;
 use crate::replication::group::{Coordinators, FILE, store_nodes};
 use crate::server::disk::Disk;
 
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerStatus {
     pub(crate) id: u64,
-    /// The [newer settings](bonfire_domain::settings) that it knows.
+    /// The [newer settings](bonfire_domain::model::settings) that it knows.
     #[serde(default)]
     pub(crate) settings: Vec<String>,
     /// The `--join` list that it was started with.
@@ -50,12 +50,14 @@ pub(crate) struct PeerStatus {
     /// Its main loop has ended, so it neither votes nor stores the log.
     #[serde(default)]
     pub(crate) has_ended: bool,
-    /// The index of its last applied log entry; 0 while its log is closed. Earlier versions do not tell it.
+    /// The index of its last applied log entry; 0 while its log is closed. Earlier versions do not
+    /// tell it.
     #[serde(default)]
     pub(crate) applied: Option<u64>,
 }
 
-/// Files that all coordinators must have: the certificate authority, and the last time at which the fleet ran.
+/// Files that all coordinators must have: the certificate authority, and the last time at which the
+/// fleet ran.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct AuthorityFiles {
     pub(crate) certificate: String,
@@ -65,14 +67,17 @@ pub(crate) struct AuthorityFiles {
     pub(crate) time: Option<String>,
 }
 
-/// Prepares a new data directory: stores the given token, and the certificate authority of the fleet, which other coordinators send.
+/// Prepares a new data directory: stores the given token, and the certificate authority of the
+/// fleet, which other coordinators send.
 pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError> {
     let (data, Some(token)) = (&config.data, &config.token) else {
         return Ok(());
     };
+
     if data.join(TOKEN).exists() {
         return Ok(());
     }
+
     let mut authority = None;
     let mut logged = String::new();
     while config.encrypts() && token.authority().is_some() && authority.is_none() {
@@ -88,6 +93,7 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
         }
         tokio::time::sleep(PAUSE).await;
     }
+
     create_private_dir(data)?;
     let write = |name: &str, text: &str| write_private(&data.join(name), text.as_bytes());
     if let Some(AuthorityFiles {
@@ -97,11 +103,12 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
         write(AUTHORITY_KEY, &key)?;
         write(AUTHORITY, &certificate)?;
     }
+
     write_token(&data.join(TOKEN), token)
 }
 
-/// Reads the stored group. If there is none, or with `anew`, creates a new node id. The other coordinators are then found by
-/// [`join_group`].
+/// Reads the stored group. If there is none, or with `anew`, creates a new node id. The other
+/// coordinators are then found by [`join_group`].
 pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartError> {
     let path = data.join(FILE);
     let mut generation = u64::from(has_log(data));
@@ -130,12 +137,14 @@ pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartE
     Ok(nodes)
 }
 
-/// Waits until this coordinator belongs to a group. Returns whether the group is new and began with the state of one of its coordinators.
+/// Waits until this coordinator belongs to a group. Returns whether the group is new and began with
+/// the state of one of its coordinators.
 pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<bool, RunError> {
     let current = peer_server.nodes();
     if !current.addresses.is_empty() {
         return Ok(false);
     }
+
     let mut logged = String::new();
     loop {
         let token = disk.tokens.fleet();
@@ -165,7 +174,8 @@ pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<
     }
 }
 
-/// Logs why this coordinator cannot join the others yet, unless these are the problems that were logged last.
+/// Logs why this coordinator cannot join the others yet, unless these are the problems that were
+/// logged last.
 fn log_problems(problems: &[String], logged: &mut String) {
     let problems = problems.join(", ");
     if !problems.is_empty() && problems != *logged {
@@ -179,9 +189,11 @@ fn log_problems(problems: &[String], logged: &mut String) {
 struct Round {
     /// Addresses of coordinators that have no group yet, by node id.
     waiting: BTreeMap<u64, String>,
-    /// Addresses of those among them that have a log, each with the generation that would begin with its state.
+    /// Addresses of those among them that have a log, each with the generation that would begin
+    /// with its state.
     sources: Vec<(String, u64)>,
-    /// Address and status of a coordinator that belongs to a group. If there are several groups, it belongs to the newest one.
+    /// Address and status of a coordinator that belongs to a group. If there are several groups, it
+    /// belongs to the newest one.
     running: Option<(String, PeerStatus)>,
     /// The object stores of the coordinators, by address.
     stores: BTreeMap<String, Record>,
@@ -190,7 +202,8 @@ struct Round {
 }
 
 impl Round {
-    /// Takes the id under which the coordinator at this address owns the object store, so that all of the group have the same.
+    /// Takes the id under which the coordinator at this address owns the object store, so that all
+    /// of the group have the same.
     fn adopt_store(&self, own: Option<&Attachment>, from: Option<&String>) -> Result<(), RunError> {
         match (own, from.and_then(|address| self.stores.get(address))) {
             (Some(own), Some(record)) => own
@@ -203,7 +216,8 @@ impl Round {
     /// - `store`: the address of this coordinator's object store.
     ///
     /// # Errors
-    /// Two addresses lead to the same coordinator. The group would be smaller than it seems, and might not survive the loss of one.
+    /// Two addresses lead to the same coordinator. The group would be smaller than it seems, and
+    /// might not survive the loss of one.
     async fn request_all(
         peer_server: &PeerServer,
         token: &Token,
@@ -220,9 +234,11 @@ impl Round {
                     continue;
                 }
             };
+
             if let Some(first) = responded.insert(status.id, address) {
                 return Err(RunError::NamedTwice(first.clone(), address.clone()));
             }
+
             let other_store = status.store.as_ref().map(|record| record.address.as_str());
             if other_store != store.as_deref() {
                 let other_store = other_store.unwrap_or("its data directory");
@@ -231,6 +247,7 @@ impl Round {
                 ));
                 continue;
             }
+
             round
                 .stores
                 .extend(status.store.clone().map(|record| (address.clone(), record)));
@@ -253,10 +270,12 @@ impl Round {
                 ));
             }
         }
+
         Ok(round)
     }
 
-    /// Decides whether there is a group to enter. Returns the group, and the address of a coordinator from which to copy the state.
+    /// Decides whether there is a group to enter. Returns the group, and the address of a
+    /// coordinator from which to copy the state.
     async fn decide(
         &mut self,
         current: &Coordinators,
@@ -269,11 +288,13 @@ impl Round {
             generation,
             has_next_log: false,
         };
+
         if let Some((address, status)) = &self.running {
             if status.addresses.contains_key(&current.own_id) {
                 let nodes = nodes(status.addresses.clone(), status.generation);
                 return Ok(Some((nodes, Some(address.clone()))));
             }
+
             if peer_server.has_state() {
                 let text = format!(
                     "{address} belongs to a group of coordinators that do not know this one: \
@@ -281,6 +302,7 @@ impl Round {
                 );
                 return Err(RunError::Fatal(text));
             }
+
             if let Some(address) = self.waiting.get(&current.own_id) {
                 let request = JoinRequest {
                     id: current.own_id,
@@ -297,6 +319,7 @@ impl Round {
                 return Ok(None);
             }
         }
+
         let finds_itself = self.waiting.contains_key(&current.own_id);
         if !self.problems.is_empty() {
             // Its own address may only be reachable later.
@@ -306,15 +329,18 @@ impl Round {
             }
             return Ok(None);
         }
+
         if !finds_itself {
             return Err(RunError::NotInJoinList);
         }
+
         if let [(one, _), (other, _), ..] = self.sources.as_slice() {
             let text = format!(
                 "{one} and {other} belong to different fleets: start all coordinators except one with a new data directory"
             );
             return Err(RunError::Fatal(text));
         }
+
         let source = self.sources.first().cloned();
         let generation = source.as_ref().map_or(0, |(_, generation)| *generation);
         let addresses = self.waiting.clone();

@@ -1,10 +1,10 @@
-//! Before a backup of one of several coordinators: waits until it has everything that the group has acknowledged. Runs in the process of
-//! the backup, beside that of the coordinator.
+//! Before a backup of one of several coordinators: waits until it has everything that the group has
+//! acknowledged. Runs in the process of the backup, beside that of the coordinator.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_proto::Token;
 
 use super::bootstrap::PeerStatus;
@@ -29,7 +29,8 @@ pub(crate) enum Behind {
     Silent,
 }
 
-/// Returns the metrics and log lines in the journals of the others. They are not in the log, and only a majority has each of them.
+/// Returns the metrics and log lines in the journals of the others. They are not in the log, and
+/// only a majority has each of them.
 ///
 /// # Errors
 /// It cannot be shown that the data directory has all changes up to this call.
@@ -84,7 +85,8 @@ async fn try_once(
                 continue;
             };
             reports.extend(theirs);
-            // Reports that have left its journals by now are in a segment, which its log has up to this index.
+            // Reports that have left its journals by now are in a segment, which its log has up to
+            // this index.
             let Some(later) = status_of(address, token).await else {
                 continue;
             };
@@ -95,9 +97,11 @@ async fn try_once(
             target = target.max(status.applied.unwrap_or(0));
         }
     }
+
     if responding * 2 <= nodes.addresses.len() {
         return Err(Behind::NoMajority);
     }
+
     let own = nodes.addresses.get(&nodes.own_id).ok_or(Behind::Stopped)?;
     loop {
         let status = status_of(own, token).await.ok_or(Behind::Silent)?;

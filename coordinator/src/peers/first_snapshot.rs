@@ -1,9 +1,9 @@
-//! The state with which a new log begins. Each change of the group of coordinators starts a new log, of the next generation (decision
-//! 0025).
+//! The state with which a new log begins. Each change of the group of coordinators starts a new
+//! log, of the next generation (decision 0025).
 //!
 //! - If a group has changed, this is the state at the end of the previous log.
-//! - If a group is new, one of its coordinators may already have a log, because it ran alone before or was started with `--anew`. Then this
-//!   is the state of that coordinator.
+//! - If a group is new, one of its coordinators may already have a log, because it ran alone before
+//!   or was started with `--anew`. Then this is the state of that coordinator.
 //! - If none of them has a log, the new log begins without a state. This is generation 0.
 //!
 //! A coordinator does not vote before it has the state, so every elected leader has it.
@@ -28,9 +28,11 @@ const FILE: &str = "beginning";
 /// The directory with the log of the next generation, until it replaces the current one.
 const NEXT: &str = "log.next";
 
-/// Stores the state at the end of this coordinator's log. Returns the change of the group that has ended the log, if there is one.
+/// Stores the state at the end of this coordinator's log. Returns the change of the group that has
+/// ended the log, if there is one.
 ///
-/// - `generation`: the generation that will begin with this state. Ignored if a change has ended the log, because the change contains it.
+/// - `generation`: the generation that will begin with this state. Ignored if a change has ended
+///   the log, because the change contains it.
 ///
 /// # Errors
 /// The log cannot be read, or the disk is full.
@@ -41,8 +43,10 @@ pub(super) async fn save(
     let (_, last) = disk.runs.progress();
     let (runs_entries, mut entries) = RunsEntries::new(last);
     let data = disk.data.path().to_path_buf();
-    // The database may be ahead of the log, as in backups of earlier versions. It would skip new entries with the indexes in between.
+    // The database may be ahead of the log, as in backups of earlier versions. It would skip new
+    // entries with the indexes in between.
     let in_database = disk.runs.last_entry().await.map_err(StartError::Runs)?;
+
     let change = tokio::task::spawn_blocking(move || -> Result<_, StartError> {
         let (_, recovered) = DiskLog::open(&data.join(LOG)).map_err(StartError::Log)?;
         let mut machine = ClusterMachine::new(Some(runs_entries));
@@ -61,15 +65,18 @@ pub(super) async fn save(
         Ok(last_change.map(|(_, change)| change.clone()))
     });
     let change = change.await.map_err(|_| RunError::Panicked)??;
+
     // The next log does not contain these entries, so the database must have them.
     while let Ok(RunsEntry::Change { index, data }) = entries.try_recv() {
         disk.runs.apply_entry(index, &data).await;
     }
+
     disk.runs.catch_up().await;
     Ok(change)
 }
 
-/// Reads the state with which a generation began: 8 bytes with the last log index, then the encoded cluster. Blocks on the disk.
+/// Reads the state with which a generation began: 8 bytes with the last log index, then the encoded
+/// cluster. Blocks on the disk.
 pub(super) fn read(data: &Path, generation: u64) -> Result<Bytes, StartError> {
     let path = data.join(FILE);
     let mut bytes = Bytes::from(fs::read(&path).map_err(|e| io_error(&path, e))?);
@@ -83,7 +90,8 @@ pub(super) fn read(data: &Path, generation: u64) -> Result<Bytes, StartError> {
     Ok(bytes)
 }
 
-/// Copies the state with which a generation began, and the database of runs, from another coordinator.
+/// Copies the state with which a generation began, and the database of runs, from another
+/// coordinator.
 async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), String> {
     let data = disk.data.path();
     let token = &disk.tokens.fleet();
@@ -99,9 +107,11 @@ async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), Stri
     write_private(&data.join(FILE), &bytes).map_err(|e| e.to_string())
 }
 
-/// Enters a new generation. A crash leaves this coordinator in the old generation or in the new one, never between them.
+/// Enters a new generation. A crash leaves this coordinator in the old generation or in the new
+/// one, never between them.
 ///
-/// - `from`: the address of a coordinator from which to copy the state. `None` if it is already stored here.
+/// - `from`: the address of a coordinator from which to copy the state. `None` if it is already
+///   stored here.
 ///
 /// # Errors
 /// The other coordinator does not respond, or the disk cannot be written.
@@ -137,7 +147,8 @@ pub(super) async fn enter_generation(
     entered.map(drop).map_err(|e| e.to_string())
 }
 
-/// If the log of the next generation is complete, replaces the current log by it. Returns the group as it is now stored.
+/// If the log of the next generation is complete, replaces the current log by it. Returns the group
+/// as it is now stored.
 pub(super) fn replace_log(
     data: &Path,
     mut nodes: Coordinators,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::Cluster;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_store::{Journal, StoreError, journal};
 
 use crate::tracking::tracker::{journals, remove_journal, unsealed};
@@ -49,7 +49,8 @@ impl FollowerJournals {
         };
     }
 
-    /// Appends reports to a journal. Returns false if they do not come from the current leader. Blocks on the disk.
+    /// Appends reports to a journal. Returns false if they do not come from the current leader.
+    /// Blocks on the disk.
     ///
     /// - `replaces_all`: this journal replaces all others.
     /// - `cluster`: shows which journals already have a segment. They are deleted.
@@ -63,10 +64,12 @@ impl FollowerJournals {
         is_from_leader: impl FnOnce() -> bool,
     ) -> Result<bool, StoreError> {
         let mut state = self.state();
-        // Checked under the lock. Otherwise the next leader could already have read the journals, and miss these reports.
+        // Checked under the lock. Otherwise the next leader could already have read the journals,
+        // and miss these reports.
         if state.is_closed || !is_from_leader() {
             return Ok(false);
         }
+
         let dir = &self.0.dir;
         if replaces_all || state.open.as_ref().is_none_or(|j| j.number() != number) {
             state.open = None;
@@ -85,13 +88,16 @@ impl FollowerJournals {
             }
             state.open = Some(journal);
         }
+
         if let Some(journal) = state.open.as_mut().filter(|_| !batches.is_empty())
             && let Err(error) = journal.append(batches)
         {
-            // An incomplete record may be left at the end. It is removed when the journal is opened again.
+            // An incomplete record may be left at the end. It is removed when the journal is opened
+            // again.
             state.open = None;
             return Err(error);
         }
+
         Ok(true)
     }
 

@@ -15,7 +15,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the last responses of a leader that has handed over.
 const LAST_RESPONSES: Duration = Duration::from_millis(250);
 
-/// Forwards a connection to the leader, whose address is `to`. If there is no leader, answers one request.
+/// Forwards a connection to the leader, whose address is `to`. If there is no leader, answers one
+/// request.
 pub(super) async fn forward(
     mut client: TcpStream,
     to: Option<String>,
@@ -38,8 +39,9 @@ pub(super) async fn forward(
     let _ = tokio::io::copy_bidirectional(&mut client, &mut leader).await;
 }
 
-/// Waits until connections to the leader with this node id should be closed, because another one leads. If the old one hangs, it closes
-/// none itself. That no leader is known is not enough: this coordinator may only have missed some heartbeats.
+/// Waits until connections to the leader with this node id should be closed, because another one
+/// leads. If the old one hangs, it closes none itself. That no leader is known is not enough: this
+/// coordinator may only have missed some heartbeats.
 pub(super) async fn wait_until_replaced(id: Option<u64>, mut leader: watch::Receiver<Option<u64>>) {
     let replaced = leader.wait_for(|now| id.is_some() && now.is_some() && *now != id);
     // After an error, this coordinator no longer follows.

@@ -1,5 +1,5 @@
-//! The HTTP interface between coordinators: messages of Raft, copies of blobs, metrics and runs, and their status. It uses the port after
-//! the normal one.
+//! The HTTP interface between coordinators: messages of Raft, copies of blobs, metrics and runs,
+//! and their status. It uses the port after the normal one.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_domain::{Cluster, Digest};
 use bonfire_store::LocalBlobs;
 use bytes::Bytes;
@@ -31,12 +31,12 @@ use crate::access::tokens::Tokens;
 use crate::api::auth::{AuthRules, guard};
 use crate::api::http::blobs::{self, BlobState};
 use crate::app::{App, Input};
-use crate::blobs::missing::{BlobStores, digests};
+use crate::blobs::missing_blobs::{BlobStores, digests};
 use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::{TIME, has_log};
 use crate::config::error::StartError;
-use crate::duties::membership::{self, JoinRequest};
+use crate::controllers::membership::{self, JoinRequest};
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::replication::group::{Coordinators, peer_port};
@@ -75,7 +75,8 @@ struct PeersInner {
     encryption: Option<Encryption>,
     journals: FollowerJournals,
     pieces: Mutex<PartialMessages>,
-    /// Whether the last reports could be stored. Of several errors in a row, only the first is logged.
+    /// Whether the last reports could be stored. Of several errors in a row, only the first is
+    /// logged.
     stores_reports: AtomicBool,
     runs: Runs,
     stores: BlobStores,
@@ -207,6 +208,7 @@ pub(super) async fn listen(
         .layer(from_fn(coordinators_only))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(peer_server.clone());
+
     let limits = &config.limits;
     let port = config.listen.port();
     let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, None);
@@ -230,7 +232,7 @@ async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
     let encryption = peer_server.0.encryption.as_ref();
     Json(PeerStatus {
         names: encryption.map(Encryption::own_names).unwrap_or_default(),
-        settings: bonfire_domain::settings::known(),
+        settings: bonfire_domain::model::settings::known(),
         id: nodes.own_id,
         join: peer_server.0.join.iter().cloned().collect(),
         addresses: nodes.addresses,
@@ -312,8 +314,9 @@ async fn cluster(peer_server: &PeerServer) -> Option<Cluster> {
 }
 
 async fn reports(State(peer_server): State<PeerServer>) -> Result<Vec<u8>, StatusCode> {
-    let cluster = cluster(&peer_server).await;
-    let cluster = cluster.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+    let cluster = cluster(&peer_server)
+        .await
+        .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
     let read = tokio::task::spawn_blocking(move || peer_server.journals().all(&cluster)).await;
     let read = read.ok().and_then(Result::ok);
     let body = read.and_then(|all| postcard::to_stdvec(&all).ok());
@@ -356,7 +359,8 @@ async fn missing(peer_server: &PeerServer) -> Result<Vec<Digest>, String> {
     Ok(digests(&peer_server.0.stores.missing(cluster).await?))
 }
 
-/// Whether this coordinator has all blobs that the leader has. The request lists the blobs that the leader lacks.
+/// Whether this coordinator has all blobs that the leader has. The request lists the blobs that the
+/// leader lacks.
 async fn has_all_blobs(State(peer_server): State<PeerServer>, body: Bytes) -> StatusCode {
     let Ok(missing_on_leader) = postcard::from_bytes::<BTreeSet<Digest>>(&body) else {
         return StatusCode::BAD_REQUEST;
@@ -385,8 +389,11 @@ async fn runs(State(peer_server): State<PeerServer>) -> Result<Body, StatusCode>
         let _ = std::fs::remove_dir_all(&folder);
         opened
     });
-    let file = copied.await.ok().and_then(Result::ok);
-    let file = file.ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+    let file = copied
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
     let stream = ReaderStream::new(tokio::fs::File::from_std(file));
     Ok(Body::from_stream(stream))
 }

@@ -1,7 +1,7 @@
 //! Runs a group of several coordinators with a common Raft log.
 //!
-//! One of them leads and serves. The others store the log and forward connections to the leader. A coordinator that loses the lead closes
-//! everything and starts again as a follower.
+//! One of them leads and serves. The others store the log and forward connections to the leader. A
+//! coordinator that loses the lead closes everything and starts again as a follower.
 
 mod access;
 mod bootstrap;
@@ -31,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::{App, Input, MainLoopParts, RaftGroup, RunningLoop, RunsEntries};
 use crate::blobs::janitor::delete_orphans_as_follower;
-use crate::blobs::missing::{fetch, fetch_missing_regularly};
+use crate::blobs::missing_blobs::{fetch, fetch_missing_regularly};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
 use crate::observe::clock::Clock;
@@ -73,7 +73,8 @@ struct Node {
     disk: Arc<Disk>,
     peer_server: PeerServer,
     metrics: Arc<Metrics>,
-    /// The group has just begun with the state of one coordinator, and the others may still be copying its blobs.
+    /// The group has just begun with the state of one coordinator, and the others may still be
+    /// copying its blobs.
     is_new_group: AtomicBool,
     /// This coordinator has finished that.
     has_had_all_blobs: Arc<AtomicBool>,
@@ -87,10 +88,13 @@ impl Node {
             }
             () = shutdown.cancelled() => return Ok(()),
         }
+
         let exchanging = access::exchange_regularly(self.peer_server.clone(), self.disk.clone());
         let _exchanging = AbortOnDropHandle::new(tokio::spawn(exchanging));
-        let publishing = crate::blobs::store::kept::publish_regularly(self.disk.store.clone());
+        let publishing =
+            crate::blobs::store::retained_blobs::publish_regularly(self.disk.store.clone());
         let _publishing = AbortOnDropHandle::new(tokio::spawn(publishing));
+
         loop {
             let nodes = self.peer_server.nodes();
             let token = self.disk.tokens.fleet();
@@ -100,8 +104,9 @@ impl Node {
                 Err(RunError::Deposed) => tracing::info!("this coordinator is not the leader"),
                 Err(RunError::MembershipChanged) => {
                     let saved = first_snapshot::save(&self.disk, nodes.generation).await;
-                    let change = saved.map_err(|e| RunError::Fatal(e.to_string()))?;
-                    let change = change.ok_or(RunError::Panicked)?;
+                    let change = saved
+                        .map_err(|e| RunError::Fatal(e.to_string()))?
+                        .ok_or(RunError::Panicked)?;
                     let entered = self.enter(change.generation, change.addresses, None).await;
                     entered.map_err(RunError::Fatal)?;
                 }
@@ -152,15 +157,16 @@ impl Node {
         }
     }
 
-    /// Follows, and then leads if it is elected. Returns when it loses the lead, the group changes, `token` is replaced, or `shutdown` is
-    /// cancelled.
+    /// Follows, and then leads if it is elected. Returns when it loses the lead, the group changes,
+    /// `token` is replaced, or `shutdown` is cancelled.
     async fn run_role(
         &self,
         nodes: &Coordinators,
         token: &Token,
         shutdown: &CancellationToken,
     ) -> Result<(), RunError> {
-        // At a shutdown, the log must not be opened again, because that would keep the data directory locked.
+        // At a shutdown, the log must not be opened again, because that would keep the data
+        // directory locked.
         let opened = tokio::select! {
             biased;
             () = shutdown.cancelled() => return Ok(()),
@@ -169,6 +175,7 @@ impl Node {
         let (log, recovered) = opened?;
         let peers = Peers::start(nodes, token);
         let replicator = &Replicator::new(nodes, token);
+
         // These have the token, so the role ends when it is replaced.
         let shutdown = &shutdown.child_token();
         let replaced = self.disk.tokens.clone().wait_replaced(token.clone());
@@ -181,6 +188,7 @@ impl Node {
         let health = Health::default();
         let (message_sender, messages) = mpsc::unbounded_channel();
         let (leader_sender, leader) = watch::channel(None);
+
         let runs = &self.disk.runs;
         let (runs_stored, last_logged) = runs.progress();
         let (runs_entries, entries) = RunsEntries::new(last_logged);
@@ -193,6 +201,7 @@ impl Node {
             token.clone(),
         );
         let _applying = AbortOnDropHandle::new(tokio::spawn(applying));
+
         let RunningLoop {
             app,
             mut ready,
@@ -215,6 +224,7 @@ impl Node {
                 runs_stored,
             }),
         })?;
+
         self.peer_server
             .set_app(Some((app.clone(), leader.clone())));
         self.peer_server.journals().set_closed(false);
@@ -224,6 +234,7 @@ impl Node {
         let _stop_on_drop = stop.clone().drop_guard();
         let file = self.disk.data.time_file();
         let storing_time = tokio::spawn(store_time(clock.clone(), file, stop.clone()));
+
         // Only until the services of the leader send ticks.
         let ticking = AbortOnDropHandle::new(tokio::spawn(send_ticks(app.clone())));
         let deleting = delete_orphans_as_follower(
@@ -237,6 +248,7 @@ impl Node {
         let has_had_all = Arc::clone(&self.has_had_all_blobs);
         let fetching =
             fetch_missing_regularly(stores, app.clone(), replicator.clone(), has_had_all);
+
         let database = runs.clone();
         let fetching = AbortOnDropHandle::new(tokio::spawn(async move {
             // The database refers to blobs, too.
@@ -245,6 +257,7 @@ impl Node {
             }
             fetching.await;
         }));
+
         let mut forwarded = JoinSet::new();
         let limits = &self.config.limits;
         let encryption = &self.disk.encryption;
@@ -254,6 +267,7 @@ impl Node {
         let newer = no_leader::newer_generation(&self.peer_server, leader.clone(), token);
         let mut newer = std::pin::pin!(newer);
         let mut newer_peer = None;
+
         let is_leading = loop {
             tokio::select! {
                 is_ready = &mut ready => match is_ready {
@@ -283,6 +297,7 @@ impl Node {
                 Some(_) = forwarded.join_next() => {}
             }
         };
+
         stop.cancel();
         let _ = storing_time.await;
         drop((forwarded, deleting, fetching));
@@ -301,6 +316,7 @@ impl Node {
             }
             return Err(RunError::Deposed);
         }
+
         tracing::info!("this coordinator leads");
         let taken = tokio::select! {
             taken = self.take_over(&app, replicator) => taken,
@@ -314,6 +330,7 @@ impl Node {
             main_loop_result(&mut end).await?;
             return Err(RunError::Deposed);
         }
+
         let parts = LeaderServicesParts {
             disk: &self.disk,
             config: &self.config,
@@ -328,6 +345,7 @@ impl Node {
             replicator: Some(replicator.clone()),
         };
         let services = LeaderServices::open(parts).await;
+
         drop(ticking);
         match services {
             Ok(services) => {
@@ -344,20 +362,24 @@ impl Node {
         }
     }
 
-    /// Prepares to lead: copies everything from the other coordinators that was acknowledged and is missing here. A majority has it.
+    /// Prepares to lead: copies everything from the other coordinators that was acknowledged and is
+    /// missing here. A majority has it.
     async fn take_over(&self, app: &App, replicator: &Replicator) -> Result<(), String> {
         if runs_follower::is_incomplete(&self.disk.runs) {
             let text = "not all logged runs are copied yet: start the other coordinators";
             return Err(text.to_owned());
         }
+
         let journals = self.peer_server.journals();
         journals.set_closed(true);
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let copied = app.unless_ended(self.copy_blobs(app, replicator)).await;
         copied.map_err(|e| e.to_string())??;
         let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
-        let reports = replicator.fetch_reports(is_new_group).await;
-        let reports = reports.ok_or("too few of the other coordinators respond")?;
+        let reports = replicator
+            .fetch_reports(is_new_group)
+            .await
+            .ok_or("too few of the other coordinators respond")?;
         let dir = journals.dir().to_owned();
         let blobs = self.disk.blobs.clone();
         let merging = tokio::task::spawn_blocking(move || {
@@ -368,9 +390,11 @@ impl Node {
             Ok::<_, String>((journal, body))
         });
         let (journal, body) = merging.await.map_err(|e| e.to_string())??;
+
         if !replicator.copy_reports(journal, true, body.into()).await {
             return Err("too few of the other coordinators store the reports".to_owned());
         }
+
         let runs = &self.disk.runs;
         let caught_up = app.unless_ended(runs.catch_up()).await;
         caught_up.map_err(|e| e.to_string())?;
@@ -384,8 +408,10 @@ impl Node {
         self.disk.runs.catch_up().await;
         let stores = self.disk.blob_stores();
         let unavailable = fetch(stores.missing_now(app).await?, replicator).await;
-        // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other coordinators lack it, too. In a new
-        // group, a single coordinator may be the only one that has it, until this one has copied all that the group began with.
+
+        // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other
+        // coordinators lack it, too. In a new group, a single coordinator may be the only one that
+        // has it, until this one has copied all that the group began with.
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let peers = replicator.peer_count();
         let needed = if is_new_group && !self.has_had_all_blobs.load(Ordering::Relaxed) {
@@ -399,21 +425,25 @@ impl Node {
                 "no coordinator that responds has blob {short}: start the others"
             ));
         }
+
         let lost: Vec<Digest> = unavailable.into_iter().map(|(digest, _)| digest).collect();
         if let Some(first) = lost.first() {
             let blobs = lost.len();
             let first = first.short();
             tracing::error!(blobs, first, "blobs are lost: no coordinator has them");
         }
+
         // A new group does not serve before a majority has the data with which it began.
         while is_new_group && !replicator.have_all_blobs(&lost).await {
             tokio::time::sleep(COPIES_CHECK_PAUSE).await;
         }
+
         self.is_new_group.store(false, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Opens the port for workers and clients. Repeats this for a while, because the same port may just have been closed.
+    /// Opens the port for workers and clients. Repeats this for a while, because the same port may
+    /// just have been closed.
     async fn bind(&self) -> Result<TcpListener, RunError> {
         for _ in 0..BIND_ATTEMPTS {
             if let Ok(listener) = bind(self.config.listen).await {
@@ -426,7 +456,8 @@ impl Node {
     }
 }
 
-/// Hands over the lead at a shutdown, so that clients need not wait for an election. Then cancels `stop`.
+/// Hands over the lead at a shutdown, so that clients need not wait for an election. Then cancels
+/// `stop`.
 async fn hand_over(
     app: App,
     own_id: u64,

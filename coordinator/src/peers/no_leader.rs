@@ -1,4 +1,5 @@
-//! What a coordinator does while it finds no leader: it looks for a newer group, and logs why it waits.
+//! What a coordinator does while it finds no leader: it looks for a newer group, and logs why it
+//! waits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,8 @@ const ELECTION_CHECKS_MAX: u32 = 10;
 /// A leader that can reach a coordinator does so within this number of checks.
 const CONTACT_CHECKS_MAX: u32 = 3;
 
-/// Waits until there is a coordinator in a newer generation. Returns its address and status. If there is no leader, logs the reason.
+/// Waits until there is a coordinator in a newer generation. Returns its address and status. If
+/// there is no leader, logs the reason.
 pub(super) async fn newer_generation(
     peer_server: &PeerServer,
     leader: watch::Receiver<Option<u64>>,
@@ -33,16 +35,21 @@ pub(super) async fn newer_generation(
             checks = 0;
             continue;
         }
+
         checks += 1;
         let nodes = peer_server.nodes();
         let candidates: BTreeSet<&String> =
             nodes.addresses.values().chain(peer_server.join()).collect();
         let mut running = BTreeSet::new();
         let mut has_other_token = false;
+
         for address in candidates {
             // A coordinator only counts as running at the address that the group has for it.
-            let expected = nodes.addresses.iter().find(|(_, at)| *at == address);
-            let expected = expected.map(|(id, _)| *id);
+            let expected = nodes
+                .addresses
+                .iter()
+                .find(|(_, at)| *at == address)
+                .map(|(id, _)| *id);
             match get_json::<PeerStatus>(address, token, "/v1/peers").await {
                 Ok(status)
                     if status.generation > nodes.generation && !status.addresses.is_empty() =>
@@ -54,10 +61,13 @@ pub(super) async fn newer_generation(
                 Err(PeerError::Failed(_)) => {}
             }
         }
+
         if has_other_token {
-            // The token was probably just replaced. If the difference stays, `access.rs` logs the remedy.
+            // The token was probably just replaced. If the difference stays, `access.rs` logs the
+            // remedy.
             continue;
         }
+
         let reason = why_no_leader(&nodes, peer_server.join(), &running, checks);
         if !reason.is_empty() && reason != logged {
             tracing::info!("{reason}");
@@ -66,12 +76,16 @@ pub(super) async fn newer_generation(
     }
 }
 
-/// The addresses of the coordinators that do not run, if the others have no majority. Otherwise empty.
+/// The addresses of the coordinators that do not run, if the others have no majority. Otherwise
+/// empty.
 ///
 /// - `running`: the node ids of the coordinators that respond, with or without this one.
 fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
-    let missing = nodes.others().filter(|(id, _)| !running.contains(*id));
-    let missing: Vec<&str> = missing.map(|(_, address)| address.as_str()).collect();
+    let missing: Vec<&str> = nodes
+        .others()
+        .filter(|(id, _)| !running.contains(*id))
+        .map(|(_, address)| address.as_str())
+        .collect();
     if missing.len() * 2 >= nodes.addresses.len() {
         missing.join(", ")
     } else {
@@ -81,8 +95,8 @@ fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
 
 /// Why this coordinator finds no leader, and what to do. Empty if an election may still be running.
 ///
-/// `--anew` begins a second fleet if the others still run, and a new data directory loses data unless they do. So each is only mentioned
-/// where it is safe.
+/// `--anew` begins a second fleet if the others still run, and a new data directory loses data
+/// unless they do. So each is only mentioned where it is safe.
 ///
 /// - `join`: the `--join` list of this start.
 /// - `running`: as in [`awaited`].
@@ -96,8 +110,11 @@ fn why_no_leader(
     let Some(own) = nodes.addresses.get(&nodes.own_id) else {
         return String::new();
     };
-    let others_running = nodes.others().filter(|(id, _)| running.contains(*id));
-    let others_running = others_running.count();
+
+    let others_running = nodes
+        .others()
+        .filter(|(id, _)| running.contains(*id))
+        .count();
     let is_renamed = !join.contains(own) && !running.contains(&nodes.own_id);
     if is_renamed && checks >= CONTACT_CHECKS_MAX {
         let cause = format!(
@@ -115,6 +132,7 @@ fn why_no_leader(
             )
         };
     }
+
     let missing = awaited(nodes, running);
     if missing.is_empty() {
         return if checks >= ELECTION_CHECKS_MAX {
@@ -125,6 +143,7 @@ fn why_no_leader(
             String::new()
         };
     }
+
     let waiting = format!(
         "waiting for the coordinators {missing}, because more than half of the group must run"
     );

@@ -1,4 +1,5 @@
-//! Applies changes of the database of runs, which the log contains, to the database of this coordinator.
+//! Applies changes of the database of runs, which the log contains, to the database of this
+//! coordinator.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +20,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// A copy is given up after this time without data, because its sender may hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A file that exists while the database lacks changes that are no longer in the log. They must be copied from another coordinator.
+/// A file that exists while the database lacks changes that are no longer in the log. They must be
+/// copied from another coordinator.
 fn incomplete_mark(runs: &Runs) -> PathBuf {
     runs.path().with_extension("incomplete")
 }
@@ -69,7 +71,8 @@ pub(super) async fn apply_entries(
     }
 }
 
-/// Replaces the database by a copy of another coordinator's, which includes the changes of all skipped entries.
+/// Replaces the database by a copy of another coordinator's, which includes the changes of all
+/// skipped entries.
 pub(super) async fn copy_database(runs: &Runs, from: &str, token: &Token) -> Result<(), String> {
     let body = get_stream(from, token, "/v1/peers/runs").await?;
     let to = runs.path().with_extension("copy");

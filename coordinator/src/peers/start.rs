@@ -15,7 +15,8 @@ use crate::server::disk::Disk;
 use crate::server::listen::{bind, publish_address};
 use crate::server::running::RunningCoordinator;
 
-/// Starts one of several coordinators. The fleet is served once all have found each other, and as long as a majority of them runs.
+/// Starts one of several coordinators. The fleet is served once all have found each other, and as
+/// long as a majority of them runs.
 pub(crate) async fn start(
     config: CoordinatorConfig,
     shutdown: CancellationToken,
@@ -26,14 +27,17 @@ pub(crate) async fn start(
     let disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config));
     let mut disk = disk.await.map_err(|_| RunError::Panicked)??;
     disk.attach_store(&config).await?;
+
     if config.anew {
         // The other coordinators are lost, so runs that are missing here cannot be copied any more.
         runs_follower::set_complete(&disk.runs);
     }
+
     let nodes = bootstrap::read_nodes(disk.data.path(), config.anew)?;
     if nodes.addresses.is_empty() && has_log(disk.data.path()) {
         first_snapshot::save(&disk, nodes.generation).await?;
     }
+
     // Checks that the port is free. It is opened again later.
     drop(bind(config.listen).await?);
     let metrics = Arc::new(Metrics::new());
@@ -47,11 +51,13 @@ pub(crate) async fn start(
         stop_peers.clone(),
     )
     .await?;
+
     publish_address(&disk, config.listen);
     let token = disk.tokens.fleet();
     let path = disk.data.path().to_path_buf();
     let worker_token = disk.worker_token.clone();
     let address = config.listen;
+
     let handle = tokio::spawn(async move {
         let node = Node {
             config,
@@ -69,6 +75,7 @@ pub(crate) async fn start(
         node.disk.data.remove_address();
         result
     });
+
     Ok(RunningCoordinator {
         address,
         token,

@@ -1,4 +1,5 @@
-//! Sends the messages of Raft to the other coordinators, several in one request, and large ones in pieces.
+//! Sends the messages of Raft to the other coordinators, several in one request, and large ones in
+//! pieces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +15,16 @@ use tokio::sync::mpsc;
 use super::group::{Coordinators, peer_address};
 use super::pieces;
 
-/// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft sends them again.
+/// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft
+/// sends them again.
 const MESSAGES_MAX: usize = 4_096;
-/// Messages are added to a request until it has this size. A message that is larger by itself is sent in pieces.
+/// Messages are added to a request until it has this size. A message that is larger by itself is
+/// sent in pieces.
 const BODY_BYTES_TARGET: usize = 4 << 20;
 /// Time before the next request after a failed one.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Timeout for the response to a request with messages. Such requests are not repeated, because Raft sends lost messages again.
+/// Timeout for the response to a request with messages. Such requests are not repeated, because
+/// Raft sends lost messages again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Queues for Raft messages to the other coordinators, by node id.
@@ -80,8 +84,9 @@ impl MessageSender {
         }
     }
 
-    /// Heartbeats go on meanwhile: the leader would step down if this is its only follower and does not answer. Other messages are dropped,
-    /// because the follower would refuse entries that come before its snapshot, and the leader would send the snapshot again.
+    /// Heartbeats go on meanwhile: the leader would step down if this is its only follower and does
+    /// not answer. Other messages are dropped, because the follower would refuse entries that come
+    /// before its snapshot, and the leader would send the snapshot again.
     async fn send_in_pieces(&mut self, message: &[u8]) {
         let path = format!("{}/pieces", self.path);
         for piece in pieces::split(message) {

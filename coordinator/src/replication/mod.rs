@@ -1,4 +1,5 @@
-//! The group of coordinators as this one knows it, and the clients that send log entries and data to the others.
+//! The group of coordinators as this one knows it, and the clients that send log entries and data
+//! to the others.
 
 pub(crate) mod group;
 pub(crate) mod messages;

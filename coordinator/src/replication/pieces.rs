@@ -1,14 +1,17 @@
-//! Splits a large message of Raft, which is usually a snapshot, into pieces, and joins them again. No I/O.
+//! Splits a large message of Raft, which is usually a snapshot, into pieces, and joins them again.
+//! No I/O.
 //!
-//! A piece begins with the length of the whole message and its own offset, each a big-endian `u64`. A coordinator sends one message at a
-//! time to another one, and the pieces in order. If one is lost, Raft sends the message again.
+//! A piece begins with the length of the whole message and its own offset, each a big-endian `u64`.
+//! A coordinator sends one message at a time to another one, and the pieces in order. If one is
+//! lost, Raft sends the message again.
 
 use std::collections::BTreeMap;
 
 use bonfire_consensus::MESSAGE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Heartbeats are sent between two pieces, so on a slow link a piece must take less time than an election timeout.
+/// Heartbeats are sent between two pieces, so on a slow link a piece must take less time than an
+/// election timeout.
 const PIECE_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 16;
 
@@ -32,7 +35,8 @@ pub(crate) enum PieceError {
     TooLarge(u64),
 }
 
-/// The messages that have arrived in part, by the node id of their sender, each with its whole length.
+/// The messages that have arrived in part, by the node id of their sender, each with its whole
+/// length.
 #[derive(Default)]
 pub(crate) struct PartialMessages(BTreeMap<u64, (u64, Vec<u8>)>);
 

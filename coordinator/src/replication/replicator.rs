@@ -1,5 +1,5 @@
-//! Copies blobs and reports to the other coordinators. They are acknowledged when a majority of the coordinators has them, so that every
-//! coordinator that is elected later can get them.
+//! Copies blobs and reports to the other coordinators. They are acknowledged when a majority of the
+//! coordinators has them, so that every coordinator that is elected later can get them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::Digest;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_proto::Token;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{ClientError, Fleet};
@@ -65,7 +65,8 @@ struct Peer {
     runs_client: HttpClient,
 }
 
-/// The part of the status of a coordinator that says which one has responded, and whether it takes part.
+/// The part of the status of a coordinator that says which one has responded, and whether it takes
+/// part.
 #[derive(Deserialize)]
 struct Identity {
     id: u64,
@@ -115,8 +116,9 @@ impl Replicator {
         }))
     }
 
-    /// Calls `act` for all other coordinators. Returns true as soon as a majority of all coordinators has succeeded, where this one counts
-    /// as successful. The remaining calls continue in the background.
+    /// Calls `act` for all other coordinators. Returns true as soon as a majority of all
+    /// coordinators has succeeded, where this one counts as successful. The remaining calls
+    /// continue in the background.
     async fn majority<F>(&self, act: impl Fn(Peer) -> F) -> bool
     where
         F: Future<Output = bool> + Send + 'static,
@@ -214,8 +216,8 @@ impl Replicator {
         self.0.peers.len()
     }
 
-    /// Copies missing blobs from any coordinator that has them. Returns the blobs that could not be copied, each with the number of
-    /// coordinators that have responded that they lack it.
+    /// Copies missing blobs from any coordinator that has them. Returns the blobs that could not be
+    /// copied, each with the number of coordinators that have responded that they lack it.
     pub(crate) async fn fetch_blobs(
         &self,
         store: BlobStore,
@@ -253,7 +255,8 @@ impl Replicator {
 
     /// Whether a majority of the coordinators has all blobs.
     ///
-    /// - `missing_here`: blobs that this coordinator lacks itself. The others need not have them either.
+    /// - `missing_here`: blobs that this coordinator lacks itself. The others need not have them
+    ///   either.
     pub(crate) async fn have_all_blobs(&self, missing_here: &[Digest]) -> bool {
         let Ok(body) = postcard::to_stdvec(missing_here) else {
             return false;
@@ -279,8 +282,8 @@ impl Replicator {
         self.majority(request).await
     }
 
-    /// Node ids of coordinators that do not respond, or whose main loop has ended. If a coordinator with another id responds at an
-    /// address, the expected one counts as unreachable.
+    /// Node ids of coordinators that do not respond, or whose main loop has ended. If a coordinator
+    /// with another id responds at an address, the expected one counts as unreachable.
     pub(crate) async fn unreachable_peers(&self) -> BTreeSet<u64> {
         let check = |peer: Peer| async move {
             let request = async {
@@ -312,7 +315,8 @@ impl Replicator {
 
     /// The reports that the other coordinators have. `None` if too few of them respond.
     ///
-    /// - `waits_for_all`: also waits for those that seem to be away, although the others are a majority.
+    /// - `waits_for_all`: also waits for those that seem to be away, although the others are a
+    ///   majority.
     pub(crate) async fn fetch_reports(&self, waits_for_all: bool) -> Option<Vec<ReportBatch>> {
         let fetch = |peer: Peer| async move {
             let path = "/v1/peers/reports";

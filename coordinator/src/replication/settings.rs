@@ -1,8 +1,9 @@
-//! Asks the other coordinators whether they know the [newer settings](bonfire_domain::settings) of a spec.
+//! Asks the other coordinators whether they know the [newer
+//! settings](bonfire_domain::model::settings) of a spec.
 
 use std::time::Duration;
 
-use bonfire_domain::settings;
+use bonfire_domain::model::settings;
 use bonfire_domain::spec::Spec;
 use bytes::Bytes;
 use http::Method;
@@ -11,7 +12,8 @@ use serde::Deserialize;
 use super::group::Coordinators;
 use super::replicator::Replicator;
 
-/// A coordinator that is away must not keep sweeps from starting. If it is an older one, it stops at the sweep when it comes back.
+/// A coordinator that is away must not keep sweeps from starting. If it is an older one, it stops
+/// at the sweep when it comes back.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A part of the status of a coordinator.

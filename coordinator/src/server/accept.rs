@@ -23,7 +23,8 @@ use crate::server::connections::Acceptor;
 
 /// Maximum size of the headers of a request.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Flow-control windows of a stream and of a connection. The second is larger, so that one unread stream does not block the others.
+/// Flow-control windows of a stream and of a connection. The second is larger, so that one unread
+/// stream does not block the others.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// A connection is closed after the client has opened and reset this many streams.
@@ -55,8 +56,8 @@ fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Waits until the first bytes show whether the client uses HTTP/2 or HTTP/1.1. The caller adds a timeout; hyper would wait for them
-/// forever.
+/// Waits until the first bytes show whether the client uses HTTP/2 or HTTP/1.1. The caller adds a
+/// timeout; hyper would wait for them forever.
 async fn wait_for_protocol(stream: &TcpStream) -> io::Result<()> {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let mut received = [0; PREFACE.len()];
@@ -64,12 +65,14 @@ async fn wait_for_protocol(stream: &TcpStream) -> io::Result<()> {
         match stream.peek(&mut received).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             n if n == PREFACE.len() || received[..n] != PREFACE[..n] => return Ok(()),
-            _ => time::sleep(Duration::from_millis(5)).await, // only a part of the preface is there, for which `peek` does not wait
+            // Only a part of the preface is there, for which `peek` does not wait.
+            _ => time::sleep(Duration::from_millis(5)).await,
         }
     }
 }
 
-/// Serves one connection until it ends. After `stop`, open requests may still finish, until `abort`.
+/// Serves one connection until it ends. After `stop`, open requests may still finish, until
+/// `abort`.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     builder: &auto::Builder<TokioExecutor>,
@@ -89,7 +92,8 @@ async fn serve_connection(
     }
 }
 
-/// Serves a new connection until it ends, after a TLS handshake if `encryption` is given. `stop`, `abort`: as in [`serve_connection`].
+/// Serves a new connection until it ends, after a TLS handshake if `encryption` is given. `stop`,
+/// `abort`: as in [`serve_connection`].
 async fn serve_client(
     stream: TcpStream,
     app: Router,
@@ -126,7 +130,8 @@ async fn serve_client(
     serve_connection(stream, &builder, app, stop, abort).await;
 }
 
-/// Answers one request and closes the connection, so that the client connects again for the next one.
+/// Answers one request and closes the connection, so that the client connects again for the next
+/// one.
 ///
 /// - `respond`: returns `None` to close the connection without a response.
 pub(crate) async fn answer_once(
@@ -161,7 +166,8 @@ pub(crate) async fn answer_once(
     let _ = time::timeout(limits.first_bytes().saturating_mul(2), serving).await;
 }
 
-/// Accepts connections until `stop` is cancelled. Open connections then get [`Limits::drain`] to finish.
+/// Accepts connections until `stop` is cancelled. Open connections then get [`Limits::drain`] to
+/// finish.
 pub(crate) async fn serve(
     listener: TcpListener,
     app: Router,

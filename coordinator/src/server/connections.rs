@@ -1,4 +1,5 @@
-//! Limits the number of open connections. Clients beyond the limit, and the log, are told the cause and the remedy.
+//! Limits the number of open connections. Clients beyond the limit, and the log, are told the cause
+//! and the remedy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,11 +15,14 @@ use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::Metrics;
 use crate::server::accept::answer_once;
 
-/// Maximum number of connections beyond the limit that are answered at the same time. Further ones are closed at once.
+/// Maximum number of connections beyond the limit that are answered at the same time. Further ones
+/// are closed at once.
 const REFUSALS_MAX: usize = 32;
-/// A quarter of the open files is kept for the log, blobs and other coordinators, but not more than this.
+/// A quarter of the open files is kept for the log, blobs and other coordinators, but not more than
+/// this.
 const RESERVED_FILES_MAX: usize = 2_048;
-/// Pause after an error. The connection stays in the queue, so without a pause the loop would use a whole core.
+/// Pause after an error. The connection stays in the queue, so without a pause the loop would use a
+/// whole core.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// An error is logged again only after this long without one.
 const QUIET_MIN: Duration = Duration::from_secs(60);
@@ -45,9 +49,11 @@ impl Acceptor {
         metrics: Arc<Metrics>,
         health: Health,
     ) -> Acceptor {
-        let files = getrlimit(Resource::RLIMIT_NOFILE).ok();
-        let files = files.and_then(|(soft, _)| usize::try_from(soft).ok());
-        let files = files.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        let files = getrlimit(Resource::RLIMIT_NOFILE)
+            .ok()
+            .and_then(|(soft, _)| usize::try_from(soft).ok())
+            .unwrap_or(usize::MAX)
+            .min(Semaphore::MAX_PERMITS);
         let (allowed, reason) = decide_limit(limits.connections_max, files, files_each);
         Acceptor {
             limits: limits.clone(),
@@ -61,7 +67,8 @@ impl Acceptor {
         }
     }
 
-    /// The next connection within the limit. It counts until the permit is dropped. Cancelling this loses no connection.
+    /// The next connection within the limit. It counts until the permit is dropped. Cancelling this
+    /// loses no connection.
     pub(crate) async fn accept(
         &mut self,
         listener: &TcpListener,
@@ -112,7 +119,8 @@ impl Acceptor {
     }
 }
 
-/// How many connections are allowed with this limit of open files, and the reason for refusing more.
+/// How many connections are allowed with this limit of open files, and the reason for refusing
+/// more.
 fn decide_limit(connections_max: usize, files_max: usize, files_each: usize) -> (usize, String) {
     let by_files = (files_max - RESERVED_FILES_MAX.min(files_max / 4)) / files_each;
     let allowed = connections_max.min(by_files);

@@ -6,7 +6,7 @@ use bonfire_store::LocalBlobs;
 
 use crate::access::tls::Encryption;
 use crate::access::tokens::{self, Tokens};
-use crate::blobs::missing::BlobStores;
+use crate::blobs::missing_blobs::BlobStores;
 use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::{DataDir, check_restore_finished};
@@ -84,7 +84,8 @@ impl Disk {
     }
 }
 
-/// Refuses to start with an empty log if there are blobs. The log was lost then, and all blobs would be deleted as unused.
+/// Refuses to start with an empty log if there are blobs. The log was lost then, and all blobs
+/// would be deleted as unused.
 fn check_log_not_lost(
     data: &DataDir,
     blobs: &LocalBlobs,

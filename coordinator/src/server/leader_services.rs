@@ -1,4 +1,5 @@
-//! The services that only the leader offers: gRPC, HTTP, the tracker and background tasks. A single coordinator always leads.
+//! The services that only the leader offers: gRPC, HTTP, the tracker and background tasks. A single
+//! coordinator always leads.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -10,14 +11,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use bonfire_domain::WallMs;
-use bonfire_domain::command::Command;
+use bonfire_domain::messages::command::Command;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::full_disk::hand_over_when_full;
-use super::store_away::hand_over_without_store;
+use super::unreachable_store::hand_over_without_store;
 use crate::api::auth::{AuthRules, guard};
 use crate::api::context::Context;
 use crate::api::grpc::{self, Readiness};
@@ -30,10 +31,10 @@ use crate::blobs::references::BlobUsers;
 use crate::blobs::store::{LeaseParts, Store};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
-use crate::duties::pools::{self, PoolsHandle, PoolsParts};
-use crate::duties::replicas::Replicas;
-use crate::duties::retrain::Retrainer;
-use crate::duties::{deployments, notify};
+use crate::controllers::pools::{self, PoolsHandle, PoolsParts};
+use crate::controllers::replicas::Replicas;
+use crate::controllers::retraining::Retrainer;
+use crate::controllers::{deployments, notifications};
 use crate::observe::clock::Clock;
 use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
@@ -51,7 +52,8 @@ use crate::tracking::trial_runs::TrialRuns;
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// Interval of the ticks for the tracker.
 const TRACKER_TICK: Duration = Duration::from_millis(500);
-/// Interval at which the current time is stored. After a crash, up to this much time does not count towards time limits.
+/// Interval at which the current time is stored. After a crash, up to this much time does not count
+/// towards time limits.
 const STORE_TIME_PAUSE: Duration = Duration::from_secs(1);
 /// How long the services may take to end after the main loop.
 const END_SECONDS_MAX: u32 = 60;
@@ -109,14 +111,19 @@ impl LeaderServices {
             };
             store = Some(Store::lead(lease, parts.nodes.is_some()).await?);
         }
+
         let (segment_sender, stored_segments) = mpsc::unbounded_channel();
-        let cluster = parts.app.snapshot().await;
-        let cluster = cluster.map_err(|e| RunError::Fatal(e.to_string()))?;
+        let cluster = parts
+            .app
+            .snapshot()
+            .await
+            .map_err(|e| RunError::Fatal(e.to_string()))?;
         let restore_mark = cluster.restore_mark();
         let instance = getrandom::u64().map_err(|e| RunError::Fatal(e.to_string()))?;
         let dir = disk.data.tracker();
         let blobs = disk.blobs.clone();
         let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
+
         let tracker = Tracker::start(TrackerParts {
             dir: disk.data.tracker(),
             blobs: disk.blobs.clone(),
@@ -129,6 +136,7 @@ impl LeaderServices {
         });
         let (tracker, tracker_end) = tracker.map_err(RunError::Thread)?;
         let stop = CancellationToken::new();
+
         let (pools, pool_ends) = PoolsHandle::new(&parts.config.pools);
         let blobs = Blobs::new(disk.blobs.clone(), disk.runs.clone(), store);
         let janitor = Janitor {
@@ -143,12 +151,14 @@ impl LeaderServices {
             clock: parts.clock.clone(),
             metrics: parts.metrics.clone(),
         };
+
         let trial_runs = TrialRuns::new(
             parts.app.clone(),
             tracker.clone(),
             disk.runs.clone(),
             parts.nodes.is_some(),
         );
+
         let context = Context {
             pools,
             stack_requests: StackRequests::default(),
@@ -179,6 +189,7 @@ impl LeaderServices {
             instance,
             stop: stop.clone(),
         };
+
         // Before any worker can connect. If the main loop has ended, `run` reports that.
         let _ = context.app.send(context.gpu_limits()).await;
         let (grpc, readiness) = grpc::routes(&context).await;
@@ -193,6 +204,7 @@ impl LeaderServices {
             )
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
+
         let port = parts.address.port();
         let app = Some(context.app.clone());
         let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, app);
@@ -204,6 +216,7 @@ impl LeaderServices {
             Acceptor::new(limits, 1, disk.encryption.clone(), metrics, health),
             stop.clone(),
         ));
+
         let pools = PoolsParts {
             app: context.app.clone(),
             tokens: disk.tokens.clone(),
@@ -213,9 +226,9 @@ impl LeaderServices {
             replicator: context.replicator.clone(),
         };
         let pools = pools::run(pools, parts.config.pools.clone(), pool_ends, stop.clone());
-        let mut background = spawn_duties(&context, parts.messages);
+        let mut background = spawn_controllers(&context, parts.messages);
         let webhook = parts.config.notify.clone();
-        let holds = crate::duties::holds::follow(context.app.clone(), webhook, stop.clone());
+        let holds = crate::controllers::holds::follow(context.app.clone(), webhook, stop.clone());
         background.extend([
             tokio::spawn(holds),
             tokio::spawn(tick(context.clone(), readiness)),
@@ -229,6 +242,7 @@ impl LeaderServices {
             tokio::spawn(hand_over_without_store(context.clone(), disk.store.clone())),
             tokio::spawn(pools),
         ]);
+
         Ok(LeaderServices {
             context,
             server,
@@ -241,7 +255,8 @@ impl LeaderServices {
         self.context.pools.clone()
     }
 
-    /// Serves until `shutdown` or an error. When this returns, everything has ended, including the main loop.
+    /// Serves until `shutdown` or an error. When this returns, everything has ended, including the
+    /// main loop.
     ///
     /// - `remove_address`: called before the services end.
     ///
@@ -263,7 +278,8 @@ impl LeaderServices {
         };
         tokio::select! {
             result = self.serve_and_end(end, shutdown, remove_address) => result,
-            // Without its loop the coordinator is of no use, and only a new process gets rid of a task that hangs.
+            // Without its loop the coordinator is of no use, and only a new process gets rid of a
+            // task that hangs.
             () = overdue => Err(RunError::Fatal(format!(
                 "a task of the coordinator has not ended {END_SECONDS_MAX} s after its main loop: start the coordinator again"
             ))),
@@ -285,6 +301,7 @@ impl LeaderServices {
             result = &mut end => loop_result = Some(result),
             result = &mut tracker_end => tracker_result = Some(result),
         }
+
         context
             .health
             .set_problem(Component::Shutdown, AppError::Stopping.to_string());
@@ -294,28 +311,31 @@ impl LeaderServices {
         for task in self.background {
             result = result.and(task.await.map_err(|_| RunError::Panicked));
         }
+
         // Before it ends, the tracker writes the reports that are still queued.
         if tracker_result.is_none() {
             let _ = context.tracker.send(TrackerRequest::Stop).await;
             tracker_result = Some(tracker_end.await);
         }
+
         if loop_result.is_none() {
             let _ = context.app.send(Input::Stop).await;
             loop_result = Some(end.await);
         }
+
         let loop_result = loop_result
             .and_then(Result::ok)
             .unwrap_or(Err(RunError::Panicked));
         let tracker_result = tracker_result
             .and_then(Result::ok)
-            .map(|r| r.map_err(RunError::Tracker));
-        let tracker_result = tracker_result.unwrap_or(Err(RunError::Panicked));
+            .map(|r| r.map_err(RunError::Tracker))
+            .unwrap_or(Err(RunError::Panicked));
         loop_result.and(tracker_result).and(result)
     }
 }
 
 /// Starts the tasks that look after blobs, notifications, deployments and retrainings.
-fn spawn_duties(
+fn spawn_controllers(
     context: &Context,
     messages: mpsc::UnboundedReceiver<LoopMessage>,
 ) -> Vec<JoinHandle<()>> {
@@ -328,6 +348,7 @@ fn spawn_duties(
         tracker,
         ..
     } = context;
+
     let deletions = janitor
         .clone()
         .handle_messages(tracker.clone(), messages, stop.clone());
@@ -338,10 +359,11 @@ fn spawn_duties(
         clock: context.clock.clone(),
         pools: context.pools.clone(),
     };
+
     let mut tasks = vec![
         tokio::spawn(deletions),
         tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
-        tokio::spawn(notify::follow(app.clone(), stop.clone())),
+        tokio::spawn(notifications::follow(app.clone(), stop.clone())),
         tokio::spawn(servers),
         tokio::spawn(retrainer.run(stop.clone())),
     ];
@@ -350,6 +372,7 @@ fn spawn_duties(
             store.hold(context.nodes.is_some(), stop.clone()),
         ));
     }
+
     tasks
 }
 
@@ -392,7 +415,8 @@ pub(crate) async fn store_time(clock: Clock, file: PathBuf, stop: CancellationTo
     }
 }
 
-/// Overwrites the stored time. The file is not truncated before, because a full disk might then have no space for the new time.
+/// Overwrites the stored time. The file is not truncated before, because a full disk might then
+/// have no space for the new time.
 fn write_time(path: &Path, time: WallMs) -> std::io::Result<()> {
     let mut options = File::options();
     options.write(true).create(true).truncate(false);
@@ -413,6 +437,7 @@ async fn log_segments(
         let Some(StoredSegment { journal, blob }) = segment else {
             return;
         };
+
         let is_copied = match &context.replicator {
             Some(replicator) => {
                 let path = context.blobs.local.path(blob.digest);
@@ -422,6 +447,7 @@ async fn log_segments(
             }
             None => true,
         };
+
         let result = if is_copied {
             let seal = Command::SealSegment { journal, blob };
             let proposed = context.app.propose(seal).await;
@@ -429,6 +455,7 @@ async fn log_segments(
         } else {
             Err("too few of the coordinators respond".to_owned())
         };
+
         if context
             .tracker
             .send(TrackerRequest::SegmentLogged { journal, result })

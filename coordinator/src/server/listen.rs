@@ -12,7 +12,8 @@ pub(crate) async fn bind(listen: SocketAddr) -> Result<TcpListener, StartError> 
     bound.map_err(|source| StartError::Listen { listen, source })
 }
 
-/// Writes the address to the data directory, where local clients find it. Logs if it is only for them.
+/// Writes the address to the data directory, where local clients find it. Logs if it is only for
+/// them.
 pub(crate) fn publish_address(disk: &Disk, address: SocketAddr) {
     if address.ip().is_loopback() {
         tracing::info!(
@@ -20,7 +21,8 @@ pub(crate) fn publish_address(disk: &Disk, address: SocketAddr) {
         );
     }
     if let Err(error) = disk.data.publish_address(address) {
-        // The disk is probably full. The coordinator serves nevertheless, but clients must know its address.
+        // The disk is probably full. The coordinator serves nevertheless, but clients must know its
+        // address.
         tracing::warn!(%error, "the address file cannot be written");
     }
 }

@@ -7,4 +7,4 @@ mod full_disk;
 pub(crate) mod leader_services;
 pub(crate) mod listen;
 pub(crate) mod running;
-mod store_away;
+mod unreachable_store;

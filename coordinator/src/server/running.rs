@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::app::{App, View};
 use crate::config::error::RunError;
-use crate::duties::pools::PoolsHandle;
+use crate::controllers::pools::PoolsHandle;
 
 /// Time between two checks whether all unused blobs have been deleted.
 const DELETION_CHECK_PAUSE: Duration = Duration::from_millis(10);
@@ -21,11 +21,13 @@ pub struct RunningCoordinator {
     pub address: SocketAddr,
     /// The fleet's token at the start. Must not appear in logs.
     pub token: Token,
-    /// The token in the file `WORKER_TOKEN`. `None` if the coordinator is part of a command, or the file cannot be written.
+    /// The token in the file `WORKER_TOKEN`. `None` if the coordinator is part of a command, or the
+    /// file cannot be written.
     pub worker_token: Option<Token>,
     /// The absolute path of its data directory.
     pub data: PathBuf,
-    /// `None` if there are several coordinators, because the main loop is then replaced whenever this one loses the lead.
+    /// `None` if there are several coordinators, because the main loop is then replaced whenever
+    /// this one loses the lead.
     pub(crate) app: Option<App>,
     /// `None` if there are several coordinators.
     pub(crate) pools: Option<PoolsHandle>,
@@ -33,11 +35,12 @@ pub struct RunningCoordinator {
 }
 
 impl RunningCoordinator {
-    /// Waits until unused blobs are deleted, but not longer than `timeout`. The remaining ones are deleted after the next start.
+    /// Waits until unused blobs are deleted, but not longer than `timeout`. The remaining ones are
+    /// deleted after the next start.
     pub async fn finish_deletions(&self, timeout: Duration) {
         let is_done = |view: &View<'_>| {
             let blobs = view.cluster.library().blobs();
-            blobs.garbage().is_empty() && blobs.condemned().is_empty()
+            blobs.garbage().is_empty() && blobs.marked_blobs().is_empty()
         };
         let Some(app) = &self.app else {
             return;
@@ -50,7 +53,8 @@ impl RunningCoordinator {
         let _ = tokio::time::timeout(timeout, done).await;
     }
 
-    /// Ends the jobs of all pools, and waits until they are gone. Returns those that are left after `timeout`.
+    /// Ends the jobs of all pools, and waits until they are gone. Returns those that are left after
+    /// `timeout`.
     pub async fn release_pools(&self, timeout: Duration) -> Vec<String> {
         match &self.pools {
             Some(pools) => pools.release(timeout).await,

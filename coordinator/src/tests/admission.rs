@@ -1,7 +1,7 @@
 //! Specs that clients complete themselves, and changes that consist of two steps.
 
 use bonfire_domain::Digest;
-use bonfire_domain::command::{SweepAction, TrialAction};
+use bonfire_domain::messages::command::{SweepAction, TrialAction};
 use bonfire_domain::spec::Limits;
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::{Action, AddDataset, Change, ControlSweep, ControlTrial};
@@ -119,8 +119,11 @@ async fn a_refused_step_leaves_the_other_one_undone() {
     assert_eq!(coordinator.json("/v1/sweeps/a").await, before);
 
     let action = resume(TrialAction::TrainTo { epochs: 50 });
-    let changed = fleet.change(change("train.device", "cpu", action)).await;
-    let changed = changed.unwrap().unwrap();
+    let changed = fleet
+        .change(change("train.device", "cpu", action))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(changed.name, "a/0");
     assert_eq!(changed.changes, ["train.device from auto to cpu"]);
     assert_eq!(worker.next_start().await.id.trial, order.id.trial);

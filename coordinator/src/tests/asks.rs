@@ -1,7 +1,7 @@
 //! Tests of external trials over HTTP and gRPC.
 
 use bonfire_domain::Attempt;
-use bonfire_domain::command::{ClientReport, SweepAction};
+use bonfire_domain::messages::command::{ClientReport, SweepAction};
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::{Ask, ControlSweep, Tell};
 use serde_json::json;
@@ -20,7 +20,7 @@ fn external(trials: u32) -> Submit {
         spec: checked.canonical(),
         dataset: None,
         fixed_name: true,
-        origin: bonfire_domain::origin::Origin::default(),
+        origin: bonfire_domain::model::origin::Origin::default(),
     }
 }
 
@@ -56,6 +56,7 @@ async fn requests_for_external_trials_get_the_right_status() {
     let (status, text) = coordinator
         .http("POST", "/v1/sweeps/ext/ask", Some(&token), b"")
         .await;
+
     assert_eq!(status, 200, "{text}");
     assert!(text.contains(r#""trial":"ext/0""#), "{text}");
     let big = vec![b' '; 65 << 10];
@@ -125,6 +126,7 @@ async fn requests_for_external_trials_get_the_right_status() {
         let (status, _) = coordinator.http("POST", path, None, body).await;
         assert_eq!(status, 401, "{path} without a token");
     }
+
     let (status, _) = coordinator
         .http("PUT", "/v1/sweeps/ext/ask", Some(&token), b"")
         .await;
@@ -138,11 +140,13 @@ async fn only_repeated_requests_get_the_same_trial() {
     let coordinator = start(&dir).await;
     coordinator.fleet.submit(external(64)).await.unwrap();
     let mut requests = tokio::task::JoinSet::new();
+
     // Each request is sent twice, as after a lost connection.
     for request in (0..64).chain(0..64) {
         let fleet = coordinator.fleet.clone();
         requests.spawn(async move { (request, fleet.ask(ask(request)).await) });
     }
+
     let mut numbers = BTreeMap::new();
     while let Some(result) = requests.join_next().await {
         // If two clients wait with the same request id, only the later one gets a trial.
@@ -153,6 +157,7 @@ async fn only_repeated_requests_get_the_same_trial() {
         let number = document["number"].as_u64().unwrap();
         assert_eq!(*numbers.entry(number).or_insert(request), request);
     }
+
     assert_eq!(numbers.len(), 64);
     let answer = coordinator.fleet.ask(ask(1_000)).await.unwrap();
     let answer: Value = serde_json::from_slice(&answer.json).unwrap();
@@ -166,6 +171,7 @@ async fn only_repeated_requests_get_the_same_trial() {
         let answer: Value = serde_json::from_slice(&answer.json).unwrap();
         assert_eq!(answer["state"], json!("completed"));
     }
+
     let row = coordinator
         .wait_for("/v1/sweeps/ext/summary", |row| row["state"] == "completed")
         .await;

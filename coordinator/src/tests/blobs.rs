@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use bonfire_domain::Digest;
 use bonfire_domain::WallMs;
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest};
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::{AddArtifact, AddDataset};
 use bytes::Bytes;
@@ -37,6 +37,7 @@ async fn downloaded_blobs_equal_uploaded_ones() {
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
         blobs.put_file(digest, &path).await.unwrap();
     }
+
     let large = Digest::of(&[7; 3_000_000]);
     let part = http::Request::builder().header("range", "bytes=10-14");
     let part = part.body(Full::<Bytes>::default()).unwrap();
@@ -49,6 +50,7 @@ async fn downloaded_blobs_equal_uploaded_ones() {
         blobs.get(large, 1_000).await,
         Err(ClientError::InvalidRequest(_))
     ));
+
     let missing = blobs.get(Digest::of(b"missing"), 10).await.unwrap_err();
     assert_eq!(missing.exit_code(), 3, "{missing}");
     coordinator.stop().await;
@@ -100,6 +102,7 @@ async fn interrupted_transfers_continue() {
         .put_file(digest, &path)
         .await
         .unwrap();
+
     let text = coordinator
         .http("GET", "/metrics", Some(&coordinator.token()), b"")
         .await
@@ -108,6 +111,7 @@ async fn interrupted_transfers_continue() {
         text.contains("bonfire_blob_received_bytes_total 500000"),
         "only the rest was sent: {text}"
     );
+
     // An interrupted download continues. If its first part is damaged, it starts again.
     let copy = dir.path().join("copy");
     std::fs::write(copy.with_extension("part"), &bytes[..700_000]).unwrap();
@@ -120,6 +124,7 @@ async fn interrupted_transfers_continue() {
     assert_eq!(std::fs::read(&copy).unwrap(), bytes);
     let other = dir.path().join("other");
     std::fs::write(other.with_extension("part"), vec![0; 700_000]).unwrap();
+
     coordinator
         .fleet
         .blobs()
@@ -128,6 +133,7 @@ async fn interrupted_transfers_continue() {
         .unwrap();
     assert_eq!(std::fs::read(&other).unwrap(), bytes);
     assert!(!other.with_extension("part").exists());
+
     // If the blob itself is damaged, the file is deleted.
     let stored = dir.path().join("data/blobs").join(digest.hex());
     let mut damaged = bytes.clone();
@@ -188,6 +194,7 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
         digest: Digest::of(&bytes),
         bytes: bytes.len() as u64,
     };
+
     let checkpoint = Checkpoint {
         step: 1,
         epoch: 1,
@@ -197,6 +204,7 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
         value: None,
         written: WallMs(1),
     };
+
     let event = WorkerEvent::Checkpointed {
         id: order.id,
         checkpoint: Box::new(checkpoint),
@@ -216,6 +224,7 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
             _ => {}
         }
     }
+
     assert_eq!((missing, acknowledged), (Some(vec![chunk.digest]), Some(2)));
     assert_eq!(
         coordinator
@@ -228,6 +237,7 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
     );
     coordinator.fleet.blobs().put(bytes).await.unwrap();
     worker.send_events(vec![event]).await;
+
     let shown = coordinator
         .wait_for("/v1/trials/noops/0", |d| {
             d["checkpoints"].as_array().is_some_and(|c| c.len() == 1)
@@ -259,6 +269,7 @@ async fn a_claimed_blob_outlives_its_last_reference_until_its_attempt_ends() {
             tokio::task::yield_now().await;
         }
     };
+
     // Each artifact replaces the one before, whose blob becomes garbage.
     for (content, claimant) in [("frozen", Some(id)), ("unclaimed", None), ("last", None)] {
         let digest = blobs
@@ -277,12 +288,13 @@ async fn a_claimed_blob_outlives_its_last_reference_until_its_attempt_ends() {
         };
         coordinator.fleet.add_artifact(add).await.unwrap();
     }
+
     wait_for_deletion("unclaimed").await;
     assert_eq!(
         blobs.get(Digest::of(b"frozen"), 10).await.unwrap(),
         "frozen"
     );
-    let end = bonfire_domain::fault::AttemptEnd::Reached;
+    let end = bonfire_domain::model::fault::AttemptEnd::Reached;
     worker
         .send_events(vec![WorkerEvent::Ended { id, end }])
         .await;
@@ -303,11 +315,13 @@ async fn artifacts_of_a_trial_include_the_files_that_it_has_logged() {
     let (_, run) = coordinator.http("GET", get_run, Some(&token), b"").await;
     let (_, folder) = run.split_once("mlflow-artifacts:/").unwrap();
     let (folder, _) = folder.split_once('"').unwrap();
+
     for name in ["x.json", "y.json"] {
         let path = format!("/api/2.0/mlflow-artifacts/artifacts/{folder}/{name}");
         let logged = coordinator.http("PUT", &path, Some(&token), b"logged");
         assert_eq!(logged.await.0, 200);
     }
+
     let blobs = coordinator.fleet.blobs();
     let logged = Digest::of(b"logged");
     assert_eq!(blobs.get(logged, 10).await.unwrap(), "logged");
@@ -323,6 +337,7 @@ async fn artifacts_of_a_trial_include_the_files_that_it_has_logged() {
         blob,
     };
     coordinator.fleet.add_artifact(add).await.unwrap();
+
     let trial = coordinator.json("/v1/trials/noops/0").await;
     let artifacts = trial["artifacts"].as_array().unwrap();
     assert_eq!(artifacts.len(), 2, "{trial}");
@@ -340,6 +355,7 @@ async fn datasets_need_their_files() {
         digest: Digest::of(&bytes),
         bytes: bytes.len() as u64,
     };
+
     let manifest = DatasetManifest {
         version: Digest::of(b"version"),
         rows: 1,
@@ -351,6 +367,7 @@ async fn datasets_need_their_files() {
         decimal: None,
         tree: None,
     };
+
     let add = AddDataset {
         name: "rows".into(),
         manifest: serde_json::to_string(&manifest).unwrap(),
@@ -366,6 +383,7 @@ async fn datasets_need_their_files() {
         coordinator.fleet.add_dataset(add.clone()).await.unwrap(),
         (manifest.version, true)
     );
+
     assert_eq!(
         coordinator.fleet.add_dataset(add.clone()).await.unwrap(),
         (manifest.version, false)
@@ -378,6 +396,7 @@ async fn datasets_need_their_files() {
             .unwrap(),
         add.manifest
     );
+
     assert_eq!(
         coordinator.json("/v1/datasets/rows").await["version"],
         manifest.version.hex()

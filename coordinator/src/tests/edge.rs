@@ -43,6 +43,7 @@ async fn only_health_checks_need_no_token() {
             "{path} with the token"
         );
     }
+
     let unauthorized =
         Fleet::at(coordinator.fleet.address(), &Token::parse(&wrong).unwrap()).unwrap();
     let error = unauthorized.get("/v1/sweeps").await.unwrap_err();
@@ -90,7 +91,8 @@ async fn a_revoked_token_ends_its_streams() {
     assert!(error.contains("refused the token"), "{error}");
     let error = stream_error(async || watch.next().await).await;
     assert!(error.contains("refused the token"), "{error}");
-    // One trial for each worker, in case the coordinator has not noticed yet that the first one is gone.
+    // One trial for each worker, in case the coordinator has not noticed yet that the first one is
+    // gone.
     let sweep = noops("noops", &[0.1, 0.2]);
     coordinator.fleet.submit(sweep).await.unwrap();
     other.next_start().await;
@@ -180,6 +182,7 @@ async fn the_number_of_connections_is_limited() {
         connections.push(stream);
         assert!(connections.len() <= CONNECTIONS_MAX, "too many connections");
     }
+
     // The test's own client uses the other connections.
     assert!(
         (1..CONNECTIONS_MAX).contains(&connections.len()),
@@ -187,16 +190,19 @@ async fn the_number_of_connections_is_limited() {
         connections.len()
     );
     assert!(coordinator.fleet.get("/v1/sweeps").await.is_ok());
+
     // Refused clients are told why.
     let refused = Fleet::at(coordinator.fleet.address(), &coordinator.running.token).unwrap();
     let error = refused.hello().await.unwrap_err();
     let (status, page) = coordinator.http("GET", "/", None, b"").await;
     assert!(error.is_temporary() && status == 503, "{error:?} {page}");
     assert_eq!(error.cause(), Some(Cause::TooManyConnections));
+
     for text in [error.to_string(), page] {
         let expected = format!("{TOO_MANY_CONNECTIONS} (4): raise limits.connections_max");
         assert!(text.contains(&expected), "{text}");
     }
+
     assert_eq!(coordinator.http("GET", "/healthz", None, b"").await.0, 200);
     let notices = coordinator.json("/v1/fleet").await["notices"].to_string();
     assert!(notices.contains(TOO_MANY_CONNECTIONS), "{notices}");
@@ -210,7 +216,8 @@ async fn the_number_of_connections_is_limited() {
     coordinator.stop().await;
 }
 
-/// The token contains the fingerprint of the fleet's authority, which does not change. Other tokens and unencrypted connections are refused.
+/// The token contains the fingerprint of the fleet's authority, which does not change. Other tokens
+/// and unencrypted connections are refused.
 #[tokio::test]
 async fn tokens_identify_encrypted_fleets() {
     let dir = tempfile::tempdir().unwrap();
@@ -224,6 +231,7 @@ async fn tokens_identify_encrypted_fleets() {
             shutdown,
         )
     };
+
     let say_hello = async |running: &crate::server::running::RunningCoordinator, token: Token| {
         let fleet = Fleet::at(&running.address.to_string(), &token).unwrap();
         fleet.hello().await.map(|_| ()).map_err(|e| e.to_string())
@@ -239,6 +247,7 @@ async fn tokens_identify_encrypted_fleets() {
         .await
         .unwrap();
     assert_eq!(fleet.blobs().size(digest).await, Ok(Some(6)));
+
     let other = token.clone().with_authority(Some("0".repeat(64)));
     let refused = say_hello(&running, other).await.unwrap_err();
     assert!(
@@ -251,11 +260,13 @@ async fn tokens_identify_encrypted_fleets() {
             .is_err()
     );
     shutdown.cancel();
+
     running.join().await.unwrap();
     let (running, shutdown) = start(true).await;
     assert_eq!(running.token, token);
     shutdown.cancel();
     running.join().await.unwrap();
+
     // Without encryption, the secret is the same, and the token has no fingerprint.
     let (running, shutdown) = start(false).await;
     assert_eq!(
@@ -326,10 +337,14 @@ async fn clients_try_the_next_address_after_a_closed_one() {
         matches!(error, ClientError::Unreachable { .. }),
         "{error:?}"
     );
+
     assert_eq!(error.exit_code(), 4);
     let two = [closed.clone(), "127.0.0.1:1".to_owned()];
-    let error = client::connect(&two, &coordinator.running.token).await;
-    let error = error.map(|_| ()).unwrap_err().to_string();
+    let error = client::connect(&two, &coordinator.running.token)
+        .await
+        .map(|_| ())
+        .unwrap_err()
+        .to_string();
     assert!(
         error.contains(&closed) && error.contains("; 127.0.0.1:1: "),
         "{error}"
@@ -370,6 +385,7 @@ async fn responses_and_logs_do_not_contain_the_token() {
         .unwrap();
     let token = coordinator.token();
     let mut texts = Vec::new();
+
     for path in [
         "/metrics",
         "/readyz",
@@ -382,6 +398,7 @@ async fn responses_and_logs_do_not_contain_the_token() {
         texts.push(coordinator.http("GET", path, Some(&token), b"").await.1);
         texts.push(coordinator.http("GET", path, None, b"").await.1);
     }
+
     let wrong = Token::parse(&"00".repeat(32)).unwrap();
     let unauthorized = Fleet::at(coordinator.fleet.address(), &wrong).unwrap();
     texts.push(unauthorized.hello().await.unwrap_err().to_string());
@@ -396,9 +413,11 @@ async fn responses_and_logs_do_not_contain_the_token() {
             String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap()).into_owned(),
         );
     }
+
     for text in texts {
         assert!(!text.contains(&token), "{text}");
     }
+
     drop(worker);
     coordinator.stop().await;
 }

@@ -1,6 +1,6 @@
 //! Tests of sweeps, workers and requests of clients.
 
-use bonfire_domain::command::{SweepAction, TrialAction};
+use bonfire_domain::messages::command::{SweepAction, TrialAction};
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::{Admit, ControlSweep, ControlTrial, SetAdmission};
 
@@ -20,16 +20,19 @@ async fn sweeps_run_until_all_trials_are_completed() {
         let fleet = coordinator.fleet.clone();
         tokio::spawn(async move { FakeWorker::join(&fleet, id, 2).await.finish_all().await })
     });
+
     let document = coordinator
         .wait_for("/v1/sweeps/noops", |d| d["state"] == "completed")
         .await;
     let trials = document["trials"].as_array().unwrap();
     assert_eq!(trials.len(), 5);
+
     for (number, trial) in trials.iter().enumerate() {
         assert_eq!(trial["state"], "completed", "{trial}");
         assert_eq!(trial["value"], number as f64 + 1.0, "{trial}");
         assert_eq!(trial["attempts"], 1, "{trial}");
     }
+
     assert_eq!(document["best"]["trial"], "noops/0");
     let rows = coordinator.json("/v1/sweeps").await;
     assert_eq!(
@@ -42,6 +45,7 @@ async fn sweeps_run_until_all_trials_are_completed() {
         coordinator.json("/v1/trials/noops/3/why").await["state"],
         "completed"
     );
+
     let fleet = coordinator.json("/v1/fleet").await;
     assert_eq!(
         (&fleet["leader"], fleet["workers"].as_array().unwrap().len()),
@@ -52,6 +56,7 @@ async fn sweeps_run_until_all_trials_are_completed() {
     for worker in workers {
         started += worker.await.unwrap();
     }
+
     assert_eq!(started, 5, "no trial was started twice");
 }
 
@@ -61,7 +66,7 @@ async fn repeated_submissions_return_the_same_sweep() {
     let coordinator = start(&dir).await;
     let with_suffix = Submit {
         fixed_name: false,
-        origin: bonfire_domain::origin::Origin::default(),
+        origin: bonfire_domain::model::origin::Origin::default(),
         ..noops("noops", &[0.1])
     };
     let name = coordinator.fleet.submit(with_suffix.clone()).await.unwrap();
@@ -70,6 +75,7 @@ async fn repeated_submissions_return_the_same_sweep() {
         coordinator.fleet.submit(with_suffix.clone()).await.unwrap(),
         name
     );
+
     let other = coordinator
         .fleet
         .submit(Submit {
@@ -107,6 +113,7 @@ async fn invalid_requests_have_different_exit_codes() {
         Err(2),
         "a taken name"
     );
+
     let invalid_spec = Submit {
         spec: "{}".into(),
         name: "junk".into(),
@@ -126,6 +133,7 @@ async fn invalid_requests_have_different_exit_codes() {
         Err(2),
         "an invalid name"
     );
+
     let dataset = Some(bonfire_domain::Digest::of(b"none"));
     let missing = Submit {
         name: "data".into(),
@@ -145,6 +153,7 @@ async fn invalid_requests_have_different_exit_codes() {
         code(coordinator.fleet.control_sweep(pause("none")).await),
         Err(3)
     );
+
     assert_eq!(
         code(coordinator.fleet.control_sweep(pause("noo")).await),
         Ok("noops".into()),
@@ -159,6 +168,7 @@ async fn invalid_requests_have_different_exit_codes() {
         Err(1),
         "a sweep that has not ended"
     );
+
     let stop = |trial: &str| ControlTrial {
         trial: trial.into(),
         action: TrialAction::Stop,
@@ -172,6 +182,7 @@ async fn invalid_requests_have_different_exit_codes() {
         code(coordinator.fleet.control_trial(stop("noops/77")).await),
         Err(3)
     );
+
     let admit = SetAdmission {
         worker: "nobody".into(),
         gpu: None,
@@ -179,6 +190,7 @@ async fn invalid_requests_have_different_exit_codes() {
         reason: String::new(),
     };
     assert_eq!(code(coordinator.fleet.set_admission(admit).await), Err(3));
+
     for (path, expected) in [
         ("/v1/sweeps/none", 3),
         ("/v1/trials/noops/x", 2),
@@ -190,6 +202,7 @@ async fn invalid_requests_have_different_exit_codes() {
             "{path}"
         );
     }
+
     coordinator.stop().await;
 }
 
@@ -209,6 +222,7 @@ async fn cancelling_a_sweep_stops_its_trials() {
         action: SweepAction::Cancel { save: false },
     };
     coordinator.fleet.control_sweep(cancel).await.unwrap();
+
     loop {
         match worker.receive().await {
             Some(ToWorker::Order(Order::Stop { id, save })) => {
@@ -219,6 +233,7 @@ async fn cancelling_a_sweep_stops_its_trials() {
             None => panic!("the stream ended"),
         }
     }
+
     worker
         .send_events(vec![WorkerEvent::Ended {
             id: order.id,
@@ -233,6 +248,7 @@ async fn cancelling_a_sweep_stops_its_trials() {
         action: SweepAction::Delete,
     };
     coordinator.fleet.control_sweep(delete).await.unwrap();
+
     assert_eq!(
         coordinator
             .fleet

@@ -27,6 +27,7 @@ async fn the_last_notification_is_delivered_before_the_coordinator_ends() {
         ..noops("a", &[0.5])
     };
     coordinator.fleet.submit(submit).await.unwrap();
+
     let (delivered, mut is_delivered) = oneshot::channel();
     tokio::spawn(async move {
         let (mut stream, _) = server.accept().await.unwrap();
@@ -38,6 +39,7 @@ async fn the_last_notification_is_delivered_before_the_coordinator_ends() {
         let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         stream.write_all(response).await.unwrap();
     });
+
     let token = coordinator.token();
     let cancel = coordinator.http("POST", "/v1/sweeps/a/cancel", Some(&token), b"");
     assert_eq!(cancel.await.0, 200);
@@ -55,6 +57,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     let text = format!(
         "kind: sweep\nversion: 1\nname: a\nmodel: {{ kind: noop, x: 0.5 }}\nnotify: {{ url: \"{url}\" }}\n"
     );
+
     let submit = async |request_id: u64, spec: String| {
         let sweep = Submit {
             request_id,
@@ -63,6 +66,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
         };
         coordinator.fleet.submit(sweep).await
     };
+
     let canonical = spec::check(text.as_bytes(), &[]).unwrap().canonical();
     submit(1, canonical.clone()).await.unwrap();
     let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
@@ -70,6 +74,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     let data = dir.path().join("data");
     let user = create_token(&data, "ann", Role::User, WallMs(1), None).unwrap();
     let user = Fleet::at(coordinator.fleet.address(), &user).unwrap();
+
     let send = async |method: Method, document: String| {
         let request = Request::builder()
             .method(method)
@@ -80,6 +85,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
         let body = response.unwrap().into_body().collect().await.unwrap();
         String::from_utf8(body.to_bytes().into()).unwrap()
     };
+
     let monitor = json!({ "monitor": { "notify": { "url": format!("{url}2") } } });
     let retrain = json!({ "spec": canonical });
     let deployment = json!({ "name": "d", "model": "m", "spec": monitor, "retrain": retrain });
@@ -88,6 +94,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     for shown in [&order.spec, &deployment, &trial] {
         assert!(shown.contains("***") && !shown.contains("TOP"), "{shown}");
     }
+
     assert_eq!(send(Method::PUT, deployment.clone()).await, deployment);
     let path = "/v1/deployments/d";
     let token = coordinator.token();
@@ -103,6 +110,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
         [&first["spec_digest"], &second["spec_digest"]],
         [&digest; 2]
     );
+
     let unknown = submit(3, order.spec.replace("***/", "***/0")).await;
     assert!(unknown.unwrap_err().to_string().contains("notify.url"));
     coordinator.stop().await;

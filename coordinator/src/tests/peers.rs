@@ -18,7 +18,8 @@ struct ThreeCoordinators {
 
 /// Three free ports. The port after each of them is free, too.
 ///
-/// Outgoing connections use the ports from 32768 on. One of them could take the port of a coordinator that is not running.
+/// Outgoing connections use the ports from 32768 on. One of them could take the port of a
+/// coordinator that is not running.
 fn ports() -> Vec<u16> {
     let mut listeners = Vec::new();
     let mut ports = Vec::new();
@@ -90,7 +91,7 @@ impl ThreeCoordinators {
             spec: spec.canonical(),
             dataset: None,
             fixed_name: true,
-            origin: bonfire_domain::origin::Origin::default(),
+            origin: bonfire_domain::model::origin::Origin::default(),
         };
         // Repeating a request returns the same sweep.
         let submitted = async {
@@ -109,12 +110,12 @@ impl ThreeCoordinators {
 
     async fn names(&self) -> Vec<String> {
         let rows = self.json("/v1/sweeps").await;
-        let names = rows
+        let mut names: Vec<String> = rows
             .as_array()
             .unwrap()
             .iter()
-            .map(|row| row["sweep"].as_str().unwrap().to_owned());
-        let mut names: Vec<String> = names.collect();
+            .map(|row| row["sweep"].as_str().unwrap().to_owned())
+            .collect();
         names.sort();
         names
     }

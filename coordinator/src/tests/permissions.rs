@@ -1,4 +1,5 @@
-//! Tests of the table of permissions against all routes and calls, and of the permissions of attempts.
+//! Tests of the table of permissions against all routes and calls, and of the permissions of
+//! attempts.
 
 use std::collections::BTreeSet;
 
@@ -22,22 +23,26 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('"').skip(1).step_by(2)
 }
 
-/// The texts in those lines of a source file that begin with `start`, which are the arms of a `match`.
+/// The texts in those lines of a source file that begin with `start`, which are the arms of a
+/// `match`.
 fn words_in_arms<'a>(source: &'a str, start: &str) -> BTreeSet<&'a str> {
     let arms = source.lines().filter(|line| line.trim().starts_with(start));
     let patterns = arms.filter_map(|line| line.split("=>").next());
     patterns.flat_map(quoted).collect()
 }
 
-/// Paths for all routes of the router. Two handlers take many paths; their words are read from the source.
+/// Paths for all routes of the router. Two handlers take many paths; their words are read from the
+/// source.
 fn paths() -> BTreeSet<String> {
     let router = format!("{:?}", crate::api::http::routes(None));
-    let routes = quoted(&router).filter(|route| route.starts_with('/'));
-    let routes = routes.filter(|route| *route != "/v1/{*path}" && !route.contains("fallback"));
+    let routes = quoted(&router)
+        .filter(|route| route.starts_with('/'))
+        .filter(|route| *route != "/v1/{*path}" && !route.contains("fallback"));
     let mut paths: BTreeSet<String> = routes.map(|r| r.replace(['{', '}', '*'], "")).collect();
     assert!(paths.contains("/v1/sources/dataset"), "{router}");
-    let documents = include_str!("../api/documents.rs").lines();
-    let documents = documents.filter(|line| line.trim().starts_with("[\""));
+    let documents = include_str!("../api/documents.rs")
+        .lines()
+        .filter(|line| line.trim().starts_with("[\""));
     paths.extend(documents.flat_map(|line| quoted(line).next().map(|word| format!("/v1/{word}"))));
     paths.extend(["/v1/fleet/machines", "/v1/queue/hours"].map(str::to_owned));
     let calls = [
@@ -99,12 +104,13 @@ async fn every_route_has_a_row_and_follows_it() {
         let token = create_token(&data, &name, role, WallMs(1), None).unwrap();
         (role, token.expose().to_owned())
     });
+
     let requests = requests(&coordinator).await;
     assert!(requests.contains(&("DELETE", format!("{MLFLOW}/registered-models/alias"))));
     assert!(requests.contains(&("POST", "/bonfire.v1.Control/Admit".to_owned())));
     for (method, path) in requests {
-        let group = group(&method.parse().unwrap(), &path);
-        let group = group.unwrap_or_else(|| panic!("{method} {path} needs a row in ROUTES"));
+        let group = group(&method.parse().unwrap(), &path)
+            .unwrap_or_else(|| panic!("{method} {path} needs a row in ROUTES"));
         let (status, _) = coordinator.http(method, &path, None, b"").await;
         assert_eq!(status != 401, group == Group::Public, "{method} {path}");
         for (role, token) in &tokens {
@@ -129,6 +135,7 @@ async fn every_route_has_a_row_and_follows_it() {
             }
         }
     }
+
     // MLflow's client tries newer calls, and relies on this error.
     let path = format!("{MLFLOW}/runs/newer-call");
     let (status, text) = coordinator
@@ -141,8 +148,9 @@ async fn every_route_has_a_row_and_follows_it() {
     coordinator.stop().await;
 }
 
-/// All requests with which a submitter can change something. Before you add one, make its handler check the owner, and try that in
-/// `tests/python/fleet/test_owners.py`. `~` stands for the path of MLflow's API.
+/// All requests with which a submitter can change something. Before you add one, make its handler
+/// check the owner, and try that in `tests/python/fleet/test_owners.py`. `~` stands for the path of
+/// MLflow's API.
 const OPEN_TO_SUBMITTERS: &str = "
     PUT /v1/blobs/: digest
     POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint Attach
@@ -258,6 +266,7 @@ async fn a_trial_may_log_until_its_attempt_ends() {
         );
         assert_eq!(upload().await, expected, "{folder}");
     }
+
     let alias = json!({ "name": "m", "alias": "production", "version": "1" });
     assert_eq!(
         trial.post(&call("registered-models/alias"), alias).await,
@@ -271,6 +280,7 @@ async fn a_trial_may_log_until_its_attempt_ends() {
     trial.worker.finish(&trial.order).await;
     let has_ended = |sweep: &Value| sweep["state"] != "running";
     coordinator.wait_for("/v1/sweeps/a", has_ended).await;
+
     assert_eq!(trial.post(&create, json!({})).await, 403);
     coordinator.stop().await;
 }

@@ -1,6 +1,7 @@
-//! Tests of metrics and logs. They are acknowledged when they are stored, survive a restart, and are ignored if they come from old attempts.
+//! Tests of metrics and logs. They are acknowledged when they are stored, survive a restart, and
+//! are ignored if they come from old attempts.
 
-use bonfire_domain::metric::{LogLine, Point, ReportBatch};
+use bonfire_domain::model::metric::{LogLine, Point, ReportBatch};
 use bonfire_domain::{Attempt, TrialId, WallMs};
 use bonfire_proto::client::{ReportReceiver, ReportSender};
 
@@ -72,17 +73,20 @@ async fn metrics_are_stored_once_and_those_of_old_attempts_are_ignored() {
     let trial = order.id.trial;
     let mut reports = Reports::open(&coordinator).await;
     reports.store(batch(trial, 1, 0, 1, 10)).await;
+
     reports.store(batch(trial, 1, 0, 2, 20)).await;
     reports.store(batch(trial, 1, 0, 2, 99)).await; // a repeated sequence number: ignored
     assert_eq!(values(&coordinator).await, [(10, 110.0), (20, 120.0)]);
     // The executor is killed. The next attempt continues from step 10.
-    let end = AttemptEnd::Lost(bonfire_domain::fault::LostCause::Killed);
+    let end = AttemptEnd::Lost(bonfire_domain::model::fault::LostCause::Killed);
     worker
         .send_events(vec![WorkerEvent::Ended { id: order.id, end }])
         .await;
     assert_eq!(worker.next_start().await.id.attempt, Attempt(2));
     reports.store(batch(trial, 2, 10, 1, 20)).await;
-    reports.store(batch(trial, 1, 0, 3, 30)).await; // from an old attempt: acknowledged, but ignored
+
+    // From an old attempt: acknowledged, but ignored.
+    reports.store(batch(trial, 1, 0, 3, 30)).await;
     reports.store(batch(trial, 7, 0, 1, 40)).await; // from an attempt that never started: ignored
     let expected = [(10, 110.0), (20, 220.0)];
     assert_eq!(values(&coordinator).await, expected);
@@ -94,6 +98,7 @@ async fn metrics_are_stored_once_and_those_of_old_attempts_are_ignored() {
         .map(|l| (l["attempt"].as_u64().unwrap(), l["text"].as_str().unwrap()))
         .collect();
     assert_eq!(lines, [(1, "step 10"), (1, "step 20"), (2, "step 20")]);
+
     let text = coordinator
         .http("GET", "/metrics", Some(&coordinator.token()), b"")
         .await
@@ -124,16 +129,18 @@ async fn segments_contain_the_same_metrics_as_their_journals() {
         .await
         .id
         .trial;
+
     let mut reports = Reports::open(&coordinator).await;
     let mut expected = Vec::new();
     let journals = || {
-        let names = std::fs::read_dir(dir.path().join("data/tracker")).unwrap();
-        let mut names: Vec<String> = names
+        let mut names: Vec<String> = std::fs::read_dir(dir.path().join("data/tracker"))
+            .unwrap()
             .map(|f| f.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
         names
     };
+
     let mut sequence = 0;
     // Until the first journal has become a segment and is deleted.
     while sequence < 100
@@ -146,15 +153,19 @@ async fn segments_contain_the_same_metrics_as_their_journals() {
         reports.store(batch(trial, 1, 0, sequence, sequence)).await;
         expected.push((sequence, 100.0 + sequence as f64));
     }
+
     assert_eq!(values(&coordinator).await, expected);
     coordinator.stop().await;
     let coordinator = start_with(&dir, small).await;
     assert_eq!(values(&coordinator).await, expected);
-    // At its start, a coordinator only checks segments that are in the log, where the newest one may still be missing.
+
+    // At its start, a coordinator only checks segments that are in the log, where the newest one
+    // may still be missing.
     let app = coordinator.running.app.as_ref().unwrap();
     let cluster = app.snapshot().await.unwrap();
     let segment = cluster.library().segments()[&1].digest.hex();
     coordinator.stop().await;
+
     // The error names a missing or damaged segment.
     let path = dir.path().join("data/blobs").join(&segment);
     let bytes = std::fs::read(&path).unwrap();
@@ -198,21 +209,24 @@ async fn long_lists_can_be_read_in_pieces_or_at_once() {
         .await
         .id
         .trial;
+
     let mut reports = Reports::open(&coordinator).await;
     for sequence in 1..=10 {
         let first = batch(trial, 1, 0, sequence, 0);
         let steps = (sequence - 1) * 2_500..sequence * 2_500;
-        let points = steps.flat_map(|step| {
-            ["train.loss", "valid.loss"].map(|key| Point {
-                key: key.into(),
-                step,
-                value: step as f64,
-                ..first.points[0].clone()
+        let points = steps
+            .flat_map(|step| {
+                ["train.loss", "valid.loss"].map(|key| Point {
+                    key: key.into(),
+                    step,
+                    value: step as f64,
+                    ..first.points[0].clone()
+                })
             })
-        });
-        let points = points.collect();
+            .collect();
         reports.store(ReportBatch { points, ..first }).await;
     }
+
     const PATH: &str = "/v1/trials/noops/0/metrics";
     let (entries, pieces) = read(&coordinator, PATH).await;
     assert_eq!((entries.len(), pieces), (50_000, 5));
@@ -226,6 +240,7 @@ async fn long_lists_can_be_read_in_pieces_or_at_once() {
         answer.contains("transfer-encoding: chunked"),
         "{answer:.300}"
     );
+
     assert_eq!(answer.matches("\"step\":").count(), 50_000);
     let (one, _) = read(&coordinator, &format!("{PATH}?key=valid%2Eloss")).await;
     assert_eq!(one, entries[25_000..]);
@@ -240,6 +255,7 @@ async fn long_lists_can_be_read_in_pieces_or_at_once() {
         error.to_string().contains("it has train.loss, valid.loss"),
         "{error}"
     );
+
     let (last, _) = read(&coordinator, "/v1/sweeps/noops/metrics").await;
     let metrics = serde_json::json!({ "train.loss": 24_999.0, "valid.loss": 24_999.0 });
     assert_eq!(

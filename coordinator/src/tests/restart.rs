@@ -22,6 +22,7 @@ async fn acknowledged_changes_survive_a_restart() {
     let fleet = coordinator.fleet.clone();
     let worker =
         tokio::spawn(async move { FakeWorker::join(&fleet, 1, 2).await.finish_all().await });
+
     let before = coordinator
         .wait_for("/v1/sweeps/noops", |d| d["state"] == "completed")
         .await;
@@ -38,6 +39,7 @@ async fn acknowledged_changes_survive_a_restart() {
     };
     let is_stored = tokio::time::timeout(TIMEOUT, snapshot).await.is_ok();
     assert!(is_stored, "the limit requires a snapshot");
+
     coordinator.stop().await;
     assert_eq!(worker.await.unwrap(), 40);
     let coordinator = start_with(&dir, small).await;
@@ -71,6 +73,7 @@ async fn sweeps_continue_after_a_restart() {
             d["trials"][0]["state"] == "completed"
         })
         .await;
+
     coordinator.stop().await;
     let error = worker
         .sender
@@ -80,7 +83,9 @@ async fn sweeps_continue_after_a_restart() {
         error,
         Ok(()) | Err(ClientError::Unreachable { .. })
     ));
-    // The same worker reconnects. It continues the numbers of its events, and gets its orders again.
+
+    // The same worker reconnects. It continues the numbers of its events, and gets its orders
+    // again.
     let coordinator = super::start(&dir).await;
     let mut again = FakeWorker::join(&coordinator.fleet, 1, 1).await;
     again.next = worker.next;
@@ -91,6 +96,7 @@ async fn sweeps_continue_after_a_restart() {
     assert_eq!(document["trials"].as_array().unwrap().len(), 3);
     assert_eq!(document["trials"][0]["attempts"], 1);
     coordinator.stop().await;
+
     assert_eq!(
         working.await.unwrap(),
         2,
@@ -133,6 +139,7 @@ fn write_entry(dir: &std::path::Path, entry: Vec<u8>) {
     )
     .unwrap();
     let mut proposed = false;
+
     while !outputs.is_empty() {
         let mut inputs = Vec::new();
         for output in outputs {
@@ -155,6 +162,7 @@ fn write_entry(dir: &std::path::Path, entry: Vec<u8>) {
         }
         outputs = host.step_many(inputs);
     }
+
     assert!(proposed);
 }
 

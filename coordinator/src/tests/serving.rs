@@ -104,6 +104,7 @@ async fn responses_of_servers_cannot_act_as_pages_of_the_coordinator() {
     let deployment = json!({ "name": "d", "model": "m", "spec": {} });
     let path = "/v1/deployments/d";
     assert_eq!(send(&coordinator, Method::PUT, path, deployment).await, 200);
+
     let page = |Path(kind): Path<String>| async move {
         let others = [
             ("set-cookie", "a=b"),
@@ -115,6 +116,7 @@ async fn responses_of_servers_cannot_act_as_pages_of_the_coordinator() {
     };
     let router = Router::new().route("/{*kind}", get(page));
     let replica = json!({ "address": start_server(router).await, "version": "1" });
+
     for (sent, expected) in [
         ("text/html", "application/octet-stream"),
         ("text/javascript", "application/octet-stream"),
@@ -138,5 +140,6 @@ async fn responses_of_servers_cannot_act_as_pages_of_the_coordinator() {
             assert!(!text.contains(name), "{text}");
         }
     }
+
     coordinator.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Which changes of runs and models a submitter may make. Each write passes here, and one without a rule is refused.
+//! Which changes of runs and models a submitter may make. Each write passes here, and one without a
+//! rule is refused.
 
 use bonfire_domain::view::run_id;
 use bonfire_records::{
@@ -55,7 +56,8 @@ pub(super) fn admit(
             check_file(db, who, own_run, path)?;
             None
         }
-        // The coordinator copies trials before it answers a search. The owners of datasets are in the log, so their handlers check them.
+        // The coordinator copies trials before it answers a search. The owners of datasets are in
+        // the log, so their handlers check them.
         Write::Trials { .. } | Write::Data(_) => None,
         _ => {
             return Err(forbidden(
@@ -63,10 +65,12 @@ pub(super) fn admit(
             ));
         }
     };
+
     if let Some(changed) = changed {
         // If it does not exist, the write says so.
         check(db, who, &changed)?;
     }
+
     Ok(write)
 }
 
@@ -84,8 +88,9 @@ pub(crate) fn check_file(
     ) {
         // `bonfire model register` writes these. Several names of models may give the same folder.
         (["registered", folder, ..], _) => {
-            let names = model_names(db)?.into_iter();
-            let names = names.filter(|name| run_id(name) == *folder);
+            let names = model_names(db)?
+                .into_iter()
+                .filter(|name| run_id(name) == *folder);
             names.map(Owned::Model).collect()
         }
         (_, Some(end)) => match parts[..end] {

@@ -28,7 +28,8 @@ pub(crate) const DATABASE: &str = "runs.db";
 pub(crate) const FILES: &str = "files";
 /// Maximum number of changes in the queue of the writing thread, and in one transaction.
 const WRITES_MAX: usize = 1_024;
-/// Creates a table with the index of the last log entry that the database has. Only used with several coordinators.
+/// Creates a table with the index of the last log entry that the database has. Only used with
+/// several coordinators.
 const CREATE_STORED: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
 
 type WriteReply = oneshot::Sender<Result<WriteResult, RunsError>>;
@@ -49,7 +50,8 @@ enum WriterRequest {
 #[derive(Clone)]
 pub(crate) struct Runs {
     jobs: mpsc::Sender<WriterRequest>,
-    /// This list is replaced together with the database, so that connections to the previous one are not used again.
+    /// This list is replaced together with the database, so that connections to the previous one
+    /// are not used again.
     readers: Arc<Mutex<Readers>>,
     path: PathBuf,
     /// Files of runs.
@@ -136,7 +138,8 @@ impl Runs {
         (self.stored.clone(), self.last_logged.clone())
     }
 
-    /// Index of the last log entry in the file of the database. 0 if its changes never went through a log.
+    /// Index of the last log entry in the file of the database. 0 if its changes never went through
+    /// a log.
     pub(crate) async fn last_entry(&self) -> Result<u64, RunsError> {
         self.read(|db| {
             if db.table_exists(None, "stored")? {
@@ -191,7 +194,8 @@ impl Runs {
         &self.files
     }
 
-    /// Deletes files that no run refers to, and those of interrupted uploads, if they are older than `age`.
+    /// Deletes files that no run refers to, and those of interrupted uploads, if they are older
+    /// than `age`.
     pub(crate) async fn delete_unused_files(&self, age: Duration) {
         let files = self.files.clone();
         let deleted = self.read(move |db| {
@@ -268,7 +272,8 @@ impl Runs {
     }
 }
 
-/// Copies the database in the directory `from` to the directory `to`. A coordinator may write to the database at the same time.
+/// Copies the database in the directory `from` to the directory `to`. A coordinator may write to
+/// the database at the same time.
 ///
 /// # Errors
 /// It cannot be read, or the copy cannot be written.
@@ -279,7 +284,8 @@ pub(crate) fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
     Ok(())
 }
 
-/// Opens the database in a directory that no coordinator uses, and applies those of these log entries that it lacks.
+/// Opens the database in a directory that no coordinator uses, and applies those of these log
+/// entries that it lacks.
 pub(crate) fn open_with_changes(
     dir: &Path,
     entries: &[(u64, Vec<u8>)],
@@ -320,7 +326,8 @@ pub(crate) fn used_files(db: &Connection) -> Result<BTreeSet<Digest>, RunsError>
 mod tests {
     use super::*;
 
-    /// The log may contain changes that the database does not have yet, and they refer to these files.
+    /// The log may contain changes that the database does not have yet, and they refer to these
+    /// files.
     #[tokio::test]
     async fn new_files_are_kept_when_the_database_is_opened_again() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Copies trials to the database of runs, so that MLflow clients find them. This happens when a client searches for runs.
+//! Copies trials to the database of runs, so that MLflow clients find them. This happens when a
+//! client searches for runs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ struct Copied {
     trials: HashMap<TrialId, Fingerprint>,
 }
 
-/// State, attempts, epochs and value of a trial. If these have not changed, the copy is still correct.
+/// State, attempts, epochs and value of a trial. If these have not changed, the copy is still
+/// correct.
 type Fingerprint = (TrialState, u32, u64, Option<u64>);
 
 fn fingerprint(trial: &Trial) -> Fingerprint {
@@ -60,7 +62,8 @@ impl TrialRuns {
     /// Updates the copies before runs are read.
     pub(crate) async fn update_for_reading(&self) -> Result<(), RunsError> {
         let updated = self.update(PAUSE).await;
-        // While the disk is full, runs can still be read. With several coordinators, the error may mean that this one no longer leads.
+        // While the disk is full, runs can still be read. With several coordinators, the error may
+        // mean that this one no longer leads.
         if self.is_in_group { updated } else { Ok(()) }
     }
 
@@ -73,9 +76,11 @@ impl TrialRuns {
         {
             return Ok(());
         }
+
         let Ok(cluster) = self.app.snapshot().await else {
             return Ok(()); // the coordinator stops
         };
+
         let mut changed = Vec::new();
         for sweep in cluster.sweeps() {
             for trial in sweep.trials().iter() {
@@ -89,6 +94,7 @@ impl TrialRuns {
                 }
             }
         }
+
         let count = copied.trials.len();
         copied
             .trials
@@ -101,6 +107,7 @@ impl TrialRuns {
             let sweeps = sweeps.clone();
             self.runs.write(Write::Trials { trials, sweeps }).await?;
         }
+
         let cluster = Arc::new(cluster);
         for changed in changed.chunks(TRIALS_MAX) {
             let trials = read(&self.tracker, &cluster, changed.iter().map(|(id, _)| *id)).await;
@@ -108,6 +115,7 @@ impl TrialRuns {
             self.runs.write(Write::Trials { trials, sweeps }).await?;
             copied.trials.extend(changed.iter().copied());
         }
+
         copied.updated = Some(Instant::now());
         Ok(())
     }
@@ -126,10 +134,13 @@ async fn read(
     let runs = spawn_blocking(move || {
         let mut series = series.into_iter();
         let run = |id: TrialId| {
-            let points = series.next().map(|series| Points::open([(series, None)]));
-            let points = points.and_then(Result::ok);
-            let last_values = points.iter().flat_map(Points::last_values);
-            let last_values: Vec<(String, f64)> = last_values
+            let points = series
+                .next()
+                .map(|series| Points::open([(series, None)]))
+                .and_then(Result::ok);
+            let last_values: Vec<(String, f64)> = points
+                .iter()
+                .flat_map(Points::last_values)
                 .map(|(key, value)| (key.to_owned(), value))
                 .collect();
             let sweep = cluster.sweep(id.sweep)?;
@@ -154,17 +165,20 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         ("bonfire.objective", (!objective.is_empty()).then_some(name)),
         ("bonfire.command", job_command(&sweep.spec)),
     ];
+
     let tag = |(key, value): (&str, Option<String>)| {
         Some(Pair {
             key: key.to_owned(),
             value: value?,
         })
     };
+
     if let Some(value) = value {
         // A run shows the value of the trial, which need not be the last one.
         last_values.retain(|(key, _)| key != objective);
         last_values.push((objective.clone(), value));
     }
+
     let epochs = i64::try_from(trial.epochs()).unwrap_or(i64::MAX);
     let metric = |(key, value)| Metric {
         key,
@@ -173,6 +187,7 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         step: epochs,
         ..Metric::default()
     };
+
     let parameter = |(key, value): (String, serde_json::Value)| Pair {
         key,
         value: match value {
@@ -180,6 +195,7 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
             value => value.to_string(),
         },
     };
+
     TrialRun {
         id: run_id(&label),
         experiment: match sweep.spec.tracking.experiment.as_str() {

@@ -49,7 +49,8 @@ pub async fn read_body(mut body: Incoming) -> Result<Bytes, String> {
     Ok(bytes.freeze())
 }
 
-/// The address of the worker's proxy, and the path with the secret of this trial. `None` if this process is not part of a trial.
+/// The address of the worker's proxy, and the path with the secret of this trial. `None` if this
+/// process is not part of a trial.
 pub(crate) fn worker_proxy() -> Option<(String, String)> {
     std::env::var_os("BONFIRE_METRICS")?;
     let uri = std::env::var("MLFLOW_TRACKING_URI").ok()?;
@@ -74,7 +75,8 @@ impl Api {
         }
     }
 
-    /// The coordinator as its trials reach it: through their worker, which has the token. `None` if this process is not part of a trial.
+    /// The coordinator as its trials reach it: through their worker, which has the token. `None` if
+    /// this process is not part of a trial.
     pub fn of_trial() -> Option<Api> {
         // Errors show the address of a client, but not the path with the secret.
         let (host, prefix) = worker_proxy()?;
@@ -85,7 +87,8 @@ impl Api {
         })
     }
 
-    /// Sends a request and returns the body of the response. `path` starts with a slash. Waits for a store that is away.
+    /// Sends a request and returns the body of the response. `path` starts with a slash. Waits for
+    /// a store that is away.
     ///
     /// # Errors
     /// The coordinator refuses it or cannot be reached.
@@ -216,8 +219,9 @@ fn json_request<B>(method: Method, body: B) -> Result<Request<B>, Error> {
 
 async fn successful_body(response: Response<Incoming>) -> Result<Bytes, Error> {
     let status = response.status();
-    let body = read_body(response.into_body()).await;
-    let body = body.map_err(|e| Error::failed(format!("the response was cut off: {e}")))?;
+    let body = read_body(response.into_body())
+        .await
+        .map_err(|e| Error::failed(format!("the response was cut off: {e}")))?;
     if status.is_success() {
         return Ok(body);
     }
@@ -232,8 +236,10 @@ fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T, Error> {
 /// Converts a response with an error. Its body is JSON or plain text.
 fn refusal(status: StatusCode, body: &[u8]) -> Error {
     let error = serde_json::from_slice(body).unwrap_or_else(|_| {
-        let text = std::str::from_utf8(body).ok().map(str::trim);
-        let text = text.filter(|text| !text.starts_with('<')); // not HTML
+        let text = std::str::from_utf8(body)
+            .ok()
+            .map(str::trim)
+            .filter(|text| !text.starts_with('<')); // not HTML
         ErrorBody {
             message: text.unwrap_or_default().to_owned(),
             ..ErrorBody::default()

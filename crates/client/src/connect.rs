@@ -48,7 +48,8 @@ pub trait Connection: Send + Sync {
 }
 
 impl Client {
-    /// The fleet as the job of a retraining reaches it: through its worker. `None` if this process is not part of a trial.
+    /// The fleet as the job of a retraining reaches it: through its worker. `None` if this process
+    /// is not part of a trial.
     pub fn of_job(reporter: Reporter, stop: CancellationToken) -> Option<Client> {
         let (address, secret) = api::worker_proxy()?;
         let token = Token::parse(&secret.trim_start_matches('/').repeat(2)).ok()?;
@@ -81,7 +82,8 @@ impl Client {
         }
     }
 
-    /// Creates a folder for temporary files and locks it, see [`scratch::create`]. With a data directory, the folder is on the same disk.
+    /// Creates a folder for temporary files and locks it, see [`scratch::create`]. With a data
+    /// directory, the folder is on the same disk.
     pub fn scratch(&self) -> Result<(TempDir, File), Error> {
         scratch::create(&match &self.location {
             Location::Remote { .. } => std::env::temp_dir(),

@@ -51,7 +51,8 @@ pub async fn store_source(
     stored.map(drop)
 }
 
-/// The name under which this token stores files that are called `name`. It differs if a submitter may not add to that dataset.
+/// The name under which this token stores files that are called `name`. It differs if a submitter
+/// may not add to that dataset.
 ///
 /// # Errors
 /// The fleet does not answer.
@@ -97,8 +98,8 @@ pub async fn newest_of_any_kind(
     }
 }
 
-/// Describes what has this name if the rows of files must not add a version to it: a feature view, a dataset with its own source, or one
-/// of unchanged files.
+/// Describes what has this name if the rows of files must not add a version to it: a feature view,
+/// a dataset with its own source, or one of unchanged files.
 ///
 /// # Errors
 /// The fleet does not answer.

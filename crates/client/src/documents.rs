@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use bonfire_domain::command::SweepAction;
 use bonfire_domain::dataset::{Column, DatasetManifest};
-use bonfire_domain::select::SelectError;
+use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::model::time_use::TimeUse;
 use bonfire_domain::spec::{Spec, check};
-use bonfire_domain::time_use::TimeUse;
+use bonfire_domain::view::selector::SelectError;
 use bonfire_domain::view::{
     self, AttemptDocument, CheckpointDocument, DatasetDocument, LoadingDocument, SweepDocument,
     SweepRow, TrialDocument,
@@ -236,7 +236,8 @@ impl<T: DeserializeOwned> Pieces<T> {
     /// The next entries; `None` at the end.
     ///
     /// # Errors
-    /// The fleet refuses the request, which may only show here, or the entries have an unknown form.
+    /// The fleet refuses the request, which may only show here, or the entries have an unknown
+    /// form.
     pub async fn next(&mut self) -> Result<Option<Vec<T>>, Error> {
         let piece = self.stream.next().await?;
         piece.map(|piece| read(&piece.json)).transpose()
@@ -272,7 +273,8 @@ pub async fn of_trial<T: DeserializeOwned>(
     get(fleet, &format!("{path}/{part}")).await
 }
 
-/// A metric of all trials of a sweep, reduced to the points that a plot needs. If `key` is `None`, the objective.
+/// A metric of all trials of a sweep, reduced to the points that a plot needs. If `key` is `None`,
+/// the objective.
 pub async fn curves<T: DeserializeOwned>(
     fleet: &Fleet,
     sweep: &str,
@@ -294,7 +296,8 @@ pub fn seconds(time: &str) -> Option<f64> {
 }
 
 /// # Errors
-/// Not found if there is no such trial. If its sweep has no trials yet, the error says what the sweep waits for.
+/// Not found if there is no such trial. If its sweep has no trials yet, the error says what the
+/// sweep waits for.
 pub async fn why(fleet: &Fleet, trial: &str) -> Result<WhyDocument, Error> {
     let found = of_trial::<WhyDocument>(fleet, trial, "why").await;
     if found.as_ref().is_err_and(|e| e.kind == ErrorKind::NotFound)
@@ -308,7 +311,8 @@ pub async fn why(fleet: &Fleet, trial: &str) -> Result<WhyDocument, Error> {
     found
 }
 
-/// Finds a checkpoint: `SWEEP/NUMBER@STEP`, or the latest or best one of a trial. With `best`, a sweep stands for its best trial.
+/// Finds a checkpoint: `SWEEP/NUMBER@STEP`, or the latest or best one of a trial. With `best`, a
+/// sweep stands for its best trial.
 ///
 /// # Errors
 /// Not found if there is none.
@@ -360,10 +364,12 @@ pub fn random_id() -> Result<u64, Error> {
     getrandom::u64().map_err(|e| Error::failed(format!("cannot get a random number: {e}")))
 }
 
-/// The manifest of a dataset in the fleet: of its newest version, or of the one whose digest starts with `version`.
+/// The manifest of a dataset in the fleet: of its newest version, or of the one whose digest starts
+/// with `version`.
 ///
 /// # Errors
-/// Not found if the dataset or version does not exist; invalid if it has unchanged files, and so no rows.
+/// Not found if the dataset or version does not exist; invalid if it has unchanged files, and so no
+/// rows.
 pub async fn version_manifest(
     fleet: &Fleet,
     name: &str,
@@ -403,8 +409,7 @@ pub async fn any_manifest(
             .iter()
             .find(|v| !prefix.is_empty() && v.starts_with(prefix)),
     };
-    let digest = found.and_then(|text| Digest::parse(text));
-    let digest = digest.ok_or_else(|| {
+    let digest = found.and_then(|text| Digest::parse(text)).ok_or_else(|| {
         Error::not_found(format!(
             "dataset {name} has no version {}",
             version.unwrap_or_default()

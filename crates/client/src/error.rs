@@ -91,7 +91,8 @@ impl Error {
         self
     }
 
-    /// Like [`Error::hint`], for a hint that ends with a command. [`Error::with_flags`] completes it.
+    /// Like [`Error::hint`], for a hint that ends with a command. [`Error::with_flags`] completes
+    /// it.
     #[must_use]
     pub fn hint_command(mut self, hint: impl Into<String>) -> Error {
         self.hint_needs_flags |= self.hint.is_none();
@@ -109,7 +110,8 @@ impl Error {
         self
     }
 
-    /// If a name is unknown, adds the command that lists the known names. Coordinators send only the text of that error.
+    /// If a name is unknown, adds the command that lists the known names. Coordinators send only
+    /// the text of that error.
     #[must_use]
     pub fn hint_list(self) -> Error {
         let kind = self.text.split_once(" is named ").map(|(start, _)| start);

@@ -1,7 +1,9 @@
-//! What a client does with a fleet: it connects, uploads rows and programs, submits sweeps, and follows them.
+//! What a client does with a fleet: it connects, uploads rows and programs, submits sweeps, and
+//! follows them.
 //!
-//! This crate does not print, and knows no exit codes, flags or signals. It returns results and [`Error`]s, and tells a [`Report`] what it
-//! is doing. It starts neither a coordinator nor a worker.
+//! This crate does not print, and knows no exit codes, flags or signals. It returns results and
+//! [`Error`]s, and tells a [`Report`] what it is doing. It starts neither a coordinator nor a
+//! worker.
 
 pub mod api;
 mod connect;

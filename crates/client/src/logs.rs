@@ -19,7 +19,8 @@ pub struct LogEntry {
     pub line: Option<usize>,
 }
 
-/// How far a log was read. The members of an attempt write at the same time, so each has its own position.
+/// How far a log was read. The members of an attempt write at the same time, so each has its own
+/// position.
 #[derive(Default)]
 pub struct LogReader {
     /// If set, reading begins with so many of the newest lines.
@@ -49,6 +50,7 @@ impl LogReader {
                 .path
                 .insert(trial_path(&resolve_trial(fleet, trial).await?)?),
         };
+
         let positions: Vec<_> = self
             .last_lines
             .iter()
@@ -67,13 +69,16 @@ impl LogReader {
             response => read(&response?.json)?,
         };
         self.count += lines.len();
+
         self.last_lines.extend(
             lines
                 .iter()
                 .filter_map(|entry| Some((entry.attempt, entry.line?))),
         );
+
         if let Some(count) = self.tail.take() {
-            // Times have one format, so they compare as text. Within an attempt, the numbers decide, since a clock may be set back.
+            // Times have one format, so they compare as text. Within an attempt, the numbers
+            // decide, since a clock may be set back.
             let mut latest = BTreeMap::new();
             lines.sort_by_cached_key(|entry| {
                 let time: &mut String = latest.entry(entry.attempt).or_default();
@@ -82,6 +87,7 @@ impl LogReader {
             });
             lines.drain(..lines.len().saturating_sub(count));
         }
+
         Ok(lines)
     }
 

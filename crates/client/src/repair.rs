@@ -1,6 +1,6 @@
 //! Closes, drains and resumes a worker or one of its GPUs, and says what that means for its trials.
 
-use bonfire_domain::select;
+use bonfire_domain::view::selector;
 use bonfire_domain::view::{FleetDocument, HoldDocument, UnsavedDocument, WorkerDocument};
 
 use crate::Error;
@@ -18,7 +18,8 @@ pub fn listed(fleet: &FleetDocument) -> Vec<WorkerDocument> {
     [&fleet.workers[..], &fleet.lost[..], closed].concat()
 }
 
-/// Checks that the coordinator knows closures. An earlier one would drain a whole worker instead of one GPU.
+/// Checks that the coordinator knows closures. An earlier one would drain a whole worker instead of
+/// one GPU.
 ///
 /// # Errors
 /// It is too old.
@@ -46,7 +47,8 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
     }
 }
 
-/// What the running programs of a sweep lose if it is paused. Call it before the pause. Empty if the coordinator does not answer.
+/// What the running programs of a sweep lose if it is paused. Call it before the pause. Empty if
+/// the coordinator does not answer.
 pub async fn losses_of_pause(fleet: &bonfire_proto::client::Fleet, sweep: &str) -> Vec<String> {
     const SHOWN_MAX: usize = 5;
     let document = crate::documents::get::<FleetDocument>(fleet, "/v1/fleet").await;
@@ -99,8 +101,7 @@ impl Target<'_> {
         let mut names: Vec<&str> = all.iter().map(|one| one.worker.as_str()).collect();
         names.sort_unstable();
         names.dedup();
-        let name = select::worker_name(self.worker, names.into_iter());
-        let name = name.map_err(|error| {
+        let name = selector::worker_name(self.worker, names.into_iter()).map_err(|error| {
             if error.is_wrong_request() {
                 Error::invalid(error.to_string())
             } else {
@@ -163,6 +164,6 @@ impl Target<'_> {
     }
 
     fn includes(self, device: &str) -> bool {
-        self.gpu.is_none_or(|gpu| select::names_gpu(gpu, device))
+        self.gpu.is_none_or(|gpu| selector::names_gpu(gpu, device))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-/// Receives the messages and the progress of work that is under way. Texts may quote passwords, so whoever shows them must hide those, see
-/// [`bonfire_domain::password::hide_in`].
+/// Receives the messages and the progress of work that is under way. Texts may quote passwords, so
+/// whoever shows them must hide those, see [`bonfire_domain::model::password::hide_in`].
 pub trait Report: Debug + Send + Sync {
     /// What is being done, or what has been decided.
     fn note(&self, text: &str);
@@ -14,7 +14,8 @@ pub trait Report: Debug + Send + Sync {
     /// A probable mistake, despite which the work goes on.
     fn warn(&self, text: &str);
 
-    /// Like [`Report::warn`], for what users must see even if they have asked for nothing but results.
+    /// Like [`Report::warn`], for what users must see even if they have asked for nothing but
+    /// results.
     fn alert(&self, text: &str);
 
     /// A line that a user's program has printed.

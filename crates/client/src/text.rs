@@ -34,7 +34,8 @@ fn trimmed(text: &str) -> &str {
     }
 }
 
-/// Epochs with at most two decimals. They are rounded down, so that an unfinished epoch does not look complete.
+/// Epochs with at most two decimals. They are rounded down, so that an unfinished epoch does not
+/// look complete.
 pub fn epochs(epochs: f64) -> String {
     ((100.0 * epochs).floor() / 100.0).to_string()
 }
@@ -69,9 +70,9 @@ pub fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
         _ => 0,
     };
     let number: Option<u64> = number.parse().ok().filter(|_| unit_seconds > 0);
-    let seconds = number.and_then(|number: u64| number.checked_mul(unit_seconds));
-    let seconds =
-        seconds.ok_or_else(|| format!("{text:?} is not a duration such as 90m, 12h or 7d"))?;
+    let seconds = number
+        .and_then(|number: u64| number.checked_mul(unit_seconds))
+        .ok_or_else(|| format!("{text:?} is not a duration such as 90m, 12h or 7d"))?;
     Ok(std::time::Duration::from_secs(seconds))
 }
 
@@ -91,7 +92,8 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// For example `lr=0.01 hidden[0]=64`: the last part of each path, or all of it if two would look the same.
+/// For example `lr=0.01 hidden[0]=64`: the last part of each path, or all of it if two would look
+/// the same.
 pub fn parameters(parameters: &BTreeMap<String, Value>) -> String {
     let short = |name: &str| name.rsplit('.').next().unwrap_or(name).to_owned();
     let mut uses: BTreeMap<String, u32> = BTreeMap::new();
@@ -164,7 +166,8 @@ pub fn visible(text: &str) -> String {
     out
 }
 
-/// The end of an attempt, or a log line with that end, in words for people. JSON and stored logs keep their text, since programs read it.
+/// The end of an attempt, or a log line with that end, in words for people. JSON and stored logs
+/// keep their text, since programs read it.
 pub fn attempt_end(text: &str) -> String {
     match text.strip_suffix("reached its target") {
         // A step or a member may come first.
@@ -175,7 +178,8 @@ pub fn attempt_end(text: &str) -> String {
     }
 }
 
-/// A log line for the terminal. Of control characters and escape sequences, only tabs and colours are kept.
+/// A log line for the terminal. Of control characters and escape sequences, only tabs and colours
+/// are kept.
 pub fn log_line(line: &str) -> String {
     const ESCAPE: &str = "\u{1b}[";
     let mut out = String::with_capacity(line.len());
@@ -219,7 +223,7 @@ pub fn wrap(parts: &[String], between: &str, width: usize) -> String {
 
 /// Quotes a word for a shell, if necessary.
 pub fn quoted(word: &str) -> String {
-    bonfire_domain::arguments::shell_line(&[word])
+    bonfire_domain::model::arguments::shell_line(&[word])
 }
 
 /// `1 trial`, `2 trials`.

@@ -1,11 +1,13 @@
-//! Divides the virtual shards of a step among the members of a group, by their measured speed. The result of a step does not depend on it.
+//! Divides the virtual shards of a step among the members of a group, by their measured speed. The
+//! result of a step does not depend on it.
 
 use std::cmp::Reverse;
 use std::ops::Range;
 
 use crate::tree::subtrees;
 
-/// Another division must be expected to save this share of a step, because measurements vary and a change costs time.
+/// Another division must be expected to save this share of a step, because measurements vary and a
+/// change costs time.
 const SAVING_MIN: f64 = 0.15;
 
 /// How a member has spent some steps, in seconds.
@@ -51,28 +53,38 @@ impl Division {
         self.subtrees(rank).into_iter().flatten().collect()
     }
 
-    /// A division with which steps are clearly shorter, if there is one. Each member keeps a shard, so that its speed is still measured.
+    /// A division with which steps are clearly shorter, if there is one. Each member keeps a shard,
+    /// so that its speed is still measured.
     ///
     /// - `times`: those of each member for the same steps, with this division.
-    /// - `saves_memory`: no member may have to hold more sums at a time than some member does with an even division.
+    /// - `saves_memory`: no member may have to hold more sums at a time than some member does with
+    ///   an even division.
     pub fn improved(&self, times: &[StepTimes], saves_memory: bool) -> Option<Division> {
         let shards = self.0.iter().sum::<u32>();
         let members = self.0.len();
         if times.len() != members || self.0.contains(&0) {
             return None;
         }
-        let per_shard = times.iter().zip(&self.0);
-        let per_shard: Vec<f64> = per_shard
+
+        let per_shard: Vec<f64> = times
+            .iter()
+            .zip(&self.0)
             .map(|(times, count)| (times.data + times.computing) / f64::from(*count))
             .collect();
-        // The last member to finish waits only for the exchange. That takes longer if a member sends more sums.
+
+        // The last member to finish waits only for the exchange. That takes longer if a member
+        // sends more sums.
         let exchange = times.iter().map(|times| times.waiting).reduce(f64::min)?;
         let per_sum = exchange / self.sums_sent() as f64;
         let duration = |division: &Division| {
-            let work = division.0.iter().zip(&per_shard);
-            let work = work.map(|(count, seconds)| f64::from(*count) * seconds);
+            let work = division
+                .0
+                .iter()
+                .zip(&per_shard)
+                .map(|(count, seconds)| f64::from(*count) * seconds);
             work.fold(0.0, f64::max) + per_sum * division.sums_sent() as f64
         };
+
         let even = Division::even(shards, members);
         let sums_max = even.sums_held();
         // With two shards at a time, there are fewer subtrees.
@@ -124,10 +136,14 @@ impl Division {
 mod tests {
     use super::*;
 
-    /// The counts after the members have measured their times with `before`. `per_shard`, `exchange`: in seconds.
+    /// The counts after the members have measured their times with `before`. `per_shard`,
+    /// `exchange`: in seconds.
     fn after(before: &[u32], per_shard: &[f64], exchange: f64, saves_memory: bool) -> Vec<u32> {
-        let work = before.iter().zip(per_shard);
-        let work: Vec<f64> = work.map(|(count, s)| f64::from(*count) * s).collect();
+        let work: Vec<f64> = before
+            .iter()
+            .zip(per_shard)
+            .map(|(count, s)| f64::from(*count) * s)
+            .collect();
         let longest = work.iter().copied().fold(0.0, f64::max);
         let times = work.iter().map(|computing| StepTimes {
             data: 0.0,

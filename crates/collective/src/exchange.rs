@@ -1,7 +1,8 @@
 //! Exchanges messages with several members at the same time, on one thread.
 //!
-//! A message begins with a prefix of three numbers: its tag, the number of sums, and the number of scalars in each sum. The range of
-//! virtual shards and the scalars of each sum follow, and then the f32 values of all sums. Everything is little-endian.
+//! A message begins with a prefix of three numbers: its tag, the number of sums, and the number of
+//! scalars in each sum. The range of virtual shards and the scalars of each sum follow, and then
+//! the f32 values of all sums. Everything is little-endian.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -14,18 +15,19 @@ use crate::identity::Member;
 use crate::stream::Stream;
 use crate::tree::ReduceError;
 
-/// Maximum number of sums in a message. The virtual shards of a member are one range, so they consist of at most `2 * log2(shards)`
-/// complete subtrees. With `codec: int8`, a member sends one sum for each shard, so `LOCAL_UPDATE_SHARDS_MAX` in `crates/spec` must not be
-/// higher.
+/// Maximum number of sums in a message. The virtual shards of a member are one range, so they
+/// consist of at most `2 * log2(shards)` complete subtrees. With `codec: int8`, a member sends one
+/// sum for each shard, so `LOCAL_UPDATE_SHARDS_MAX` in `crates/spec` must not be higher.
 const SUMS_MAX: u64 = 64;
 /// Maximum number of scalars in a sum.
 const SCALARS_MAX: u64 = 1 << 20;
 /// Maximum time between two checks whether the exchange was cancelled, while no data moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// If no data moves for this time and any member has disconnected, the exchange fails, even if this member needs nothing from the
-/// disconnected one: the members that it waits for may be waiting for it. This does not apply if this member only sends or only receives,
-/// because members leave after they have sent their part of a trial's last evaluation.
+/// If no data moves for this time and any member has disconnected, the exchange fails, even if this
+/// member needs nothing from the disconnected one: the members that it waits for may be waiting for
+/// it. This does not apply if this member only sends or only receives, because members leave after
+/// they have sent their part of a trial's last evaluation.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
 /// A member on the same machine usually answers sooner than a sleeping thread would wake up.
 const BUSY_WAIT_MAX: Duration = Duration::from_micros(500);
@@ -184,7 +186,8 @@ impl<'a> Incoming<'a> {
         &mut memory[self.filled..]
     }
 
-    /// Goes to the next stage if the current one is complete. Returns what is wrong with the message, if anything.
+    /// Goes to the next stage if the current one is complete. Returns what is wrong with the
+    /// message, if anything.
     fn advance(&mut self) -> Result<(), String> {
         while self.stage != Stage::Done && self.unfilled().is_empty() {
             self.filled = 0;
@@ -220,6 +223,7 @@ impl<'a> Incoming<'a> {
                 Stage::Values | Stage::Done => Stage::Done,
             };
         }
+
         Ok(())
     }
 }
@@ -246,9 +250,11 @@ pub(crate) fn exchange(
         for message in outgoing.iter_mut() {
             has_moved |= send(members, streams, message)?;
         }
+
         for message in incoming.iter_mut() {
             has_moved |= receive(members, streams, message)?;
         }
+
         let wants_write = |to: usize| streams[to].as_ref().is_some_and(Stream::wants_write);
         let unsent = outgoing
             .iter()
@@ -261,10 +267,12 @@ pub(crate) fn exchange(
         let Some(waiting_for) = receiving_from.first().or(sending_to.first()).copied() else {
             return Ok(());
         };
+
         if has_moved {
             last_progress = Instant::now();
             continue;
         }
+
         let is_local = streams[waiting_for]
             .as_ref()
             .is_some_and(Stream::uses_shared_memory);
@@ -272,9 +280,11 @@ pub(crate) fn exchange(
             std::thread::yield_now();
             continue;
         }
+
         if is_cancelled() {
             return Err(GroupError::Cancelled);
         }
+
         if is_mutual
             && last_progress.elapsed() >= DISCONNECT_GRACE
             && let Some(member) = find_disconnected(streams)
@@ -284,6 +294,7 @@ pub(crate) fn exchange(
                 source: io::ErrorKind::ConnectionAborted.into(),
             });
         }
+
         let is_unanswered = |s: &Option<Stream>| s.as_ref().is_some_and(Stream::is_unanswered);
         if last_progress.elapsed() >= DISCONNECT_GRACE
             && let Some(member) = streams.iter().position(is_unanswered)
@@ -291,12 +302,14 @@ pub(crate) fn exchange(
             let source = io::ErrorKind::TimedOut.into();
             return Err(disconnected(&members[member], source));
         }
+
         if last_progress.elapsed() >= idle_timeout {
             return Err(GroupError::Timeout {
                 address: members[waiting_for].address.clone(),
                 seconds: idle_timeout.as_secs(),
             });
         }
+
         wait(streams, &sending_to, &receiving_from);
     }
 }

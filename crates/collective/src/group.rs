@@ -21,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Sums {
     /// Values summed in f32, such as a gradient.
     pub values: Vec<f32>,
-    /// Scalars summed in f64, such as losses and numbers of samples. All sums of a step have equally many.
+    /// Scalars summed in f64, such as losses and numbers of samples. All sums of a step have
+    /// equally many.
     pub scalars: Vec<f64>,
 }
 
@@ -55,10 +56,12 @@ pub struct Group {
 }
 
 impl Group {
-    /// Connects to all members: to those with lower ranks, while those with higher ranks connect to this one.
+    /// Connects to all members: to those with lower ranks, while those with higher ranks connect to
+    /// this one.
     ///
     /// - `rank`: the rank of this member; `members[rank]` is the address of `listener`.
-    /// - `idle_timeout`: maximum time to connect to all members; in later calls, maximum time without progress.
+    /// - `idle_timeout`: maximum time to connect to all members; in later calls, maximum time
+    ///   without progress.
     /// - `is_cancelled`: all calls end with an error shortly after it returns true.
     ///
     /// # Errors
@@ -83,8 +86,9 @@ impl Group {
         )
     }
 
-    /// Like [`Group::connect`]. Calls `on_wait` again and again with the member for which it waits, and with the error if that member
-    /// cannot be reached. There is no error if the member is only busy, or if it is the one that has to connect.
+    /// Like [`Group::connect`]. Calls `on_wait` again and again with the member for which it waits,
+    /// and with the error if that member cannot be reached. There is no error if the member is only
+    /// busy, or if it is the one that has to connect.
     ///
     /// # Errors
     /// As [`Group::connect`].
@@ -109,7 +113,8 @@ impl Group {
                         return Err(GroupError::Disconnected { address, source });
                     }
                     Err(error) => {
-                        // Its machine has accepted the connection, but the member has not answered in time.
+                        // Its machine has accepted the connection, but the member has not answered
+                        // in time.
                         let is_busy = error.kind() == io::ErrorKind::WouldBlock;
                         on_wait(member, (!is_busy).then_some(&error));
                         std::thread::sleep(RETRY_INTERVAL);
@@ -118,6 +123,7 @@ impl Group {
             };
             streams[lower_rank] = Some(stream);
         }
+
         listener
             .set_nonblocking(true)
             .map_err(GroupError::Connect)?;
@@ -142,9 +148,11 @@ impl Group {
                 }
             }
         }
+
         for stream in streams.iter_mut().flatten() {
             stream.set_nonblocking().map_err(GroupError::Connect)?;
         }
+
         Ok(Group {
             rank,
             members: members.to_vec(),
@@ -156,7 +164,8 @@ impl Group {
         })
     }
 
-    /// Keeps the connections while the network is silent, for members that cannot connect again in the middle of their work.
+    /// Keeps the connections while the network is silent, for members that cannot connect again in
+    /// the middle of their work.
     ///
     /// # Errors
     /// The system refuses the options of a socket.
@@ -167,7 +176,8 @@ impl Group {
         Ok(self)
     }
 
-    /// For tests: calls `probe` with the phase and the tag in each phase of a sum. Data then goes to one member before the others.
+    /// For tests: calls `probe` with the phase and the tag in each phase of a sum. Data then goes
+    /// to one member before the others.
     pub fn set_test_probe(&mut self, probe: impl Fn(Phase, u64) + Send + 'static) {
         self.test_probe = Some(Box::new(probe));
     }
@@ -206,8 +216,10 @@ impl Group {
     pub fn all_gather(&mut self, tag: u64, values: &[f64]) -> Result<Vec<Vec<f64>>, GroupError> {
         let header = Header::single(0..1, values.to_vec()).encode(tag);
         let mut outgoing = self.to_others(&header, &[]);
-        let incoming = self.others().map(|from| Incoming::sums(from, tag, 0));
-        let mut incoming: Vec<Incoming<'_>> = incoming.collect();
+        let mut incoming: Vec<Incoming<'_>> = self
+            .others()
+            .map(|from| Incoming::sums(from, tag, 0))
+            .collect();
         self.exchange(&mut outgoing, &mut incoming)?;
         let mut all = vec![Vec::new(); self.size()];
         all[self.rank] = values.to_vec();
@@ -218,8 +230,8 @@ impl Group {
         Ok(all)
     }
 
-    /// Sends each member its slice of the sums of this one, without adding them. Returns this member's slice of the sums of all, with
-    /// their scalars.
+    /// Sends each member its slice of the sums of this one, without adding them. Returns this
+    /// member's slice of the sums of all, with their scalars.
     ///
     /// `slices`: by rank, the range of the values that each member gets.
     ///
@@ -237,6 +249,7 @@ impl Group {
             header.nodes.push(node.clone());
             header.scalars.push(sums.scalars.clone());
         }
+
         let header = header.encode(tag);
         let message = |to: usize| {
             let values = own_sums.iter().map(|(_, s)| &s.values[slices[to].clone()]);
@@ -245,16 +258,18 @@ impl Group {
         let mut outgoing: Vec<Outgoing<'_>> = self.others().map(message).collect();
         let own_slice = slices[self.rank].clone();
         let length = own_slice.len();
-        let incoming = self.others();
-        let mut incoming: Vec<Incoming<'_>> = incoming
+        let mut incoming: Vec<Incoming<'_>> = self
+            .others()
             .map(|from| Incoming::sums(from, tag, length))
             .collect();
         self.exchange(&mut outgoing, &mut incoming)?;
+
         drop(outgoing);
         let mut all = own_sums;
         for (_, sums) in &mut all {
             sums.values = sums.values[own_slice.clone()].to_vec();
         }
+
         for message in incoming {
             let (header, values) = message.finish();
             let sums = header.nodes.into_iter().zip(header.scalars).enumerate();
@@ -263,10 +278,12 @@ impl Group {
                 (node, Sums { values, scalars })
             }));
         }
+
         Ok(all)
     }
 
-    /// Joins the values of all members in the order of their ranks, on all members. `lengths`: how many each has.
+    /// Joins the values of all members in the order of their ranks, on all members. `lengths`: how
+    /// many each has.
     ///
     /// # Errors
     /// As [`Group::all_reduce_shards`].

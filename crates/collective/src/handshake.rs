@@ -1,4 +1,5 @@
-//! Opens the connections between members. Both sides check that the other one belongs to the same group.
+//! Opens the connections between members. Both sides check that the other one belongs to the same
+//! group.
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -67,7 +68,8 @@ pub(crate) fn accept(
     Ok((other_rank, stream))
 }
 
-/// Sends the location of shared memory if the other side may be on this machine, and zeros otherwise. Uses it if the other side agrees.
+/// Sends the location of shared memory if the other side may be on this machine, and zeros
+/// otherwise. Uses it if the other side agrees.
 fn offer_memory(stream: &mut Stream) -> io::Result<()> {
     let created = stream.is_local().then(SharedMemory::create);
     let (memory, location) = created.and_then(Result::ok).unzip();
@@ -98,7 +100,8 @@ fn accept_memory(stream: &mut Stream) -> io::Result<()> {
     Ok(())
 }
 
-/// The first message on a connection: the key of the receiver, the rank and the key of the sender, and the hash of the member list.
+/// The first message on a connection: the key of the receiver, the rank and the key of the sender,
+/// and the hash of the member list.
 fn hello(to: &str, rank: usize, from: &str, members: &[Member]) -> String {
     format!("{to}{rank:08x}{from}{}", group_id(members))
 }

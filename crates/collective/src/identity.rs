@@ -1,4 +1,5 @@
-//! How members identify each other: by random keys, or by certificates if the connections are encrypted.
+//! How members identify each other: by random keys, or by certificates if the connections are
+//! encrypted.
 
 use std::fmt;
 use std::io;
@@ -18,7 +19,8 @@ const NAME: &str = "member.bonfire.internal";
 pub struct Member {
     /// `HOST:PORT`
     pub address: String,
-    /// 64 hexadecimal digits: the fingerprint of its certificate or, without encryption, random ones.
+    /// 64 hexadecimal digits: the fingerprint of its certificate or, without encryption, random
+    /// ones.
     pub key: String,
 }
 
@@ -91,7 +93,8 @@ impl Identity {
         ClientConnection::new(Arc::new(config), name).map(Some)
     }
 
-    /// The TLS state for accepting a connection from one of these members; `None` without encryption.
+    /// The TLS state for accepting a connection from one of these members; `None` without
+    /// encryption.
     pub(crate) fn tls_server(&self, members: &[Member]) -> Result<Option<ServerConnection>, Error> {
         let Some((certificate, private_key)) = &self.certificate else {
             return Ok(None);

@@ -1,8 +1,9 @@
-//! Adds gradients of several workers. The order of additions does not depend on who has computed what, so a training step gives
-//! bit-identical results for any number of workers.
+//! Adds gradients of several workers. The order of additions does not depend on who has computed
+//! what, so a training step gives bit-identical results for any number of workers.
 //!
-//! [`Tree`] defines the order, and [`Group`] exchanges the data. Each worker first adds its own gradients. Then the vector is divided into
-//! slices, and one worker for each slice sums it over all workers and sends the result to them.
+//! [`Tree`] defines the order, and [`Group`] exchanges the data. Each worker first adds its own
+//! gradients. Then the vector is divided into slices, and one worker for each slice sums it over
+//! all workers and sends the result to them.
 
 mod division;
 mod exchange;

@@ -1,6 +1,7 @@
 //! The file with which a worker lets a user's program take its place in a group.
 //!
-//! Programs are built with other versions than their workers, so a line never changes its meaning, and readers skip unknown lines.
+//! Programs are built with other versions than their workers, so a line never changes its meaning,
+//! and readers skip unknown lines.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,9 @@
-//! Carries the data between two members on one machine through shared memory: a ring buffer for each direction.
+//! Carries the data between two members on one machine through shared memory: a ring buffer for
+//! each direction.
 //!
-//! The memory is an anonymous file, so nothing is left behind. The other member opens it through `/proc`, which works only for the same
-//! user and the same process namespace. The TCP connection stays: it wakes a member that waits, and shows when the other one has ended.
+//! The memory is an anonymous file, so nothing is left behind. The other member opens it through
+//! `/proc`, which works only for the same user and the same process namespace. The TCP connection
+//! stays: it wakes a member that waits, and shows when the other one has ended.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -14,14 +16,16 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 
 /// Size of a ring. It is small enough to stay in the processor's cache.
 const RING_BYTES: usize = 1 << 20;
-/// Maximum number of bytes that are copied before the other side is told, so that both sides copy at the same time.
+/// Maximum number of bytes that are copied before the other side is told, so that both sides copy
+/// at the same time.
 const COPY_BYTES_MAX: usize = RING_BYTES / 4;
 /// The counters are in front of the rings, each in a cache line of its own.
 const HEADER_BYTES: usize = 4_096;
 const CACHE_LINE_BYTES: usize = 128;
 const FILE_BYTES: usize = HEADER_BYTES + 2 * RING_BYTES;
 
-/// Where the other member finds the memory: a process id, a file descriptor, and a random number in the name of the file.
+/// Where the other member finds the memory: a process id, a file descriptor, and a random number in
+/// the name of the file.
 pub(crate) type Location = [u64; 3];
 
 /// Each side has these counters.
@@ -90,7 +94,8 @@ impl SharedMemory {
         for part in parts {
             let length = part.len().min(space.min(COPY_BYTES_MAX) - count);
             let (to, fits) = self.position(self.side, start + count as u64, length);
-            // SAFETY: these bytes are inside the ring, and the other side reads them only after the counter has changed.
+            // SAFETY: these bytes are inside the ring, and the other side reads them only after the
+            // counter has changed.
             unsafe { to.copy_from_nonoverlapping(part.as_ptr(), fits) };
             count += fits;
             if fits < part.len() {
@@ -108,7 +113,8 @@ impl SharedMemory {
         let other = 1 - self.side;
         let length = buffer.len().min(self.filled(other)).min(COPY_BYTES_MAX);
         let (from, count) = self.position(other, read.load(SeqCst), length);
-        // SAFETY: these bytes are inside the ring, and the other side overwrites them only after the counter has changed.
+        // SAFETY: these bytes are inside the ring, and the other side overwrites them only after
+        // the counter has changed.
         unsafe { from.copy_to_nonoverlapping(buffer.as_mut_ptr(), count) };
         read.fetch_add(count as u64, SeqCst);
         count
@@ -122,7 +128,8 @@ impl SharedMemory {
         self.filled(1 - self.side) > 0
     }
 
-    /// Asks to be woken after the other side's next read or write. The caller must then check again whether it has to wait.
+    /// Asks to be woken after the other side's next read or write. The caller must then check again
+    /// whether it has to wait.
     pub fn ask_to_be_woken(&self) {
         self.counter(self.side, Counter::IsWaiting).store(1, SeqCst);
     }
@@ -140,7 +147,8 @@ impl SharedMemory {
         (written.wrapping_sub(read) as usize).min(RING_BYTES)
     }
 
-    /// The address of byte number `number` that `side` sends, and how many of `length` bytes fit before the end of its ring.
+    /// The address of byte number `number` that `side` sends, and how many of `length` bytes fit
+    /// before the end of its ring.
     fn position(&self, side: usize, number: u64, length: usize) -> (*mut u8, usize) {
         let offset = (number % RING_BYTES as u64) as usize;
         let ring = HEADER_BYTES + side * RING_BYTES;
@@ -151,7 +159,8 @@ impl SharedMemory {
     #[allow(unsafe_code)]
     fn counter(&self, side: usize, counter: Counter) -> &AtomicU64 {
         let offset = (2 * counter as usize + side) * CACHE_LINE_BYTES;
-        // SAFETY: the address is aligned and inside the header, which both sides use only through atomics.
+        // SAFETY: the address is aligned and inside the header, which both sides use only through
+        // atomics.
         unsafe { AtomicU64::from_ptr(self.map.as_mut_ptr().add(offset).cast()) }
     }
 }

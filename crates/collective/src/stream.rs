@@ -1,4 +1,5 @@
-//! A connection to another member, with or without encryption, or through shared memory. It blocks until [`Stream::set_nonblocking`] is called.
+//! A connection to another member, with or without encryption, or through shared memory. It blocks
+//! until [`Stream::set_nonblocking`] is called.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -11,20 +12,22 @@ use rustls::Connection;
 use crate::shared_memory::SharedMemory;
 use crate::silence;
 
-/// Maximum size of data that is encrypted but not sent yet. It is small, so that the network carries one piece of a message while the
-/// processor encrypts the next piece.
+/// Maximum size of data that is encrypted but not sent yet. It is small, so that the network
+/// carries one piece of a message while the processor encrypts the next piece.
 const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct Stream {
     tcp: TcpStream,
     tls: Option<Box<Connection>>,
-    /// If it is set, all data goes through it, and `tcp` only carries single bytes that wake the other side.
+    /// If it is set, all data goes through it, and `tcp` only carries single bytes that wake the
+    /// other side.
     memory: Option<SharedMemory>,
     outlasts_outages: bool,
 }
 
 impl Stream {
-    /// Does the TLS handshake, if connections are encrypted. Reads and writes block for at most `timeout`.
+    /// Does the TLS handshake, if connections are encrypted. Reads and writes block for at most
+    /// `timeout`.
     ///
     /// # Errors
     /// The other side has another identity than expected, or the connection is lost.
@@ -80,7 +83,8 @@ impl Stream {
         self.memory.is_some()
     }
 
-    /// The events of the socket to wait for, before more can be sent or received. `None` if there is no need to wait.
+    /// The events of the socket to wait for, before more can be sent or received. `None` if there
+    /// is no need to wait.
     pub fn events(&self, sends: bool, receives: bool) -> Option<PollFlags> {
         let mut flags = PollFlags::empty();
         let Some(memory) = self.memory.as_ref().filter(|_| sends || receives) else {
@@ -101,7 +105,8 @@ impl Stream {
     ) -> io::Result<usize> {
         let mut count = copy(memory);
         if count == 0 {
-            // Discards the bytes that have woken this side. The other side may have sent its last data just before it ended.
+            // Discards the bytes that have woken this side. The other side may have sent its last
+            // data just before it ended.
             let woken = tcp.read(&mut [0; 64]);
             count = copy(memory);
             match woken {
@@ -166,7 +171,8 @@ impl Stream {
     /// Reads received data into `buffer`, and returns the number of bytes.
     ///
     /// # Errors
-    /// As [`Stream::send`]; [`io::ErrorKind::UnexpectedEof`] if the other side has closed the connection.
+    /// As [`Stream::send`]; [`io::ErrorKind::UnexpectedEof`] if the other side has closed the
+    /// connection.
     pub fn receive(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(memory) = &mut self.memory {
             return Stream::through_memory(&mut self.tcp, memory, |memory| memory.read(buffer));

@@ -1,4 +1,5 @@
-//! The additions of a sum along the tree as a list of instructions, which can be applied to one block of values after the other.
+//! The additions of a sum along the tree as a list of instructions, which can be applied to one
+//! block of values after the other.
 
 use std::ops::{AddAssign, Range};
 
@@ -31,7 +32,8 @@ impl Part for SumPlan {
 }
 
 impl SumPlan {
-    /// Plans the sum of parts, each of which covers a complete subtree of the tree over `shards`. `None` without parts.
+    /// Plans the sum of parts, each of which covers a complete subtree of the tree over `shards`.
+    /// `None` without parts.
     ///
     /// # Errors
     /// [`ReduceError`]: a part does not cover a subtree, or parts overlap.
@@ -46,8 +48,9 @@ impl SumPlan {
 
     /// Writes the sum of all parts to `total`.
     ///
-    /// `part(number, range, total, out)` appends the values of a part in `range` to `out`. A part may be stored in `total` itself, because
-    /// a block is overwritten only after all its parts were read.
+    /// `part(number, range, total, out)` appends the values of a part in `range` to `out`. A part
+    /// may be stored in `total` itself, because a block is overwritten only after all its parts
+    /// were read.
     pub fn run<N: Copy + Default + AddAssign>(
         &self,
         total: &mut [N],
@@ -85,7 +88,8 @@ impl SumPlan {
     }
 }
 
-/// Sums one slice over all members. Returns the sums of the scalars; `None` if no member has any sum.
+/// Sums one slice over all members. Returns the sums of the scalars; `None` if no member has any
+/// sum.
 ///
 /// - `own`: the header of this member's sums.
 /// - `total`: the slice of this member's first sum. Overwritten with the result.
@@ -109,15 +113,18 @@ pub(crate) fn sum_slice(
         let sums = 0..header.nodes.len();
         parts.extend(sums.map(|i| &values[i * length..(i + 1) * length]));
     }
+
     let scalar_count = scalars.first().map_or(0, |scalars| scalars.len());
     if let Some(other) = scalars.iter().find(|other| other.len() != scalar_count) {
         let left = scalar_count;
         let right = other.len();
         return Err(crate::ReduceError::Length { left, right }.into());
     }
+
     let Some(plan) = SumPlan::new(shards, &nodes)? else {
         return Ok(None);
     };
+
     let parts_in_total = usize::from(!own.nodes.is_empty());
     plan.run(total, |number, range, total, out| {
         let part = if number < parts_in_total {
@@ -127,6 +134,7 @@ pub(crate) fn sum_slice(
         };
         out.extend_from_slice(&part[range]);
     });
+
     let mut scalar_sums = vec![0.0; scalar_count];
     plan.run(&mut scalar_sums, |number, range, _, out| {
         out.extend_from_slice(&scalars[number][range]);

@@ -1,8 +1,8 @@
 //! A fixed binary tree over the ids of virtual shards, which defines the order of additions.
 //!
-//! `sum(lo..hi) = sum(lo..mid) + sum(mid..hi)` with `mid = lo + (hi - lo) / 2`. A shard without samples is left out. Adding
-//! zeros for it could change bits, because `-0 + 0 = 0`. Any worker can compute the sum of a complete subtree and send it as one part; the
-//! result is bit-identical.
+//! `sum(lo..hi) = sum(lo..mid) + sum(mid..hi)` with `mid = lo + (hi - lo) / 2`. A shard without
+//! samples is left out. Adding zeros for it could change bits, because `-0 + 0 = 0`. Any worker can
+//! compute the sum of a complete subtree and send it as one part; the result is bit-identical.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -44,12 +44,14 @@ pub enum ReduceError {
     Length { left: usize, right: usize },
 }
 
-/// Adds the parts of `shards` virtual shards, which may come in any order. Complete subtrees are summed at once, so parts in ascending
-/// order need memory for only `log2(shards)` of them, if shards without samples are reported with [`Tree::add_empty`].
+/// Adds the parts of `shards` virtual shards, which may come in any order. Complete subtrees are
+/// summed at once, so parts in ascending order need memory for only `log2(shards)` of them, if
+/// shards without samples are reported with [`Tree::add_empty`].
 #[derive(Debug)]
 pub struct Tree<P> {
     shards: u32,
-    /// The sums of complete subtrees whose sibling is not complete yet, by (start, end). `None` if a subtree has no samples.
+    /// The sums of complete subtrees whose sibling is not complete yet, by (start, end). `None` if
+    /// a subtree has no samples.
     nodes: BTreeMap<(u32, u32), Option<P>>,
 }
 
@@ -83,13 +85,14 @@ impl<P: Part> Tree<P> {
     /// Adds the sum of a complete subtree, as returned by [`Tree::into_nodes`].
     ///
     /// # Errors
-    /// [`ReduceError::NoSuchNode`], [`ReduceError::Overlap`] or [`ReduceError::Length`]; the tree cannot be used afterwards.
+    /// [`ReduceError::NoSuchNode`], [`ReduceError::Overlap`] or [`ReduceError::Length`]; the tree
+    /// cannot be used afterwards.
     pub fn add_node(&mut self, node: Range<u32>, part: P) -> Result<(), ReduceError> {
         self.insert(node, Some(part))
     }
 
-    /// The part to which that of `shard` would be added first, if it is there. A caller that adds to it in place needs no memory for the
-    /// second part; it must then call [`Tree::add_empty`].
+    /// The part to which that of `shard` would be added first, if it is there. A caller that adds
+    /// to it in place needs no memory for the second part; it must then call [`Tree::add_empty`].
     pub fn left_sibling(&mut self, shard: u32) -> Option<&mut P> {
         let start = shard.checked_sub(1)?;
         let end = shard.checked_add(1)?;
@@ -181,7 +184,8 @@ pub fn subtrees(node: Range<u32>, shards: &Range<u32>) -> Vec<Range<u32>> {
     halves.map(|half| subtrees(half, shards)).concat()
 }
 
-/// For each shard of a subtree with `shards` shards, the number of larger subtrees that end with it.
+/// For each shard of a subtree with `shards` shards, the number of larger subtrees that end with
+/// it.
 /// A sum from left to right makes so many additions after that shard.
 pub fn additions_after_shards(shards: u32) -> Vec<usize> {
     if shards <= 1 {
@@ -222,7 +226,8 @@ fn ancestors(shards: u32, node: &Range<u32>) -> Result<Vec<(u32, u32)>, ReduceEr
 
 /// For tests: adds the flat gradients of virtual shards along the tree.
 ///
-/// - `parts[i]`: (virtual shard, flat gradient of shape `[parameters]`), in any order. Shards without samples are left out.
+/// - `parts[i]`: (virtual shard, flat gradient of shape `[parameters]`), in any order. Shards
+///   without samples are left out.
 /// - `shards`: the number of virtual shards in the step.
 /// - Returns shape `[parameters]`; empty if there are no parts.
 ///
@@ -295,7 +300,8 @@ mod tests {
         check(4, &[], "");
     }
 
-    /// Members send each node separately, so there must be few, even if a small batch leaves most shards empty.
+    /// Members send each node separately, so there must be few, even if a small batch leaves most
+    /// shards empty.
     #[test]
     fn empty_shards_complete_their_subtrees() {
         let mut tree = Tree::new(16).unwrap();
@@ -305,8 +311,8 @@ mod tests {
                 _ => tree.add_empty(shard).unwrap(),
             }
         }
-        let expected = [(0..8, "(1+(4+7))"), (8..12, "10")];
-        let expected = expected.map(|(node, sum)| (node, sum.to_owned()));
+        let expected =
+            [(0..8, "(1+(4+7))"), (8..12, "10")].map(|(node, sum)| (node, sum.to_owned()));
         assert_eq!(tree.into_nodes(), expected);
         let mut empty: Tree<String> = Tree::new(2).unwrap();
         empty.add_empty(1).unwrap();
@@ -346,7 +352,8 @@ mod tests {
         );
     }
 
-    /// For each shard: its gradient or none, the member that computes it, and its position in the order of arrival.
+    /// For each shard: its gradient or none, the member that computes it, and its position in the
+    /// order of arrival.
     fn steps() -> impl Strategy<Value = (Vec<Option<[f32; 3]>>, Vec<usize>, Vec<u64>)> {
         (1usize..24).prop_flat_map(|shards| {
             let value = proptest::option::weighted(0.8, proptest::array::uniform3(-1e6f32..1e6));

@@ -24,7 +24,8 @@ enum Transport {
     Memory,
 }
 
-/// Connects a group of `size` members, and runs `member` with each rank on its own thread. Returns the results by rank.
+/// Connects a group of `size` members, and runs `member` with each rank on its own thread. Returns
+/// the results by rank.
 fn run_group<T: Send + 'static>(
     size: usize,
     transport: Transport,
@@ -50,28 +51,37 @@ fn run_group_with_addresses<T: Send + 'static>(
             (TcpListener::bind(address).unwrap(), identity)
         })
         .collect();
-    let members = endpoints.iter().map(|(listener, identity)| Member {
-        address: listener.local_addr().unwrap().to_string(),
-        key: identity.key().to_owned(),
-    });
-    let members: Arc<[Member]> = members.collect();
-    let addresses = members.iter().map(|member| member.address.clone());
-    let addresses = addresses.collect();
-    let member = Arc::new(member);
-    let threads = endpoints.into_iter().enumerate().map(|(rank, endpoint)| {
-        let members = Arc::clone(&members);
-        let member = Arc::clone(&member);
-        thread::spawn(move || {
-            let (listener, identity) = endpoint;
-            let never = Box::new(|| false);
-            let group = Group::connect(rank, &members, &identity, &listener, IDLE_TIMEOUT, never);
-            let group = group.unwrap();
-            let local = usize::from(transport == Transport::Memory) * (size - 1);
-            assert_eq!(group.local_members(), local);
-            member(rank, group)
+    let members: Arc<[Member]> = endpoints
+        .iter()
+        .map(|(listener, identity)| Member {
+            address: listener.local_addr().unwrap().to_string(),
+            key: identity.key().to_owned(),
         })
-    });
-    let threads: Vec<_> = threads.collect();
+        .collect();
+    let addresses = members
+        .iter()
+        .map(|member| member.address.clone())
+        .collect();
+
+    let member = Arc::new(member);
+    let threads: Vec<_> = endpoints
+        .into_iter()
+        .enumerate()
+        .map(|(rank, endpoint)| {
+            let members = Arc::clone(&members);
+            let member = Arc::clone(&member);
+            thread::spawn(move || {
+                let (listener, identity) = endpoint;
+                let never = Box::new(|| false);
+                let group =
+                    Group::connect(rank, &members, &identity, &listener, IDLE_TIMEOUT, never)
+                        .unwrap();
+                let local = usize::from(transport == Transport::Memory) * (size - 1);
+                assert_eq!(group.local_members(), local);
+                member(rank, group)
+            })
+        })
+        .collect();
     let results = threads.into_iter().map(|t| t.join().unwrap()).collect();
     (results, addresses)
 }
@@ -108,7 +118,8 @@ fn check(size: usize, transport: Transport, shards: u32, length: usize) {
             length,
         );
         let sum = group.all_reduce_shards(7, shards, length, own);
-        // Keeps the member connected until all have the sum. A slow exchange fails if any member disconnects.
+        // Keeps the member connected until all have the sum. A slow exchange fails if any member
+        // disconnects.
         (sum.unwrap().unwrap(), group)
     });
     for (sum, _) in sums {
@@ -139,7 +150,8 @@ fn shared_memory_gives_the_same_bits() {
     check(5, Transport::Memory, 7, 3_000_003);
 }
 
-/// Member 0 reads its second chunk only after member 1 has got the first one. Member 1 has its values in main memory.
+/// Member 0 reads its second chunk only after member 1 has got the first one. Member 1 has its
+/// values in main memory.
 #[test]
 fn chunks_are_exchanged_while_later_ones_are_read() {
     const LENGTH: usize = 2_500_000;
@@ -210,12 +222,14 @@ fn all_collective_operations_give_the_expected_results() {
             // Keeps the member connected, because another one may still be at an earlier operation.
             (sum, copied, all, sums, gathered, group)
         });
+
         for (rank, (sum, copied, all, sums, gathered, _)) in results.into_iter().enumerate() {
             assert_eq!(sum, vec![6.0; 40_000]);
             assert_eq!(copied, vec![1.0; 5]);
             assert_eq!(all, [vec![], vec![0.5], vec![0.5; 2]]);
-            let expected = [0..1, 1..3, 3..5].into_iter();
-            let expected = expected.flat_map(|shards| subtree_sums(shards, 5, 9));
+            let expected = [0..1, 1..3, 3..5]
+                .into_iter()
+                .flat_map(|shards| subtree_sums(shards, 5, 9));
             assert_eq!(sums, expected.collect::<Vec<_>>());
             let on_first = [1.0, 1.0, 2.0, 2.0, 2.0];
             assert_eq!(gathered, if rank == 0 { &on_first[..] } else { &[] });
@@ -249,8 +263,8 @@ fn errors_name_the_member() {
     }
 }
 
-/// Member 1 sends everything that member 0 needs, and disconnects. Member 0 then waits only for member 2, which may be waiting for member
-/// 1.
+/// Member 1 sends everything that member 0 needs, and disconnects. Member 0 then waits only for
+/// member 2, which may be waiting for member 1.
 #[test]
 fn an_exchange_fails_if_any_member_disconnects() {
     for transport in [Transport::Tcp, Transport::Memory] {
@@ -279,7 +293,8 @@ fn an_exchange_fails_if_any_member_disconnects() {
     }
 }
 
-/// After the last evaluation of a trial, a fast member leaves long before a slow one has sent its values.
+/// After the last evaluation of a trial, a fast member leaves long before a slow one has sent its
+/// values.
 #[test]
 fn a_member_may_leave_once_it_has_sent_its_values() {
     for transport in [Transport::Tcp, Transport::Memory] {
@@ -341,6 +356,7 @@ fn a_member_says_whom_it_waits_for() {
             .clone(),
             key: identity.key().to_owned(),
         });
+
         let has_reported = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_reported);
         let mut reports = Vec::new();
@@ -357,6 +373,7 @@ fn a_member_says_whom_it_waits_for() {
             },
         );
         assert!(matches!(group.err(), Some(GroupError::Cancelled)));
+
         assert_eq!(reports, [(closed, expected)]);
         drop(other);
     }

@@ -10,13 +10,15 @@ const APPLIED_BYTES_MAX: u64 = 4 << 20;
 pub struct HostConfig {
     /// Id of this node, at least 1. A node that has lost its disk must get a new one.
     pub node: u64,
-    /// Ids of all voters, including this node. Only used until there is a snapshot, which contains them.
+    /// Ids of all voters, including this node. Only used until there is a snapshot, which contains
+    /// them.
     pub voters: Vec<u64>,
     /// Seed of the election timeouts, which are the only random values.
     pub seed: u64,
     /// A snapshot is taken after entries of this total size.
     pub snapshot_log_bytes: u64,
-    /// Entries of this total size are kept in memory after a snapshot, for followers that are slightly behind.
+    /// Entries of this total size are kept in memory after a snapshot, for followers that are
+    /// slightly behind.
     pub kept_log_bytes: u64,
     /// A follower starts an election after this many to twice as many ticks without a message.
     pub election_ticks: u32,
@@ -81,7 +83,8 @@ impl HostConfig {
         problem.map_or(Ok(()), |problem| Err(OpenError::Config(problem)))
     }
 
-    /// The settings for the raft crate. [`crate::timeouts`] replaces the election timeouts that it chooses.
+    /// The settings for the raft crate. [`crate::timeouts`] replaces the election timeouts that it
+    /// chooses.
     pub(crate) fn raft(&self, applied: u64) -> raft::Config {
         raft::Config {
             id: self.node,

@@ -2,12 +2,14 @@
 //!
 //! On disk, numbers are little-endian.
 //!
-//! Record payload, format 1: `u16` format, `u32` number of sections; each section is `u64` term, `u64` vote, `u64` commit, `u8` (1 if a
-//! snapshot replaced the log before the entries of this section, then `u64` index, `u64` term), `u32` number of entries; each entry is
-//! `u64` index, `u64` term, `u8` kind (0), `u32` length, bytes.
+//! Record payload, format 1: `u16` format, `u32` number of sections; each section is `u64` term,
+//! `u64` vote, `u64` commit, `u8` (1 if a snapshot replaced the log before the entries of this
+//! section, then `u64` index, `u64` term), `u32` number of entries; each entry is `u64` index,
+//! `u64` term, `u8` kind (0), `u32` length, bytes.
 //!
-//! Snapshot file, format 1: magic, `u16` format, `u16` zero, `u32` CRC32C of all that follows, `u64` index, `u64` term, `u32` number of
-//! voters and their `u64` ids, the same for learners, `u64` length, and the encoded state machine.
+//! Snapshot file, format 1: magic, `u16` format, `u16` zero, `u32` CRC32C of all that follows,
+//! `u64` index, `u64` term, `u32` number of voters and their `u64` ids, the same for learners,
+//! `u64` length, and the encoded state machine.
 
 use bytes::{Buf, TryGetError};
 use protobuf::Message as _;
@@ -56,7 +58,8 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_HEADER_BYTES + entry.data.len()
 }
 
-/// Appends the payload of a record to `out`. Sections must be in the order in which they were created.
+/// Appends the payload of a record to `out`. Sections must be in the order in which they were
+/// created.
 pub(crate) fn record<'a>(
     sections: impl ExactSizeIterator<Item = SectionRef<'a>>,
     out: &mut Vec<u8>,
@@ -120,6 +123,7 @@ fn decode_section(reader: &mut &[u8]) -> Result<Section, DecodeError> {
         commit: reader.try_get_u64_le()?,
         ..HardState::default()
     };
+
     let reset = match reader.try_get_u8()? {
         0 => None,
         1 => Some((reader.try_get_u64_le()?, reader.try_get_u64_le()?)),
@@ -127,6 +131,7 @@ fn decode_section(reader: &mut &[u8]) -> Result<Section, DecodeError> {
     };
     let count = reader.try_get_u32_le()?;
     let mut entries = Vec::new();
+
     for _ in 0..count {
         let index = reader.try_get_u64_le()?;
         let term = reader.try_get_u64_le()?;
@@ -142,6 +147,7 @@ fn decode_section(reader: &mut &[u8]) -> Result<Section, DecodeError> {
             ..Entry::default()
         });
     }
+
     Ok(Section {
         hard_state,
         reset,
@@ -177,6 +183,7 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
     if take(&mut reader, 8)? != SNAPSHOT_MAGIC {
         return Err(DecodeError::Malformed("not a snapshot file"));
     }
+
     let format = reader.try_get_u16_le()?;
     if format != SNAPSHOT_FORMAT {
         return Err(DecodeError::Format {
@@ -184,11 +191,13 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
             supported: SNAPSHOT_FORMAT,
         });
     }
+
     reader.try_get_u16_le()?;
     let crc = reader.try_get_u32_le()?;
     if crc32c::crc32c(reader) != crc {
         return Err(DecodeError::Malformed("the checksum does not match"));
     }
+
     let index = reader.try_get_u64_le()?;
     let term = reader.try_get_u64_le()?;
     let mut conf_state = ConfState::default();
@@ -197,12 +206,14 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
             ids.push(reader.try_get_u64_le()?);
         }
     }
+
     let length = usize::try_from(reader.try_get_u64_le()?)
         .map_err(|_| DecodeError::Malformed("invalid length"))?;
     let data = take(&mut reader, length)?.to_vec();
     if reader.has_remaining() {
         return Err(DecodeError::Malformed("unexpected bytes at the end"));
     }
+
     let mut snapshot = Snapshot {
         data: data.into(),
         ..Snapshot::default()

@@ -20,17 +20,20 @@ impl fmt::Debug for Capture {
 pub enum Input {
     /// One unit of time has passed. Election timeouts and heartbeats are counted in ticks.
     Tick,
-    /// A command to replicate. `tag` is returned in [`Output::Applied`] or [`Output::Refused`]. It is not stored, and must be unique among
-    /// open proposals.
+    /// A command to replicate. `tag` is returned in [`Output::Applied`] or [`Output::Refused`]. It
+    /// is not stored, and must be unique among open proposals.
     Propose { tag: u64, data: Vec<u8> },
-    /// A read that must see everything that was acknowledged before. `tag` is returned in [`Output::Readable`] or [`Output::Refused`], and
-    /// must be unique among open reads and proposals.
+    /// A read that must see everything that was acknowledged before. `tag` is returned in
+    /// [`Output::Readable`] or [`Output::Refused`], and must be unique among open reads and
+    /// proposals.
     Read { tag: u64 },
-    /// A message from the [`Output::Send`] of another node. `from` is the authenticated id of the sender.
+    /// A message from the [`Output::Send`] of another node. `from` is the authenticated id of the
+    /// sender.
     Peer { from: u64, message: Vec<u8> },
     /// All batches up to this number are stored.
     Persisted { batch: u64 },
-    /// Transfers leadership to the node with the most complete log. [`Output::Role`] reports the result.
+    /// Transfers leadership to the node with the most complete log. [`Output::Role`] reports the
+    /// result.
     HandOver,
     /// Like [`Input::HandOver`], to this node.
     HandOverTo { node: u64 },
@@ -47,21 +50,26 @@ pub enum Output<E> {
     Persist(Batch),
     /// Send this to another node. Messages may be lost, repeated or reordered.
     Send { to: u64, message: Vec<u8> },
-    /// A committed command was applied. `tag` is only set on the node that has proposed it and still leads.
+    /// A committed command was applied. `tag` is only set on the node that has proposed it and
+    /// still leads.
     Applied {
         index: u64,
         tag: Option<u64>,
         effects: Vec<E>,
     },
-    /// The caller may read now: the state machine has everything that was acknowledged before [`Input::Read`].
+    /// The caller may read now: the state machine has everything that was acknowledged before
+    /// [`Input::Read`].
     Readable { tag: u64 },
     /// A proposal or read has failed. `reason` says whether a proposal may still be applied.
     Refused { tag: u64, reason: Refusal },
-    /// The role of the node has changed. `Leader` is only reported after all entries of earlier terms are applied.
+    /// The role of the node has changed. `Leader` is only reported after all entries of earlier
+    /// terms are applied.
     Role(Role),
-    /// Encode the state on another thread, and respond with [`Input::SnapshotEncoded`] and the same index.
+    /// Encode the state on another thread, and respond with [`Input::SnapshotEncoded`] and the same
+    /// index.
     Encode { index: u64, capture: Capture },
-    /// Store this snapshot, and respond with [`Input::SnapshotStored`]. Older entries can then be deleted.
+    /// Store this snapshot, and respond with [`Input::SnapshotStored`]. Older entries can then be
+    /// deleted.
     StoreSnapshot(SnapshotFile),
     /// The node cannot continue, and the process must end. Further inputs are ignored.
     Fatal { reason: String },
@@ -76,7 +84,8 @@ pub enum Role {
     Follower { leader: Option<u64>, term: u64 },
 }
 
-/// Why a proposal or a read has failed. The command is not in the log, except with `LeadershipLost`.
+/// Why a proposal or a read has failed. The command is not in the log, except with
+/// `LeadershipLost`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("this node does not lead (leader: {leader:?})")]
@@ -92,7 +101,8 @@ pub enum Refusal {
     LeadershipLost,
 }
 
-/// What must be stored before the node may tell other nodes about it: entries, hard state, and a received snapshot.
+/// What must be stored before the node may tell other nodes about it: entries, hard state, and a
+/// received snapshot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Batch {
     pub(crate) number: u64,
@@ -102,7 +112,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The number for [`Input::Persisted`]. It increases, possibly with gaps, and starts at 1 after each start.
+    /// The number for [`Input::Persisted`]. It increases, possibly with gaps, and starts at 1 after
+    /// each start.
     pub fn number(&self) -> u64 {
         self.number
     }

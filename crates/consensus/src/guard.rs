@@ -1,6 +1,8 @@
-//! Checks messages from other nodes before they reach the raft crate, which panics on many invalid messages and accepts others.
+//! Checks messages from other nodes before they reach the raft crate, which panics on many invalid
+//! messages and accepts others.
 //!
-//! The id of the sender is authenticated. A message that passes the checks may still contain wrong data, but cannot crash the node.
+//! The id of the sender is authenticated. A message that passes the checks may still contain wrong
+//! data, but cannot crash the node.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
@@ -28,7 +30,8 @@ pub(crate) const MESSAGE_LIMITS: Limits = Limits {
 pub(crate) struct Limits {
     /// Must be larger than any snapshot.
     bytes_max: u64,
-    /// Maximum number of top-level fields. Each entry is a field, and an empty one takes 2 bytes in a message but 100 in memory.
+    /// Maximum number of top-level fields. Each entry is a field, and an empty one takes 2 bytes in
+    /// a message but 100 in memory.
     fields_max: u32,
 }
 
@@ -65,7 +68,8 @@ pub(crate) fn decode(frame: &[u8], limits: Limits) -> Result<Message, MessageErr
     Message::parse_from_bytes(frame).map_err(|_| MessageError::Malformed("not a message"))
 }
 
-/// Goes through the top-level fields without decoding them. Refuses too many fields, groups and truncated data.
+/// Goes through the top-level fields without decoding them. Refuses too many fields, groups and
+/// truncated data.
 fn check_fields(frame: &[u8], fields_max: u32) -> Result<(), &'static str> {
     let mut offset = 0usize;
     let mut fields = 0;
@@ -115,6 +119,7 @@ pub(crate) fn check(
     if message.from != sender || sender == 0 || sender == raft.id || message.to != raft.id {
         return malformed("wrong sender or receiver");
     }
+
     match kind {
         // These are also safe if the sender is unknown.
         MessageType::MsgAppend
@@ -134,6 +139,7 @@ pub(crate) fn check(
         // Other messages are never sent between nodes.
         _ => return malformed("not a message between nodes"),
     }
+
     let numbers = [
         message.term,
         message.log_term,
@@ -146,6 +152,7 @@ pub(crate) fn check(
     if message.term == 0 || numbers.iter().any(|number| *number > NUMBER_MAX) {
         return malformed("number out of range");
     }
+
     let last = raft.raft_log.last_index();
     match kind {
         MessageType::MsgAppend => check_append(raw, message),

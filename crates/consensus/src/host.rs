@@ -1,11 +1,13 @@
 //! The main loop of a node, without I/O.
 //!
-//! A node works in turns. Each handles one `Ready` of the raft crate, with its asynchronous API: new entries are added to the log in
-//! memory, and the caller writes them to disk as a [`Batch`](crate::Batch). Votes, acknowledgements and commits are only sent after
-//! [`Input::Persisted`]. If only the commit index has changed, nothing is written: it is stored with the next batch, and is not needed
-//! after a restart.
+//! A node works in turns. Each handles one `Ready` of the raft crate, with its asynchronous API:
+//! new entries are added to the log in memory, and the caller writes them to disk as a
+//! [`Batch`](crate::Batch). Votes, acknowledgements and commits are only sent after
+//! [`Input::Persisted`]. If only the commit index has changed, nothing is written: it is stored
+//! with the next batch, and is not needed after a restart.
 //!
-//! This module must not use clocks, threads, files or connections, and does not know what commands mean.
+//! This module must not use clocks, threads, files or connections, and does not know what commands
+//! mean.
 
 mod compaction;
 mod proposals;
@@ -47,7 +49,8 @@ pub struct Host<S: StateMachine> {
     applied: u64,
     /// Size of the entries that were applied since the last snapshot.
     applied_bytes: u64,
-    /// The last term in which this node was the leader and has applied an entry of that term. It has then applied all earlier ones.
+    /// The last term in which this node was the leader and has applied an entry of that term. It
+    /// has then applied all earlier ones.
     caught_up_term: u64,
     /// The role in the last [`Output::Role`].
     reported_role: Option<Role>,
@@ -61,8 +64,8 @@ pub type Opened<S> = (Host<S>, Vec<Output<<S as StateMachine>::Effect>>);
 impl<S: StateMachine> Host<S> {
     /// Starts a node from a recovered log. `machine` must be in its initial state.
     ///
-    /// Restores the snapshot, and applies committed entries after it ([`Output::Applied`]). A single voter elects itself, and is the leader
-    /// as soon as its first batch is stored.
+    /// Restores the snapshot, and applies committed entries after it ([`Output::Applied`]). A
+    /// single voter elects itself, and is the leader as soon as its first batch is stored.
     ///
     /// # Errors
     /// [`OpenError`] if the configuration is invalid or the snapshot cannot be restored.
@@ -82,6 +85,7 @@ impl<S: StateMachine> Host<S> {
                     source,
                 })?;
         }
+
         let is_single_voter = view.voters.voters == [config.node];
         let raw = RawNode::new(
             &config.raft(applied),
@@ -89,6 +93,7 @@ impl<S: StateMachine> Host<S> {
             &logger::to_tracing(config.node),
         )
         .map_err(|error| OpenError::Raft(error.to_string()))?;
+
         let mut host = Host {
             timeouts: Timeouts::new(config.seed, config.node, config.election_ticks),
             config,
@@ -105,6 +110,7 @@ impl<S: StateMachine> Host<S> {
             has_failed: false,
             peer_messages_refused: 0,
         };
+
         let mut outputs = Vec::new();
         host.timeouts.apply_to(&mut host.raw);
         host.run_turns(&mut outputs);
@@ -114,11 +120,13 @@ impl<S: StateMachine> Host<S> {
                 .map_err(|error| OpenError::Raft(error.to_string()))?;
             host.timeouts.apply_to(&mut host.raw);
         }
+
         host.advance(&mut outputs);
         Ok((host, outputs))
     }
 
-    /// Handles one input. Never blocks and reads no clock. All outputs must be handled in order before the next input.
+    /// Handles one input. Never blocks and reads no clock. All outputs must be handled in order
+    /// before the next input.
     pub fn step(&mut self, input: Input) -> Vec<Output<S::Effect>> {
         self.step_many([input])
     }
@@ -191,7 +199,8 @@ impl<S: StateMachine> Host<S> {
 
     fn tick(&mut self, outputs: &mut Vec<Output<S::Effect>>) {
         self.advance(outputs);
-        // While a received snapshot is being stored, an election would read entries that it has replaced.
+        // While a received snapshot is being stored, an election would read entries that it has
+        // replaced.
         if !self.is_installing() {
             self.raw.tick();
             self.timeouts.apply_to(&mut self.raw);
@@ -232,12 +241,17 @@ impl<S: StateMachine> Host<S> {
     /// Transfers leadership to the node with the most complete log.
     fn transfer_leadership(&mut self, to: Option<u64>) {
         let node = self.config.node;
-        let others = self.raw.raft.prs().iter().filter(|(id, _)| **id != node);
-        let others = others.filter(|(id, _)| to.is_none_or(|to| to == **id));
+        let others = self
+            .raw
+            .raft
+            .prs()
+            .iter()
+            .filter(|(id, _)| **id != node)
+            .filter(|(id, _)| to.is_none_or(|to| to == **id));
         // A node that is away has the whole log, too, if nothing was added since.
-        let successor =
-            others.max_by_key(|(id, progress)| (progress.matched, progress.recent_active, **id));
-        let successor = successor.map(|(id, _)| *id);
+        let successor = others
+            .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, **id))
+            .map(|(id, _)| *id);
         if let Some(successor) = successor.filter(|_| self.is_leading()) {
             self.raw.transfer_leader(successor);
             self.timeouts.apply_to(&mut self.raw);
@@ -257,7 +271,8 @@ impl<S: StateMachine> Host<S> {
         outputs.push(Output::Fatal { reason });
     }
 
-    /// Whether this node is the leader and has applied everything that was committed in earlier terms.
+    /// Whether this node is the leader and has applied everything that was committed in earlier
+    /// terms.
     fn is_leading(&self) -> bool {
         self.raw.raft.state == StateRole::Leader && self.caught_up_term == self.raw.raft.term
     }

@@ -1,10 +1,12 @@
 //! A Raft node without I/O, and its log on disk.
 //!
-//! [`Host`] is the node, with a log in memory and the caller's [`StateMachine`]. It never blocks, reads no clock and uses no files, so the
-//! coordinator and the simulation run the same code. Instead it returns [`Output`]s, which the caller performs. [`LogThread`] writes
-//! batches to a [`DiskLog`]; simulations use a [`MemoryLog`].
+//! [`Host`] is the node, with a log in memory and the caller's [`StateMachine`]. It never blocks,
+//! reads no clock and uses no files, so the coordinator and the simulation run the same code.
+//! Instead it returns [`Output`]s, which the caller performs. [`LogThread`] writes batches to a
+//! [`DiskLog`]; simulations use a [`MemoryLog`].
 //!
-//! Only this crate uses the `raft` crate. For other crates, messages between nodes are bytes; for this one, commands are bytes.
+//! Only this crate uses the `raft` crate. For other crates, messages between nodes are bytes; for
+//! this one, commands are bytes.
 
 mod config;
 mod encode;

@@ -25,8 +25,8 @@ pub trait LogStore: Send {
     /// Stores all batches with one write and one sync.
     ///
     /// # Errors
-    /// If [`LogError::is_full`], a part may be done, such as storing a received snapshot, and the call can be repeated. After any other
-    /// error the store must not be used any more.
+    /// If [`LogError::is_full`], a part may be done, such as storing a received snapshot, and the
+    /// call can be repeated. After any other error the store must not be used any more.
     fn append(&mut self, batches: &[Batch]) -> Result<(), LogError>;
 
     /// Stores a snapshot, and then deletes the previous one. Ignored if there is a newer one.
@@ -35,13 +35,15 @@ pub trait LogStore: Send {
     /// As [`LogStore::append`].
     fn store_snapshot(&mut self, snapshot: &SnapshotFile) -> Result<(), LogError>;
 
-    /// Deletes entries up to index `upto` that a snapshot includes. Entries that share a file with newer ones are kept.
+    /// Deletes entries up to index `upto` that a snapshot includes. Entries that share a file with
+    /// newer ones are kept.
     ///
     /// # Errors
     /// As [`LogStore::append`].
     fn compact(&mut self, upto: u64) -> Result<(), LogError>;
 
-    /// Called before a clean shutdown. May record where the log ends, so that the next start notices if its end was lost.
+    /// Called before a clean shutdown. May record where the log ends, so that the next start
+    /// notices if its end was lost.
     fn close(&mut self) {}
 
     /// Called when nothing is queued. May do work that would otherwise slow down an append.

@@ -1,4 +1,5 @@
-//! Turns log messages of the raft crate, which uses slog, into tracing events with the target `raft`.
+//! Turns log messages of the raft crate, which uses slog, into tracing events with the target
+//! `raft`.
 
 use std::fmt::Arguments;
 
@@ -21,7 +22,8 @@ impl Drain for ToTracing {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // Formatting is expensive: there are several messages for each entry, and most are disabled.
+        // Formatting is expensive: there are several messages for each entry, and most are
+        // disabled.
         if !self.is_enabled(record.level()) {
             return Ok(());
         }

@@ -5,14 +5,16 @@
 #[error("cannot restore the snapshot: {0}")]
 pub struct RestoreError(pub String);
 
-/// A deterministic state machine. All nodes apply the same commands in the same order and get the same state.
+/// A deterministic state machine. All nodes apply the same commands in the same order and get the
+/// same state.
 pub trait StateMachine {
     /// What a command has caused. Only the leader uses it.
     type Effect;
 
     /// Applies a committed entry. Must not panic, whatever the bytes are.
     ///
-    /// - `index`: position in the log, from 1. It has gaps, because Raft's own entries are not applied.
+    /// - `index`: position in the log, from 1. It has gaps, because Raft's own entries are not
+    ///   applied.
     /// - `command`: at least one byte.
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<Self::Effect>;
 

@@ -1,4 +1,5 @@
-//! Deterministic election timeouts. The raft crate itself would use a thread-local random generator.
+//! Deterministic election timeouts. The raft crate itself would use a thread-local random
+//! generator.
 
 use raft::{RawNode, StateRole, Storage};
 use rand_chacha::ChaCha8Rng;
@@ -6,9 +7,10 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// Chooses the election timeout for each term and role.
 ///
-/// The raft crate sets a random timeout in `RawNode::new`, `step`, `tick` and `campaign`. [`Timeouts::apply_to`] must be called after each
-/// of them to replace it. A new timeout is only chosen when the term or the role has changed. Otherwise timeouts would be shorter and
-/// closer together, and elections would fail more often.
+/// The raft crate sets a random timeout in `RawNode::new`, `step`, `tick` and `campaign`.
+/// [`Timeouts::apply_to`] must be called after each of them to replace it. A new timeout is only
+/// chosen when the term or the role has changed. Otherwise timeouts would be shorter and closer
+/// together, and elections would fail more often.
 pub(crate) struct Timeouts {
     rng: ChaCha8Rng,
     ticks: u32,

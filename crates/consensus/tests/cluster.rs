@@ -1,7 +1,9 @@
-//! Three nodes with random schedules: a network that loses, repeats and delays messages, slow disks, and crashes.
+//! Three nodes with random schedules: a network that loses, repeats and delays messages, slow
+//! disks, and crashes.
 //!
-//! All nodes must apply the same commands at the same indices, acknowledged commands must not be lost, a term has at most one leader, and
-//! valid messages pass the checks. After the last fault, new commands must reach all nodes.
+//! All nodes must apply the same commands at the same indices, acknowledged commands must not be
+//! lost, a term has at most one leader, and valid messages pass the checks. After the last fault,
+//! new commands must reach all nodes.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,6 +238,7 @@ impl World {
                 Output::Fatal { reason } => panic!("node {}: {reason}", node + 1),
             }
         }
+
         for response in responses {
             self.step(node, response);
         }
@@ -341,7 +344,8 @@ impl World {
             );
             self.run_one();
         }
-        // The final state includes all commands that any node has ever applied, and so all acknowledged ones.
+        // The final state includes all commands that any node has ever applied, and so all
+        // acknowledged ones.
         let values = self.applied.values().map(|(value, _)| *value);
         let sum = values.fold(0u64, |sum, value| sum.wrapping_mul(31).wrapping_add(value));
         assert_eq!(
@@ -374,7 +378,8 @@ fn run(seed: u64, events: u32) -> World {
     world
 }
 
-// Invariants I1 and I2: nothing acknowledged is lost, and nodes with the same applied index have the same state.
+// Invariants I1 and I2: nothing acknowledged is lost, and nodes with the same applied index have
+// the same state.
 #[test]
 fn nothing_acknowledged_is_lost_in_random_schedules() {
     let mut total = Counts::default();

@@ -1,4 +1,5 @@
-//! Re-exports what is used of the arrow crates, in the modules of the crate `arrow`. That crate itself would build five more crates.
+//! Re-exports what is used of the arrow crates, in the modules of the crate `arrow`. That crate
+//! itself would build five more crates.
 
 pub(crate) mod array {
     pub(crate) use arrow_array::builder::*;

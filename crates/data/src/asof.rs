@@ -46,14 +46,16 @@ pub struct FeatureView<'a> {
     pub features: TimedDataset<'a>,
     /// The column of the rows that contains the entity of this view.
     pub entity_column: &'a str,
-    /// The column with the time at which the values of a row became known, if that can be later than the time from which they are valid.
+    /// The column with the time at which the values of a row became known, if that can be later
+    /// than the time from which they are valid.
     pub created: Option<&'a str>,
     /// Seconds after which a value is too old to use.
     pub ttl: Option<f64>,
 }
 
-/// Adds to each row the newest features of its entity that were known at the row's time, or missing values if there are none. Writes the
-/// result as a new version, and counts for each view the rows that got features.
+/// Adds to each row the newest features of its entity that were known at the row's time, or missing
+/// values if there are none. Writes the result as a new version, and counts for each view the rows
+/// that got features.
 ///
 /// Only one view is in memory at a time.
 ///
@@ -83,6 +85,7 @@ pub fn join(
         let path = out.join(format!("view-{number}"));
         let mut requests = read_keys(labels, None, blob)?;
         let mut view_rows = read_keys(view.features, view.created, blob)?;
+
         match (
             labels.has_numeric_entity()?,
             view.features.has_numeric_entity()?,
@@ -91,6 +94,7 @@ pub fn join(
             (false, true) => remove_leading_zeros(&mut requests, false),
             _ => {}
         }
+
         let requests = requests.into_iter().map(|(key, time, _)| (key, time));
         let matches = match_rows(&requests.collect::<Vec<_>>(), &view_rows, view.ttl);
         drop(view_rows);
@@ -99,9 +103,11 @@ pub fn join(
         let file = File::open(&path).map_err(|e| DataError::read(&path, e))?;
         let failed = |e| DataError::damaged(&path, e);
         feature_readers.push(StreamReader::try_new(BufReader::new(file), None).map_err(failed)?);
+
         // The file can still be read through the open handle.
         std::fs::remove_file(&path).map_err(|e| DataError::write(&path, e))?;
     }
+
     let all: Vec<usize> = (0..labels.columns.len()).collect();
     let mut blocks = BlockReader::new(labels, blob, &all);
     let mut writer = None;
@@ -109,8 +115,10 @@ pub fn join(
         let mut arrays = block.columns().to_vec();
         let mut fields = block.schema().fields().to_vec();
         for reader in &mut feature_readers {
-            let part = reader.next().and_then(Result::ok);
-            let part = part.filter(|part| part.num_rows() == block.num_rows());
+            let part = reader
+                .next()
+                .and_then(Result::ok)
+                .filter(|part| part.num_rows() == block.num_rows());
             let part = part.ok_or_else(|| DataError::request("a temporary file is damaged"))?;
             fields.extend(part.schema().fields().iter().cloned());
             arrays.extend(part.columns().iter().cloned());
@@ -119,12 +127,13 @@ pub fn join(
         if writer.is_none() {
             writer = Some(VersionWriter::new(&schema, &columns, out)?);
         }
-        let batch = RecordBatch::try_new(schema, arrays);
-        let batch = batch.map_err(|e| DataError::request(e.to_string()))?;
+        let batch =
+            RecordBatch::try_new(schema, arrays).map_err(|e| DataError::request(e.to_string()))?;
         if let Some(writer) = &mut writer {
             writer.push(batch)?;
         }
     }
+
     let writer = writer.ok_or_else(|| DataError::request("there are no rows"))?;
     let joined = DatasetManifest {
         day_first: labels.day_first,
@@ -134,7 +143,8 @@ pub fn join(
     Ok((joined, matched))
 }
 
-/// The entity of a row. Numbers are kept as text, since an id may be a number in one file and text in another.
+/// The entity of a row. Numbers are kept as text, since an id may be a number in one file and text
+/// in another.
 type Key = Option<Arc<str>>;
 
 fn check_kinds(labels: TimedDataset<'_>, view: &FeatureView<'_>) -> Result<(), DataError> {
@@ -162,13 +172,17 @@ fn read_keys(
     created: Option<&str>,
     blob: BlobPath<'_>,
 ) -> Result<Vec<(Key, f64, f64)>, DataError> {
-    let names = [Some(source.entity), Some(source.time), created];
-    let names: Vec<String> = names.into_iter().flatten().map(str::to_owned).collect();
+    let names: Vec<String> = [Some(source.entity), Some(source.time), created]
+        .into_iter()
+        .flatten()
+        .map(str::to_owned)
+        .collect();
     let mut found = Vec::with_capacity(usize::try_from(source.dataset.rows).unwrap_or_default());
     let per_second = |name: &str| units_per_second(&source.dataset.columns, name);
     let time_divisor = per_second(source.time);
     let created_divisor = created.map_or(1.0, per_second);
     let mut interned: HashMap<String, Arc<str>> = HashMap::new();
+
     rows(source.dataset, &names, blob, &mut |table| {
         let column = |name: &str| {
             table
@@ -203,6 +217,7 @@ fn read_keys(
         }
         Ok(())
     })?;
+
     Ok(found)
 }
 
@@ -254,9 +269,11 @@ fn match_rows(
     requests.iter().map(newest).collect()
 }
 
-/// Writes the features of the matching rows to a temporary file, in blocks of the same size as those of the labels.
+/// Writes the features of the matching rows to a temporary file, in blocks of the same size as
+/// those of the labels.
 ///
-/// Returns the new columns. Their statistics are those of the view; [`VersionWriter`] recomputes them.
+/// Returns the new columns. Their statistics are those of the view; [`VersionWriter`] recomputes
+/// them.
 ///
 /// - `matches`: for each row of the labels, its row in the view.
 /// - `names`: the names of all columns so far, to which the new ones are added.
@@ -277,6 +294,7 @@ fn write_features(
     if indices.is_empty() {
         return Err(DataError::request(format!("{} has no features", view.name)));
     }
+
     let mut columns: Vec<Column> = indices
         .iter()
         .map(|i| dataset.columns[*i].clone())
@@ -287,14 +305,18 @@ fn write_features(
         }
         names.push(column.name.clone());
     }
+
     let mut blocks = BlockReader::new(dataset, blob, &indices);
     let mut batches = Vec::new();
     while let Some((_, block)) = blocks.next()? {
         batches.push(block);
     }
+
     let failed = |e: crate::arrow::error::ArrowError| DataError::request(e.to_string());
-    let first = batches.first().map(RecordBatch::schema);
-    let first = first.ok_or_else(|| DataError::request(format!("{} is empty", view.name)))?;
+    let first = batches
+        .first()
+        .map(RecordBatch::schema)
+        .ok_or_else(|| DataError::request(format!("{} is empty", view.name)))?;
     let renamed = columns.iter().zip(first.fields());
     let fields: Vec<Field> = renamed
         .map(|(column, field)| Field::new(&column.name, field.data_type().clone(), true))
@@ -302,6 +324,7 @@ fn write_features(
     let schema = Arc::new(Schema::new(fields));
     let all = concat_batches(&first, &batches).map_err(failed)?;
     drop(batches);
+
     let file = File::create(path).map_err(|e| DataError::write(path, e))?;
     let mut writer = StreamWriter::try_new_buffered(file, &schema).map_err(failed)?;
     let mut start = 0;
@@ -312,6 +335,7 @@ fn write_features(
         writer.write(&part.map_err(failed)?).map_err(failed)?;
         start += length;
     }
+
     writer.finish().map_err(failed)?;
     Ok(columns)
 }
@@ -343,8 +367,10 @@ mod tests {
         for ((entity, at), found) in requests.iter().zip(&found) {
             let fits =
                 |(_, (e, time, created)): &(u64, &Row)| e == entity && time <= at && created <= at;
-            let best = (0..).zip(view_rows).filter(fits);
-            let best = best.max_by_key(|(row, (_, time, created))| (*time, *created, *row));
+            let best = (0..)
+                .zip(view_rows)
+                .filter(fits)
+                .max_by_key(|(row, (_, time, created))| (*time, *created, *row));
             let fresh = |(_, (_, time, _)): &(u64, &Row)| ttl.is_none_or(|ttl| at - time <= ttl);
             assert_eq!(found, best.filter(fresh).map(|(row, _)| row));
         }
@@ -385,6 +411,7 @@ mod tests {
             let options = ImportOptions::default();
             import(&path, &options, folder, &mut |_| true).unwrap().0
         };
+
         let labels = read(
             "labels.csv",
             "id,at,size\n1,2024-01-05,1\n2,2024-01-05,2\n1,2024-01-01,3\n",
@@ -396,6 +423,7 @@ mod tests {
             time: "at",
         };
         let blob = |digest: &Digest| folder.join(digest.hex());
+
         let views = [FeatureView {
             name: "v",
             features: timed(&view),
@@ -408,6 +436,7 @@ mod tests {
         let names: Vec<&str> = joined.columns.iter().map(|c| c.name.as_str()).collect();
         assert_eq!(names, ["id", "at", "size", "v.size", "town"]);
         let new_columns = ["v.size".to_owned(), "town".to_owned()];
+
         let mut found = Vec::new();
         rows(&joined, &new_columns, &blob, &mut |table| {
             found.extend(table.into_iter().map(|(_, cells)| cells));

@@ -1,4 +1,5 @@
-//! Changes the images of training rows at random. The result depends only on the seed, the epoch and the row.
+//! Changes the images of training rows at random. The result depends only on the seed, the epoch
+//! and the row.
 
 use bonfire_spec::batch::{Batch, Input};
 use bonfire_spec::dataset::InputShape;
@@ -84,7 +85,8 @@ impl Augmenter {
     }
 }
 
-/// For each of `size` pixels, the two between which it is interpolated, and the weight of the second.
+/// For each of `size` pixels, the two between which it is interpolated, and the weight of the
+/// second.
 ///
 /// - `share`: of the side, which is enlarged to the whole.
 /// - `place`: where this part is, from 0 (at the start) to 1 (at the end).

@@ -1,5 +1,5 @@
-//! Writes blobs, which are files named by their digest: hashed while they are written under a temporary name, synced, then renamed. Or
-//! passes them on without using the disk.
+//! Writes blobs, which are files named by their digest: hashed while they are written under a
+//! temporary name, synced, then renamed. Or passes them on without using the disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -210,7 +210,8 @@ impl Write for BlobWriter {
     }
 }
 
-/// Stands behind the buffer, because BLAKE3 only uses vector instructions for inputs of many kilobytes.
+/// Stands behind the buffer, because BLAKE3 only uses vector instructions for inputs of many
+/// kilobytes.
 struct HashedSink(Box<dyn Sink>, blake3::Hasher);
 
 impl Write for HashedSink {

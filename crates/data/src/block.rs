@@ -99,7 +99,8 @@ impl Pixels<'_> {
     }
 }
 
-/// Calls `act` for each column of a block with `rows` rows: on all cores, unless the block is as small as a request for predictions.
+/// Calls `act` for each column of a block with `rows` rows: on all cores, unless the block is as
+/// small as a request for predictions.
 pub(crate) fn map_columns<C: Send, R: Send>(
     columns: impl IntoIterator<Item = C>,
     rows: usize,

@@ -16,7 +16,8 @@ use crate::source::run_decoder;
 /// Returns the local path of a file by its digest.
 pub type BlobPath<'a> = &'a dyn Fn(&Digest) -> PathBuf;
 
-/// Reads some columns of a dataset in blocks of 4,096 rows, or fewer if one of them has encoded images.
+/// Reads some columns of a dataset in blocks of 4,096 rows, or fewer if one of them has encoded
+/// images.
 pub(crate) struct BlockReader<'a> {
     dataset: &'a DatasetManifest,
     blob: BlobPath<'a>,
@@ -71,6 +72,7 @@ impl<'a> BlockReader<'a> {
                 self.open = Some(self.open_file(file)?);
                 continue;
             };
+
             let batch =
                 run_decoder(path, || reader.next()).map_err(|e| DataError::damaged(path, e))?;
             let Some(batch) = batch else {
@@ -83,6 +85,7 @@ impl<'a> BlockReader<'a> {
                 self.open = None;
                 continue;
             };
+
             let rows = batch.num_rows() as u64;
             if rows > *rows_left {
                 return Err(DataError::damaged(
@@ -90,6 +93,7 @@ impl<'a> BlockReader<'a> {
                     "it has more rows than its manifest says",
                 ));
             }
+
             *rows_left -= rows;
             let first = self.rows_read;
             self.rows_read += rows;
@@ -116,8 +120,8 @@ impl<'a> BlockReader<'a> {
                 &self.columns[..present],
                 |builder| builder.with_batch_size(rows),
             )
-        });
-        let reader = reader.map_err(|e| DataError::damaged(&path, e))?;
+        })
+        .map_err(|e| DataError::damaged(&path, e))?;
         let schema = &reader.schema;
         if !schema.fields().iter().map(|f| f.name().as_str()).eq(names) {
             return Err(DataError::damaged(

@@ -2,7 +2,8 @@
 
 use bonfire_spec::dataset::{Column, DatasetManifest};
 
-/// Differences in rows, columns, kinds and statistics, one per line. Empty if the versions are the same.
+/// Differences in rows, columns, kinds and statistics, one per line. Empty if the versions are the
+/// same.
 pub fn changes(old: &DatasetManifest, new: &DatasetManifest) -> Vec<String> {
     let mut lines = Vec::new();
     if old.version == new.version {
@@ -37,6 +38,7 @@ fn column(before: &Column, after: &Column) -> Option<String> {
         let new = after.kind.name();
         parts.push(format!("kind {old} to {new}"));
     }
+
     for (name, old, new) in [
         ("width", Some(before.width.into()), Some(after.width.into())),
         ("nulls", Some(before.nulls as f64), Some(after.nulls as f64)),
@@ -58,9 +60,11 @@ fn column(before: &Column, after: &Column) -> Option<String> {
             parts.push(format!("{name} {} to {}", show(old), show(new)));
         }
     }
+
     if parts.is_empty() && before.top != after.top {
         parts.push("frequencies of its values".to_owned());
     }
+
     (!parts.is_empty()).then(|| format!("column {}: {}", before.name, parts.join(", ")))
 }
 

@@ -1,7 +1,9 @@
-//! Checksums of the chunks of a file with prepared rows, so that a range of it can be checked without reading the rest.
+//! Checksums of the chunks of a file with prepared rows, so that a range of it can be checked
+//! without reading the rest.
 //!
-//! A chunk has [`chunk_rows`] rows; the last one of a file may have fewer. The blob with the checksums has the first 16 bytes of the
-//! BLAKE3 digest of each chunk. These blobs are stored, so none of this may change.
+//! A chunk has [`chunk_rows`] rows; the last one of a file may have fewer. The blob with the
+//! checksums has the first 16 bytes of the BLAKE3 digest of each chunk. These blobs are stored, so
+//! none of this may change.
 
 use bonfire_spec::dataset::BLOCK_ROWS;
 

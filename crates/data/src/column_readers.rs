@@ -50,6 +50,7 @@ impl ColumnReaders {
                 )
                 .collect()
         };
+
         let open = |(number, group): (usize, &[usize])| {
             let own = if number == 0 {
                 file.try_clone()?
@@ -65,6 +66,7 @@ impl ColumnReaders {
             configure(Builder::new_with_metadata(own, metadata.clone()).with_projection(mask))
                 .build()
         };
+
         let readers: Vec<_> = groups
             .into_iter()
             .enumerate()
@@ -85,10 +87,10 @@ impl ColumnReaders {
         let read = |reader: &mut ParquetRecordBatchReader| {
             reader.find(|batch| !matches!(batch, Ok(batch) if batch.num_rows() == 0))
         };
-        let parts = map_columns(&mut self.readers, BLOCK_ROWS as usize, read)
+        let mut parts: Vec<_> = map_columns(&mut self.readers, BLOCK_ROWS as usize, read)
             .into_iter()
-            .flatten();
-        let mut parts: Vec<_> = parts.collect::<Result<_, _>>()?;
+            .flatten()
+            .collect::<Result<_, _>>()?;
         if parts.is_empty() || self.readers.len() == 1 {
             return Ok(parts.pop());
         }

@@ -1,8 +1,9 @@
-//! Converts the values of a file format into the four kinds of column: decides the kind of each column, and stores its values in that
-//! kind's type.
+//! Converts the values of a file format into the four kinds of column: decides the kind of each
+//! column, and stores its values in that kind's type.
 //!
-//! Numeric columns become f64 (missing values and NaN become null), categorical and text columns UTF-8, and images fixed-size bytes: one
-//! byte per pixel if the source has bytes, otherwise an f32. Encoded images are stored as they are.
+//! Numeric columns become f64 (missing values and NaN become null), categorical and text columns
+//! UTF-8, and images fixed-size bytes: one byte per pixel if the source has bytes, otherwise an
+//! f32. Encoded images are stored as they are.
 
 mod altered;
 mod encoded;
@@ -88,7 +89,8 @@ impl ColumnPlan {
 pub(crate) struct Schema {
     pub plans: Vec<ColumnPlan>,
     pub file_schema: SchemaRef,
-    /// The decimal separator of numbers that are written as text. `None` if all of them are the same with either separator.
+    /// The decimal separator of numbers that are written as text. `None` if all of them are the
+    /// same with either separator.
     pub decimal: Option<Decimal>,
     /// `day_first` and `offsets`, as far as the values show them.
     pub date_settings: bonfire_spec::spec::Reading,
@@ -119,7 +121,8 @@ impl Schema {
         block_rows(self.plans.iter().map(|plan| plan.width))
     }
 
-    /// Whether dates begin with the day, such as 25/02/2024. False if the dates in any column begin with the month.
+    /// Whether dates begin with the day, such as 25/02/2024. False if the dates in any column begin
+    /// with the month.
     pub fn is_day_first(&self) -> bool {
         let is_used = |start: &str| {
             self.plans.iter().any(|plan| match plan.number_format {
@@ -132,7 +135,8 @@ impl Schema {
 
     /// Converts the chunks of one block into a batch of the stored types.
     ///
-    /// - `log`: collects the rows that are skipped because of an unreadable image, or of an invalid value if that is allowed.
+    /// - `log`: collects the rows that are skipped because of an unreadable image, or of an invalid
+    ///   value if that is allowed.
     ///
     /// # Errors
     /// The first value that does not fit its column, with its position.
@@ -148,6 +152,7 @@ impl Schema {
             let RawRows::Columns(columns) = &chunk.content else {
                 continue;
             };
+
             let mut arrays: Vec<ArrayRef> = Vec::with_capacity(columns.len());
             let mut invalid_rows =
                 InvalidRows::new(log.is_some_and(ImportLog::skips_rows), log.is_some());
@@ -166,10 +171,12 @@ impl Schema {
                     };
                     (plan, array, invalid_rows)
                 });
+
             for (plan, array, of_column) in converted {
                 invalid_rows.add_column(of_column);
                 arrays.push(array.map_err(|(row, problem)| chunk.error(row, &plan.name, problem))?);
             }
+
             let batch = RecordBatch::try_new(self.file_schema.clone(), arrays);
             let failed = |e: ArrowError| DataError::source(&chunk.file, e.to_string());
             let mut batch = batch.map_err(failed)?;
@@ -189,11 +196,14 @@ impl Schema {
                 let is_kept = (0..chunk.rows).map(is_kept);
                 batch = filter_record_batch(&batch, &is_kept.collect()).map_err(failed)?;
             }
+
             batches.push(batch);
         }
+
         if batches.len() == 1 {
             return Ok(batches.remove(0));
         }
+
         concat_batches(&self.file_schema, &batches).map_err(|e| DataError::request(e.to_string()))
     }
 }
@@ -215,8 +225,11 @@ fn objects_to_columns(chunk: &mut RawChunk, names: &[String]) -> Result<(), Data
             column.push(value.unwrap_or(Value::Null));
         }
         if used < object.len() {
-            let unknown = object.keys().find(|k| !names.contains(k));
-            let unknown = unknown.cloned().unwrap_or_default();
+            let unknown = object
+                .keys()
+                .find(|k| !names.contains(k))
+                .cloned()
+                .unwrap_or_default();
             return Err(chunk.error(
                 row,
                 &unknown,
@@ -261,7 +274,8 @@ fn advice(plan: &ColumnPlan) -> String {
     }
 }
 
-/// How to set the kind of a column, in a spec and on the command line. Both can be pasted, unless the name is absurdly long.
+/// How to set the kind of a column, in a spec and on the command line. Both can be pasted, unless
+/// the name is absurdly long.
 fn set_type(name: &str, kind: &str) -> String {
     let name = if name.len() > 256 {
         excerpt(name)
@@ -273,7 +287,8 @@ fn set_type(name: &str, kind: &str) -> String {
     format!("set data.types: {{ {key}: {kind} }} (with init or dataset add: {flag})")
 }
 
-/// How to make a text a missing value. The setting replaces the usual texts, so the advice lists the `others` that are needed, too.
+/// How to make a text a missing value. The setting replaces the usual texts, so the advice lists
+/// the `others` that are needed, too.
 fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
     let texts = std::iter::once(text.trim()).chain(others.iter().map(String::as_str));
     let list: Vec<_> = texts

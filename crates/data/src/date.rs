@@ -1,4 +1,5 @@
-//! Dates and times written as text. They become seconds since 1970 in UTC, as those in Parquet files do.
+//! Dates and times written as text. They become seconds since 1970 in UTC, as those in Parquet
+//! files do.
 
 mod column;
 
@@ -6,7 +7,8 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 
 pub(crate) use column::DateTexts;
 
-/// Date formats. A time in any common form may follow the date, except for the last formats, which describe the whole text.
+/// Date formats. A time in any common form may follow the date, except for the last formats, which
+/// describe the whole text.
 const FORMATS: [DatePattern; 21] = [
     DatePattern("%Y-%m-%d", "year-month-day"),
     DatePattern("%Y/%m/%d", "year/month/day"),
@@ -30,7 +32,8 @@ const FORMATS: [DatePattern; 21] = [
     DatePattern("%a %B %d %H:%M:%S %z %Y", "weekday month day time year"),
     DatePattern("%d/%B/%Y:%H:%M:%S %z", "day/month/year:time"),
 ];
-/// Stands for the format without a date: a time of day, or a duration as pandas writes it (`08:30`, `2 days 08:30:00`).
+/// Stands for the format without a date: a time of day, or a duration as pandas writes it (`08:30`,
+/// `2 days 08:30:00`).
 const TIME: usize = FORMATS.len();
 /// A text longer than this is not a date.
 const BYTES_MAX: usize = 48;
@@ -67,7 +70,8 @@ impl PossibleFormats {
         self.0 = (0..=TIME).filter(fits).map(|i| 1 << i).sum();
     }
 
-    /// Chooses one of the formats. Also returns whether day and month could be swapped and the user did not choose.
+    /// Chooses one of the formats. Also returns whether day and month could be swapped and the user
+    /// did not choose.
     ///
     /// - `day_first`: the user's choice. If there is none, the month comes first, as in pandas.
     pub fn choose(self, day_first: Option<bool>) -> Option<(DateFormat, bool)> {
@@ -105,7 +109,8 @@ impl DateFormat {
         FORMATS.get(self.0).map_or("a time", |f| f.1)
     }
 
-    /// Seconds since 1970 in UTC. A time without a zone counts as UTC, and one without a date as seconds since midnight.
+    /// Seconds since 1970 in UTC. A time without a zone counts as UTC, and one without a date as
+    /// seconds since midnight.
     pub fn parse(self, text: &str) -> Option<f64> {
         let text = text.trim();
         if text.len() > BYTES_MAX || !text.bytes().any(|b| b.is_ascii_digit()) {
@@ -114,6 +119,7 @@ impl DateFormat {
         let Some(DatePattern(format, _)) = FORMATS.get(self.0) else {
             return duration(text);
         };
+
         let (date, rest) = match *format {
             "%Y-%m" => (
                 NaiveDate::parse_from_str(&format!("{text}-01"), "%Y-%m-%d").ok()?,
@@ -133,6 +139,7 @@ impl DateFormat {
             }
             format => NaiveDate::parse_and_remainder(text, format).ok()?,
         };
+
         let date_text = &text.as_bytes()[..text.len() - rest.len()];
         let is_short = date_text
             .iter()
@@ -143,9 +150,11 @@ impl DateFormat {
         if format.ends_with("%y") && is_short {
             return None; // 1.2.3 is a version
         }
+
         if !(1000..=9999).contains(&date.year()) {
             return None; // 24-01-02 is not the year 24
         }
+
         let midnight = NaiveDateTime::from(date).and_utc().timestamp() as f64;
         let rest = rest.strip_prefix(['T', 't']).unwrap_or(rest).trim_start();
         match rest {
@@ -155,7 +164,8 @@ impl DateFormat {
     }
 }
 
-/// Seconds of a time of day minus its zone offset: `08:30`, `8:30:15.5 PM`, `08:30:00+02:00`, `08:30 UTC`.
+/// Seconds of a time of day minus its zone offset: `08:30`, `8:30:15.5 PM`, `08:30:00+02:00`,
+/// `08:30 UTC`.
 fn clock(text: &str) -> Option<f64> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.' && c != ',');
     let (time, rest) = text.split_at(end.unwrap_or(text.len()));
@@ -271,6 +281,7 @@ mod tests {
         ] {
             check(text, Some(day));
         }
+
         check("2024-03-01 12:30", Some(day + 45_000.0));
         check("2024-03-01T12:30:15.25", Some(day + 45_015.25));
         check("3/1/2024 1:05 PM", Some(day + 47_100.0));

@@ -24,7 +24,8 @@ use crate::table::{Cell, Table, cells};
 /// Row indices of a version.
 pub type RowIndices = HashSet<u64>;
 
-/// Writes the rows of several versions, one after the other, as a new version. If a version lacks a column, its rows have no value there.
+/// Writes the rows of several versions, one after the other, as a new version. If a version lacks a
+/// column, its rows have no value there.
 ///
 /// - `parts`: versions, each with the rows to exclude.
 /// - `out`: a folder, to which files are added under their digests.
@@ -47,6 +48,7 @@ pub fn combine(
     {
         writer = Some(VersionWriter::new(&block.schema(), &widest.columns, out)?);
     }
+
     for (dataset, excluded) in parts {
         let mut blocks = BlockReader::new(dataset, blob, &all_columns(dataset));
         while let Some((first, block)) = blocks.next()? {
@@ -60,9 +62,11 @@ pub fn combine(
             }
         }
     }
+
     let (Some(writer), Some((last, _))) = (writer, parts.last()) else {
         return Err(DataError::request("there are no rows"));
     };
+
     let sources: Vec<u8> = parts
         .iter()
         .flat_map(|(part, _)| part.source_digest.hex().into_bytes())
@@ -71,6 +75,7 @@ pub fn combine(
         1 => last.source_digest,
         _ => Digest::of(&sources),
     };
+
     Ok(DatasetManifest {
         day_first: parts.iter().any(|(part, _)| part.day_first),
         decimal: parts
@@ -101,7 +106,8 @@ pub fn superseded_rows(
 /// The rows of `old` whose values in the `key` columns also appear in a row of `new`.
 ///
 /// # Errors
-/// A column does not exist, or a key has a number so large that different ones may be stored as the same f64.
+/// A column does not exist, or a key has a number so large that different ones may be stored as the
+/// same f64.
 pub fn replaced_rows(
     old: &DatasetManifest,
     new: &DatasetManifest,
@@ -240,6 +246,7 @@ impl VersionWriter {
         if batch.num_columns() >= plans.len() {
             return Ok(batch);
         }
+
         let schema = batch.schema();
         let rows = batch.num_rows();
         let is_planned = |name: &String| plans.iter().any(|plan| plan.name == *name);
@@ -251,6 +258,7 @@ impl VersionWriter {
             let problem = format!("column {:?} is missing in another version", other.name());
             return Err(DataError::request(problem));
         }
+
         let column = |plan: &ColumnPlan| -> Result<ArrayRef, DataError> {
             match (batch.column_by_name(&plan.name), plan.kind) {
                 (Some(array), _) => Ok(array.clone()),
@@ -282,8 +290,8 @@ impl VersionWriter {
         if names(expected) != names(&found) {
             return Err(mismatch());
         }
-        let batch = RecordBatch::try_new(expected.clone(), batch.columns().to_vec());
-        let batch = batch.map_err(|_| mismatch())?;
+        let batch = RecordBatch::try_new(expected.clone(), batch.columns().to_vec())
+            .map_err(|_| mismatch())?;
         self.pipeline.add(batch)
     }
 
@@ -385,6 +393,7 @@ mod tests {
             superseded_rows(&new, &key, &blob).unwrap(),
             RowIndices::from([0])
         );
+
         let none = RowIndices::new();
         let found = combine(&[(&old, &none), (&new, &none)], &blob, folder).unwrap();
         let nulls: Vec<(&str, u64)> = found
@@ -399,6 +408,7 @@ mod tests {
             folder,
             &mut |_| true,
         );
+
         std::fs::write(&path, "id,a,b\n1,1,1\n").unwrap();
         let different = import(&path, &ImportOptions::default(), folder, &mut |_| true)
             .unwrap()

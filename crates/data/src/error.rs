@@ -79,7 +79,8 @@ impl fmt::Display for CellError {
 }
 
 impl DataError {
-    /// Whether the user has to act, because the source or the request is wrong. Otherwise the machine is at fault.
+    /// Whether the user has to act, because the source or the request is wrong. Otherwise the
+    /// machine is at fault.
     pub fn is_user_error(&self) -> bool {
         match self {
             DataError::Source { .. }

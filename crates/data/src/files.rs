@@ -1,10 +1,12 @@
 //! Datasets of unchanged files: their format, their import, and how to find their bytes.
 //!
-//! A version has three kinds of blobs. *Packs* have the bytes of the files, with checksums. The parts of the *index* list the files in the
-//! order of their paths, with their places in the packs and their rows. The *details* of each part have the digests of its files, and the
-//! stamps by which the next import sees that they are unchanged; workers do not need them.
+//! A version has three kinds of blobs. *Packs* have the bytes of the files, with checksums. The
+//! parts of the *index* list the files in the order of their paths, with their places in the packs
+//! and their rows. The *details* of each part have the digests of its files, and the stamps by
+//! which the next import sees that they are unchanged; workers do not need them.
 //!
-//! The digest of a version depends only on paths and bytes. The packs also depend on earlier imports, whose packs are used again.
+//! The digest of a version depends only on paths and bytes. The packs also depend on earlier
+//! imports, whose packs are used again.
 //! A version *in place* has only the index and its details.
 
 mod compare;
@@ -75,7 +77,8 @@ pub trait Source: Send + Sync {
     /// The source does not answer.
     fn find(&self, path: &str) -> Result<Option<Listed>, DataError>;
 
-    /// Fills a buffer with bytes of a file. Returns false if the file is no longer as it was listed.
+    /// Fills a buffer with bytes of a file. Returns false if the file is no longer as it was
+    /// listed.
     ///
     /// # Errors
     /// It cannot be read.
@@ -97,7 +100,8 @@ pub trait Store: Sync {
     fn put(&self, bytes: Vec<u8>) -> Result<BlobRef, DataError>;
 }
 
-/// Makes a stamp from what a source knows about a file without reading it, such as its times or its `ETag`.
+/// Makes a stamp from what a source knows about a file without reading it, such as its times or its
+/// `ETag`.
 pub fn stamp(facts: &[u8]) -> u64 {
     u64::from_le_bytes(pack::checksum(facts))
 }

@@ -1,4 +1,5 @@
-//! Turns a source into an immutable dataset version: Parquet files with row groups of 4,096 rows, named by content, and their manifest.
+//! Turns a source into an immutable dataset version: Parquet files with row groups of 4,096 rows,
+//! named by content, and their manifest.
 
 pub(crate) mod pipeline;
 mod survey;
@@ -26,22 +27,25 @@ use crate::stats::DatasetStatistics;
 pub enum Progress {
     /// Bytes of the source.
     Bytes { done: u64, total: Option<u64> },
-    /// Rows read. A job that reads the rows several times counts them each time. An import counts files instead: without a total while
-    /// it lists them, and with one while it checks them.
+    /// Rows read. A job that reads the rows several times counts them each time. An import counts
+    /// files instead: without a total while it lists them, and with one while it checks them.
     Rows { done: u64, total: Option<u64> },
 }
 
-/// Reads a source as a stream and writes it as a dataset version. Also returns its assumptions and the rows that it skipped.
+/// Reads a source as a stream and writes it as a dataset version. Also returns its assumptions and
+/// the rows that it skipped.
 ///
-/// - `source`: a file (CSV, Parquet, JSON, a workbook, text or an image), or a folder or pattern of files in one format, read in path order.
+/// - `source`: a file (CSV, Parquet, JSON, a workbook, text or an image), or a folder or pattern of
+///   files in one format, read in path order.
 ///
-/// Column kinds are inferred from the first 4,096 rows. If one of the columns is missing or empty there, or a later row does not fit, they
-/// are inferred from all rows, and the import starts again. Memory does not grow with the number of rows. Rows whose
-/// encoded image cannot be read are always skipped.
+/// Column kinds are inferred from the first 4,096 rows. If one of the columns is missing or empty
+/// there, or a later row does not fit, they are inferred from all rows, and the import starts
+/// again. Memory does not grow with the number of rows. Rows whose encoded image cannot be read are
+/// always skipped.
 ///
 /// # Errors
-/// The first file, row and column that cannot be read or whose kind is unclear, an empty source, an unwritable `out`, or
-/// [`DataError::Cancelled`].
+/// The first file, row and column that cannot be read or whose kind is unclear, an empty source, an
+/// unwritable `out`, or [`DataError::Cancelled`].
 pub fn import(
     source: &Path,
     options: &ImportOptions,
@@ -91,7 +95,8 @@ fn import_into(
     Ok((manifest, [notices, of_columns].concat(), skipped))
 }
 
-/// Imports with the column kinds of the first block. `None` if these must be inferred from all rows.
+/// Imports with the column kinds of the first block. `None` if these must be inferred from all
+/// rows.
 fn import_at_once(
     source: &Path,
     options: &ImportOptions,
@@ -109,7 +114,8 @@ fn import_at_once(
         let schema = inference.finish(&rows, options)?;
         // Encoded images need smaller blocks, and take so long that they should be read only once.
         if !schema.has_encoded_images() {
-            // Unless all rows have been seen, a value that does not fit may mean that the column has another kind.
+            // Unless all rows have been seen, a value that does not fit may mean that the column
+            // has another kind.
             match write(rows, &schema, block, is_all, options, out()?, progress) {
                 Err(DataError::Cell(_)) if !is_all => {}
                 result => return result.map(Some),
@@ -143,7 +149,8 @@ fn check_skipped(
 
 /// Writes all rows, beginning with those of `block`.
 ///
-/// - `is_final`: whether the column kinds were inferred from all rows. Then a value that does not fit is an error, or its row is skipped.
+/// - `is_final`: whether the column kinds were inferred from all rows. Then a value that does not
+///   fit is an error, or its row is skipped.
 fn write(
     mut rows: SourceReader,
     schema: &Schema,
@@ -161,6 +168,7 @@ fn write(
         report(&rows, progress)?;
         block = rows.read_block(schema.block_rows())?;
     }
+
     let written = pipeline.finish()?;
     let manifest = DatasetManifest {
         version: written.version,
@@ -173,15 +181,18 @@ fn write(
         decimal: schema.decimal.map(|decimal| decimal.setting().to_owned()),
         tree: None,
     };
+
     let log = rows.log();
     let mut skipped = log.take_skipped();
     if manifest.rows > 0 {
         check_skipped(rows.path(), options, manifest.rows, &skipped)?;
     }
+
     skipped.extend(log.take_skipped_images());
     if manifest.rows == 0 && !skipped.is_empty() {
         return Err(unreadable(&rows, skipped));
     }
+
     written.out.keep()?;
     Ok((manifest, [log.notices(), written.notices].concat(), skipped))
 }
@@ -287,11 +298,13 @@ pub fn peek_with_progress(
     statistics.add(&batch);
     let seen = batch.num_rows() as u64;
     let bytes = rows.bytes_total;
-    // Text files are read further than the rows returned, so the estimate uses the lines in the bytes read.
+    // Text files are read further than the rows returned, so the estimate uses the lines in the
+    // bytes read.
     let rows_read = match rows.log().lines() {
         0 => seen,
         lines => lines,
     };
+
     let estimate =
         u128::from(bytes) * u128::from(rows_read) / u128::from(rows.log().bytes().max(1));
     let is_all = rows.read_block(1)?.is_empty();
@@ -300,6 +313,7 @@ pub fn peek_with_progress(
     } else {
         u64::try_from(estimate).unwrap_or(u64::MAX).max(seen)
     };
+
     Ok(Peek {
         columns: statistics.finish(),
         rows: seen,

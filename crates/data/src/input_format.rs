@@ -7,7 +7,8 @@ use bonfire_spec::dataset::{Encoding, InputShape};
 pub(crate) enum InputFormat {
     /// f32 values.
     Floats,
-    /// The same for a table, but each one-hot column of several categories is a u32: its index + 1, or 0 for none.
+    /// The same for a table, but each one-hot column of several categories is a u32: its index + 1,
+    /// or 0 for none.
     Indexed(Box<[ColumnInputs]>),
     /// One byte for each value, channel by channel. Has the value of each byte in each channel.
     Pixels(Box<[[f32; 256]; 3]>),
@@ -44,8 +45,8 @@ impl ColumnInputs {
 }
 
 impl InputFormat {
-    /// The format of a table whose categories are stored by their index, and the bytes of an input. `None` if it has no such column, or
-    /// is no table.
+    /// The format of a table whose categories are stored by their index, and the bytes of an input.
+    /// `None` if it has no such column, or is no table.
     pub fn indexed(input: &InputShape, encodings: &[Encoding]) -> Option<(InputFormat, u64)> {
         let spans: Box<[ColumnInputs]> = encodings.iter().map(ColumnInputs::of).collect();
         let width: usize = encodings.iter().filter_map(Encoding::width).sum();

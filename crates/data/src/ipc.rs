@@ -32,7 +32,8 @@ pub fn is_arrow(start: &[u8]) -> bool {
 /// Writes the rows of an Arrow file or stream to a Parquet file. Intervals become seconds.
 ///
 /// # Errors
-/// The rows are damaged or compressed, Parquet does not have one of their types, or a file cannot be read or written.
+/// The rows are damaged or compressed, Parquet does not have one of their types, or a file cannot
+/// be read or written.
 pub fn arrow_to_parquet(from: &Path, to: &Path) -> Result<(), DataError> {
     // The decoder may panic on damaged data. It is not used again afterwards.
     let converted = catch_unwind(AssertUnwindSafe(|| convert(from, to)));
@@ -47,6 +48,7 @@ fn convert(from: &Path, to: &Path) -> Result<(), DataError> {
         };
         DataError::source(from, format!("the Arrow data cannot be read: {problem}"))
     };
+
     let unwritable = |e: ParquetError| match e {
         ParquetError::External(_) => DataError::write(to, io_error(e)),
         e => DataError::source(from, format!("the Arrow data cannot be imported: {e}")),
@@ -64,6 +66,7 @@ fn convert(from: &Path, to: &Path) -> Result<(), DataError> {
     };
     let fields: Vec<_> = batches.schema().fields().iter().map(field).collect();
     let schema = Arc::new(Schema::new(fields));
+
     let file = File::create(to).map_err(|e| DataError::write(to, e))?;
     let mut writer = ArrowWriter::try_new(file, schema.clone(), None).map_err(unwritable)?;
     for batch in batches {
@@ -75,6 +78,7 @@ fn convert(from: &Path, to: &Path) -> Result<(), DataError> {
             writer.flush().map_err(unwritable)?;
         }
     }
+
     writer.close().map(drop).map_err(unwritable)
 }
 

@@ -1,9 +1,12 @@
-//! Datasets: readers, column types, statistics, splits, preprocessing, row order and batches. No other crate uses arrow or parquet.
+//! Datasets: readers, column types, statistics, splits, preprocessing, row order and batches. No
+//! other crate uses arrow or parquet.
 //!
-//! There are three steps. [`import`] turns a source into an immutable dataset version. [`prepare`] turns a version into training and
-//! validation rows of fixed width. [`Prepared`] with an [`Order`] turns those into batches; a [`Loader`] prefetches them, also from a
-//! [`RemotePart`], which is not on this machine. Everything here is synchronous:
-//! callbacks report progress and can cancel. This crate must not know about trials, workers or tensors.
+//! There are three steps. [`import`] turns a source into an immutable dataset version. [`prepare`]
+//! turns a version into training and validation rows of fixed width. [`Prepared`] with an [`Order`]
+//! turns those into batches; a [`Loader`] prefetches them, also from a [`RemotePart`], which is not
+//! on this machine. Everything here is synchronous:
+//! callbacks report progress and can cancel. This crate must not know about trials, workers or
+//! tensors.
 
 mod arrow;
 mod asof;

@@ -17,7 +17,8 @@ use crate::remote::{RemotePart, RowStream};
 
 /// Maximum number of batches that are prefetched, not counting the one in progress.
 const PREFETCH_MAX: usize = 4;
-/// Maximum size of all prefetched batches in bytes. Fewer large batches are prefetched, because each is a copy of its rows in memory.
+/// Maximum size of all prefetched batches in bytes. Fewer large batches are prefetched, because
+/// each is a copy of its rows in memory.
 const PREFETCH_BYTES_MAX: u64 = 64 << 20;
 
 /// The number of batches to prefetch.
@@ -49,7 +50,8 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Starts to prefetch. The iterator `requests` is called on the loader's thread and must not block.
+    /// Starts to prefetch. The iterator `requests` is called on the loader's thread and must not
+    /// block.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -84,8 +86,8 @@ impl Loader {
         })
     }
 
-    /// Like [`Loader::start`], for rows that are not on this machine. The batches are the same. [`Loader::wait`] must be called before
-    /// each batch, because only it reports errors.
+    /// Like [`Loader::start`], for rows that are not on this machine. The batches are the same.
+    /// [`Loader::wait`] must be called before each batch, because only it reports errors.
     ///
     /// - `order`: `None` for the stored order.
     /// - `requests`: must not have positions past the last row.
@@ -143,7 +145,8 @@ impl Loader {
         })
     }
 
-    /// Waits up to `time` for the next batch or the end. Returns whether `next` would return at once.
+    /// Waits up to `time` for the next batch or the end. Returns whether `next` would return at
+    /// once.
     ///
     /// # Errors
     /// The rows cannot be read. No further batches come.
@@ -211,6 +214,7 @@ mod tests {
                 }],
             }
         };
+
         let names = (0..10).map(|i| i.to_string()).collect();
         let manifest = PreparedManifest {
             key: Digest::of(b"key"),

@@ -1,11 +1,13 @@
 //! Texts that mean a missing value.
 
-/// Texts that pandas reads as missing in any column of a CSV file, and `\N` of MySQL and PostgreSQL.
+/// Texts that pandas reads as missing in any column of a CSV file, and `\N` of MySQL and
+/// PostgreSQL.
 pub(crate) const ALWAYS_NULL: [&str; 19] = [
     "#N/A", "#N/A N/A", "#NA", "-1.#IND", "-1.#QNAN", "-NaN", "-nan", "1.#IND", "1.#QNAN", "<NA>",
     "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N",
 ];
-/// Texts that mean a missing value only in numeric and date columns. In other columns they are ordinary texts.
+/// Texts that mean a missing value only in numeric and date columns. In other columns they are
+/// ordinary texts.
 const NULL_IN_NUMERIC_COLUMNS: [&str; 31] = [
     "-", "--", "–", "—", "?", ".", "...", "…", "*", "na", "none", "Null", "NAN", "NaT", "nil",
     "N.A.", "n.a.", "(null)", "[null]", "[NULL]", "missing", "Missing", "unknown", "Unknown",

@@ -1,4 +1,5 @@
-//! Converts numbers from and to text: reads the ways people and spreadsheets write them, and writes the shortest text.
+//! Converts numbers from and to text: reads the ways people and spreadsheets write them, and writes
+//! the shortest text.
 
 /// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,8 @@ pub(crate) struct Number {
     pub rounded: bool,
     /// The text is more likely an id, such as `2310009E13`.
     pub is_code: bool,
-    /// Whether the text has anything besides digits, a sign, a decimal point and an exponent, or may be an id, as `12E45` may.
+    /// Whether the text has anything besides digits, a sign, a decimal point and an exponent, or
+    /// may be an id, as `12E45` may.
     pub is_formatted: bool,
     /// Currency or per cent sign.
     pub unit: Option<char>,
@@ -41,7 +43,8 @@ pub(crate) struct Number {
 
 /// Parses a text as a number: `-1.5e3`, `1,234.50`, `1 234,50`, `1'234`, `$5`, `5 %`, `(5)`, `−5`.
 ///
-/// A per cent sign does not change the value: 5 % is 5. Digits that exceed an f64 are no number; only `inf` and the like are infinite.
+/// A per cent sign does not change the value: 5 % is 5. Digits that exceed an f64 are no number;
+/// only `inf` and the like are infinite.
 pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
     let text = text.trim();
     let is_plain = decimal == Decimal::Point || !text.contains('.');
@@ -61,9 +64,11 @@ pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
         }
         _ => {}
     }
+
     if text.len() > 64 {
         return None;
     }
+
     if !text.bytes().any(|b| b.is_ascii_digit()) {
         let to_ascii = to_ascii_digits(text)?;
         return parse(&to_ascii, decimal).map(|number| Number {
@@ -71,6 +76,7 @@ pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
             ..number
         });
     }
+
     let (body, negative, unit) = strip_signs_and_unit(text)?;
     let digits = remove_thousands_separators(body, decimal)?;
     let value = digits.parse().ok().filter(|x: &f64| x.is_finite())?;
@@ -83,8 +89,9 @@ pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
     })
 }
 
-/// A quicker [`parse`] for most cells: a minus sign, up to 15 digits, and a point. The digits and the power of ten are exact in an f64, so
-/// their quotient is rounded correctly. Source: Clinger 1990.
+/// A quicker [`parse`] for most cells: a minus sign, up to 15 digits, and a point. The digits and
+/// the power of ten are exact in an f64, so their quotient is rounded correctly. Source:
+/// Clinger 1990.
 pub(crate) fn parse_short(text: &str) -> Option<f64> {
     let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
     if digits.len() > 15 || !digits.first()?.is_ascii_digit() {
@@ -110,8 +117,8 @@ pub(crate) fn parse_short(text: &str) -> Option<f64> {
     })
 }
 
-/// Whether a text is an id with an `E` among its digits. Nobody writes a number with leading zeros or four digits before an exponent that
-/// has no sign, or one that exceeds an f64.
+/// Whether a text is an id with an `E` among its digits. Nobody writes a number with leading zeros
+/// or four digits before an exponent that has no sign, or one that exceeds an f64.
 pub(crate) fn is_code(text: &str) -> bool {
     digits_before_exponent(text).is_some_and(|digits| {
         let has_leading_zero = digits.len() > 1 && digits.starts_with('0');
@@ -129,7 +136,8 @@ fn digits_before_exponent(text: &str) -> Option<&str> {
         .then_some(digits)
 }
 
-/// Replaces the full-width digits of East Asian keyboards by ASCII digits. `None` if there are none.
+/// Replaces the full-width digits of East Asian keyboards by ASCII digits. `None` if there are
+/// none.
 fn to_ascii_digits(text: &str) -> Option<String> {
     let is_full_width = |c: char| ('０'..='９').contains(&c);
     let to_ascii = |c: char| match c {
@@ -161,7 +169,8 @@ const CURRENCIES: [(&str, char); 14] = [
     ("kr", 'k'),
 ];
 
-/// Removes plus and minus signs and the unit. Returns the rest, whether the number is negative, and the unit.
+/// Removes plus and minus signs and the unit. Returns the rest, whether the number is negative, and
+/// the unit.
 fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
     let is_unit = |c: &char| matches!(c, '$' | '€' | '£' | '¥' | '₹' | '₩' | '₽' | '₺' | '%');
     let strip_code = |strip: for<'a> fn(&'a str, &str) -> Option<&'a str>| {
@@ -174,6 +183,7 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
         let (rest, negative, unit) = strip_signs_and_unit(rest)?;
         return unit.is_none().then_some((rest, negative, Some(sign)));
     }
+
     let mut text = text;
     let mut negative = false;
     let mut unit = None;
@@ -181,6 +191,7 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
         text = inner.trim();
         negative = true;
     }
+
     let mut signs = 0;
     loop {
         if let Some(first) = text.chars().next().filter(|c| is_unit(c) && *c != '%') {
@@ -196,22 +207,26 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
             break;
         }
     }
+
     if let Some(last) = text.chars().last().filter(is_unit) {
         if unit.replace(last).is_some() {
             return None;
         }
         text = text[..text.len() - last.len_utf8()].trim_end();
     }
+
     // SAP writes the minus sign last.
     if let Some(rest) = text.strip_suffix('-') {
         text = rest;
         negative = true;
         signs += 1;
     }
+
     (signs <= 1).then_some((text, negative, unit))
 }
 
-/// Removes the thousands separators and writes a decimal point. In India, all groups of digits but the last have two.
+/// Removes the thousands separators and writes a decimal point. In India, all groups of digits but
+/// the last have two.
 fn remove_thousands_separators(text: &str, decimal: Decimal) -> Option<String> {
     let (decimal_mark, thousands_mark) = match decimal {
         Decimal::Point => ('.', ','),
@@ -225,10 +240,12 @@ fn remove_thousands_separators(text: &str, decimal: Decimal) -> Option<String> {
         Some((integer_part, decimals)) => (integer_part, Some(decimals)),
         None => (number, None),
     };
+
     let are_digits = |t: &str| t.bytes().all(|b| b.is_ascii_digit());
     if !decimals.is_none_or(are_digits) {
         return None;
     }
+
     let is_space = |c: char| matches!(c, ' ' | '\u{a0}' | '\u{202f}' | '\u{2009}');
     let is_group_mark = |c: char| c == thousands_mark || matches!(c, '\'' | '’') || is_space(c);
     let mut groups = integer_part.split(is_group_mark);
@@ -249,16 +266,19 @@ fn remove_thousands_separators(text: &str, decimal: Decimal) -> Option<String> {
             return None;
         }
     }
+
     let mut digits = String::with_capacity(text.len());
     digits.push_str(first);
     rest.iter().for_each(|group| digits.push_str(group));
     if !are_digits(&digits) || (digits.is_empty() && decimals.is_none_or(str::is_empty)) {
         return None;
     }
+
     if let Some(decimals) = decimals {
         digits.push('.');
         digits.push_str(decimals);
     }
+
     digits.push_str(exponent);
     Some(digits)
 }
@@ -278,7 +298,8 @@ pub(crate) fn is_inexact(n: i128) -> bool {
     (n as f64) as i128 != n
 }
 
-/// The shortest text that parses as `x`: `5` rather than `5.0`, `1e-8` for numbers below 1e-4, `1e16` from 1e16 on.
+/// The shortest text that parses as `x`: `5` rather than `5.0`, `1e-8` for numbers below 1e-4,
+/// `1e16` from 1e16 on.
 pub(crate) fn text(x: f64) -> String {
     let size = x.abs();
     if x == 0.0 {
@@ -354,6 +375,7 @@ mod tests {
         for (text, (point, comma)) in cases {
             check(text, point, comma);
         }
+
         for text in [
             "",
             "abc",

@@ -14,25 +14,30 @@ use crate::number::Decimal;
 pub struct ImportOptions {
     /// Column kinds that the user chose. They are part of the version.
     pub types: BTreeMap<String, ColumnKind>,
-    /// Columns that contain texts, because the source says so, as databases do. Values such as `NA`, `007` and `1.2.10` stay as they are,
-    /// unless `types` or `reading` say otherwise.
+    /// Columns that contain texts, because the source says so, as databases do. Values such as
+    /// `NA`, `007` and `1.2.10` stay as they are, unless `types` or `reading` say otherwise.
     pub texts: BTreeSet<String>,
-    /// Those of `texts` that the source calls vectors or arrays, such as `[1,2]` or `{1,2}`. If all have one length, they are read as lists.
+    /// Those of `texts` that the source calls vectors or arrays, such as `[1,2]` or `{1,2}`. If all
+    /// have one length, they are read as lists.
     pub lists: BTreeSet<String>,
-    /// Whether it is an error if a file has a column that the first one lacks. Otherwise files without it have missing values there.
+    /// Whether it is an error if a file has a column that the first one lacks. Otherwise files
+    /// without it have missing values there.
     pub refuses_new_columns: bool,
     /// How the files are written.
     pub reading: spec::Reading,
-    /// The decimal separator for ambiguous numbers, `.` or `,`: with `,`, `1.234` is 1234. If `None`, the format of the file decides.
-    /// `reading` and clear numbers in the source take precedence.
+    /// The decimal separator for ambiguous numbers, `.` or `,`: with `,`, `1.234` is 1234. If
+    /// `None`, the format of the file decides. `reading` and clear numbers in the source take
+    /// precedence.
     pub default_decimal: Option<String>,
-    /// The target column. Its texts are classes, even `None` and `NA`, unless `reading` lists them as missing values.
+    /// The target column. Its texts are classes, even `None` and `NA`, unless `reading` lists them
+    /// as missing values.
     pub label: Option<String>,
-    /// The column with the images. All its lists must have the same length. Other columns become text if their lists differ.
+    /// The column with the images. All its lists must have the same length. Other columns become
+    /// text if their lists differ.
     pub image: Option<String>,
-    /// Whether a model needs encoded images. Names of image files in the column `image` are then replaced by the files. Without this
-    /// column and any other images, that is done in the first column that names existing files. A folder is read as images even if it also
-    /// has text files.
+    /// Whether a model needs encoded images. Names of image files in the column `image` are then
+    /// replaced by the files. Without this column and any other images, that is done in the first
+    /// column that names existing files. A folder is read as images even if it also has text files.
     pub needs_images: bool,
     /// The columns of `data.embed`. Names of image files in them are replaced by the files.
     pub embedded: BTreeSet<String>,
@@ -44,11 +49,14 @@ pub struct ImportOptions {
     pub named: Vec<String>,
     /// Columns that must have dates, if most of their values are.
     pub dates: Vec<String>,
-    /// Whether an impossible date among the dates of any column in use is an error. Otherwise the column has categories.
+    /// Whether an impossible date among the dates of any column in use is an error. Otherwise the
+    /// column has categories.
     pub refuses_impossible_dates: bool,
-    /// The largest share of invalid rows that may be skipped. `None`: the first invalid row is an error.
+    /// The largest share of invalid rows that may be skipped. `None`: the first invalid row is an
+    /// error.
     pub unreadable_max: Option<f64>,
-    /// Whether a `.txt` file is read as lines of text even if it looks like a table, as for a language model.
+    /// Whether a `.txt` file is read as lines of text even if it looks like a table, as for a
+    /// language model.
     pub keeps_lines: bool,
     /// Whether a user's program gets the rows, which may expect the values of the source.
     pub is_for_program: bool,
@@ -58,14 +66,19 @@ impl ImportOptions {
     /// The options that a spec contains.
     pub fn of(data: &DataSpec) -> ImportOptions {
         let image = data.image.iter().map(|image| &image.column);
-        let inputs = image.chain(data.text.iter().map(|text| &text.column));
-        let inputs = inputs.chain(data.embed.keys());
+        let inputs = image
+            .chain(data.text.iter().map(|text| &text.column))
+            .chain(data.embed.keys());
         let mut features = data.features.clone();
         if !features.is_empty() {
             features.extend(inputs.clone().chain(&data.weight).cloned());
         }
-        let named = inputs.chain(&data.split.column).chain(&data.weight);
-        let named = named.chain(&data.entity).chain(&data.time);
+
+        let named = inputs
+            .chain(&data.split.column)
+            .chain(&data.weight)
+            .chain(&data.entity)
+            .chain(&data.time);
         let is_by_time = data.split.by == spec::SplitBy::Time;
         let time = data.split.column.iter().filter(|_| is_by_time);
         ImportOptions {
@@ -93,7 +106,8 @@ impl ImportOptions {
         }
     }
 
-    /// The options of a spec with data. A model that needs images may leave it to the data in which column they are.
+    /// The options of a spec with data. A model that needs images may leave it to the data in which
+    /// column they are.
     pub fn of_spec(spec: &Spec) -> ImportOptions {
         let Some(data) = &spec.data else {
             return ImportOptions::default();
@@ -106,8 +120,8 @@ impl ImportOptions {
         options
     }
 
-    /// Reads ambiguous dates and numbers, such as `05/02/2024` and `9,072`, as in another version. The settings in `reading` and the other
-    /// values in the source take precedence.
+    /// Reads ambiguous dates and numbers, such as `05/02/2024` and `9,072`, as in another version.
+    /// The settings in `reading` and the other values in the source take precedence.
     pub fn read_as_in(&mut self, version: &DatasetManifest) {
         if version.day_first {
             self.reading.day_first.get_or_insert(true);
@@ -124,7 +138,8 @@ impl ImportOptions {
         self.texts.contains(name) && !is_converted
     }
 
-    /// Whether a `.txt` file may be a table. It is not if the user asks only for the column that plain text has.
+    /// Whether a `.txt` file may be a table. It is not if the user asks only for the column that
+    /// plain text has.
     pub(crate) fn allows_table_in_text(&self) -> bool {
         let is_text = self.types.len() == 1 && self.types.contains_key("text");
         let wants_lines = self.keeps_lines || (is_text && self.label.is_none());

@@ -1,6 +1,8 @@
-//! The order in which a trial reads its rows: a pure function of seed, epoch and position that needs constant memory.
+//! The order in which a trial reads its rows: a pure function of seed, epoch and position that
+//! needs constant memory.
 //!
-//! It depends neither on the workers nor on the number of virtual shards, and any step can be computed without the steps before it.
+//! It depends neither on the workers nor on the number of virtual shards, and any step can be
+//! computed without the steps before it.
 
 mod blocks;
 mod lanes;
@@ -15,7 +17,8 @@ use crate::checksums::chunk_rows;
 use blocks::{BlockEpoch, BlockOrder, window_blocks};
 use lanes::{Batches, LaneEpoch, LaneOrder};
 
-/// The positions that virtual shard `shard` of `v` gets from a batch of `b` samples that begins at position `batch_start`.
+/// The positions that virtual shard `shard` of `v` gets from a batch of `b` samples that begins at
+/// position `batch_start`.
 pub fn shard_positions(batch_start: u64, b: u64, shard: u32, v: u32) -> Range<u64> {
     let v = u128::from(v.max(1));
     // The result is at most b, so it fits a u64.
@@ -112,7 +115,8 @@ impl EpochOrder {
         }
     }
 
-    /// The number of the window to which a position belongs. Only the rows of a window are shuffled together.
+    /// The number of the window to which a position belongs. Only the rows of a window are shuffled
+    /// together.
     pub fn window(&self, position: u64) -> u64 {
         match &self.0 {
             EpochKind::Blocks(order) => order.window(position),

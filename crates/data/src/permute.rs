@@ -1,8 +1,11 @@
-//! Keyed permutations of 0 to n - 1 without a table: a Feistel network over the next power of two, repeated until the result is below n.
+//! Keyed permutations of 0 to n - 1 without a table: a Feistel network over the next power of two,
+//! repeated until the result is below n.
 //!
-//! Source: Black and Rogaway 2002, "Ciphers with Arbitrary Finite Domains" (cycle walking). Not for cryptography.
+//! Source: Black and Rogaway 2002, "Ciphers with Arbitrary Finite Domains" (cycle walking). Not for
+//! cryptography.
 
-/// Four rounds make a permutation that cannot be distinguished from a random one. Source: Luby and Rackoff 1988.
+/// Four rounds make a permutation that cannot be distinguished from a random one. Source: Luby and
+/// Rackoff 1988.
 const ROUNDS: usize = 4;
 
 /// A bijection of `0..n`.

@@ -1,4 +1,5 @@
-//! Decodes JPEG, PNG and WebP images, and resizes them for a model. Training, predictions and servers all use this code.
+//! Decodes JPEG, PNG and WebP images, and resizes them for a model. Training, predictions and
+//! servers all use this code.
 
 use std::io::Cursor;
 
@@ -15,9 +16,11 @@ pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of pixels in an image, and their maximum size in memory.
 const PIXELS_MAX: u64 = 120_000_000;
 const DECODED_BYTES_MAX: u64 = 512 << 20;
-/// The longer side of an image is cut to this multiple of the shorter one before it is resized. Only the centre is used anyway.
+/// The longer side of an image is cut to this multiple of the shorter one before it is resized.
+/// Only the centre is used anyway.
 const ASPECT_MAX: u32 = 3;
-/// An image whose sides are at least twice this multiple of the wanted ones is first reduced to this multiple, with a faster filter.
+/// An image whose sides are at least twice this multiple of the wanted ones is first reduced to
+/// this multiple, with a faster filter.
 const REDUCED_FACTOR: u32 = 3;
 
 /// Whether bytes begin like a JPEG, PNG or WebP file.
@@ -84,10 +87,11 @@ fn other_format(bytes: &[u8]) -> String {
     }
 }
 
-/// Refuses the kinds of JPEG that the decoder lacks, and a file that ends before the marker that ends its image. The decoder would fill the
-/// rest with grey.
+/// Refuses the kinds of JPEG that the decoder lacks, and a file that ends before the marker that
+/// ends its image. The decoder would fill the rest with grey.
 ///
-/// Source: ITU-T T.81, annex B. Segments are skipped by their lengths, because one may contain a whole preview image.
+/// Source: ITU-T T.81, annex B. Segments are skipped by their lengths, because one may contain a
+/// whole preview image.
 fn check_jpeg(bytes: &[u8]) -> Result<(), String> {
     const START_OF_SCAN: u8 = 0xda;
     const END_OF_IMAGE: [u8; 2] = [0xff, 0xd9];
@@ -147,13 +151,15 @@ pub(crate) fn write_square(
     let size = preprocessing.size;
     let mut image = DynamicImage::ImageRgb8(decode(bytes)?);
     let resizing = preprocessing.resizing;
-    // For transformers, `crop` is the quotient of two whole numbers, of which the division must give the second one again.
+    // For transformers, `crop` is the quotient of two whole numbers, of which the division must
+    // give the second one again.
     let slack = if resizing == Resizing::Timm {
         0.0
     } else {
         1e-6
     };
     let wanted = ((f64::from(size) / preprocessing.crop + slack) as u32).max(size);
+
     let [width, height] = match resizing {
         Resizing::Stretched => {
             let sides = [image.width(), image.height()];
@@ -182,25 +188,30 @@ pub(crate) fn write_square(
             [width, height]
         }
     };
+
     let filter = match preprocessing.interpolation {
         Interpolation::Bilinear => FilterType::Triangle,
         Interpolation::Bicubic => FilterType::CatmullRom,
     };
     if resizing != Resizing::Timm {
-        // Pillow and torchvision resize the rows first, and round them. Stored models of timm keep their single rounding.
+        // Pillow and torchvision resize the rows first, and round them. Stored models of timm keep
+        // their single rounding.
         image = image.resize_exact(width, image.height(), filter);
     }
+
     let square = centre(
         &image.resize_exact(width, height, filter),
         [size; 2],
         resizing,
     );
     let (pixels, _) = square.as_bytes().as_chunks::<3>();
+
     for (channel, out) in (0..3).zip(out.chunks_exact_mut(pixels.len())) {
         for (out, pixel) in out.iter_mut().zip(pixels) {
             *out = pixel[channel];
         }
     }
+
     Ok(())
 }
 

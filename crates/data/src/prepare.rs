@@ -1,7 +1,9 @@
-//! Turns a dataset version into prepared data: training, validation and test rows of fixed width. The bytes are the same on every machine.
+//! Turns a dataset version into prepared data: training, validation and test rows of fixed width.
+//! The bytes are the same on every machine.
 //!
-//! The rows are read two or three times: to count classes and usable rows, to compute statistics, and to write. The part of a row
-//! depends only on the seed, its class and its rank within the class, so nothing has to be stored per row.
+//! The rows are read two or three times: to count classes and usable rows, to compute statistics,
+//! and to write. The part of a row depends only on the seed, its class and its rank within the
+//! class, so nothing has to be stored per row.
 
 mod columns;
 mod dates;
@@ -54,13 +56,15 @@ use crate::prepared::Prepared;
 /// - `valid`: the validation dataset that `preparation.valid` names, if there is one.
 /// - `blob`: called each time a file is opened. Only one file is open at a time.
 ///
-/// Classification is split by class, regression at random, and text for a language model in file order. With `split.by`, rows with the same
-/// group or time stay together. Statistics and encodings come from the training rows only, computed in f64, in row order.
+/// Classification is split by class, regression at random, and text for a language model in file
+/// order. With `split.by`, rows with the same group or time stay together. Statistics and encodings
+/// come from the training rows only, computed in f64, in row order.
 /// The columns are shared among the threads of the current pool.
 ///
 /// # Errors
-/// [`DataError::Request`] if the request does not fit the data (label, columns, classes, split), [`DataError::Cell`] for a value with its
-/// row and column, [`DataError::Damaged`] for a dataset file, and [`DataError::Cancelled`].
+/// [`DataError::Request`] if the request does not fit the data (label, columns, classes, split),
+/// [`DataError::Cell`] for a value with its row and column, [`DataError::Damaged`] for a dataset
+/// file, and [`DataError::Cancelled`].
 pub fn prepare(
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
@@ -74,7 +78,8 @@ pub fn prepare(
 
 /// Like [`prepare`], also for rows that have the features of a pretrained network.
 ///
-/// - `features`: the results of [`prepare_features`] for each of [`Preparation::sources_of_features`].
+/// - `features`: the results of [`prepare_features`] for each of
+///   [`Preparation::sources_of_features`].
 ///
 /// # Errors
 /// Those of [`prepare`].
@@ -95,10 +100,11 @@ pub fn prepare_from_features(
     {
         return Err(DataError::request("the features belong to other rows"));
     }
+
     let features = features
         .iter()
-        .map(|manifest| Prepared::open(manifest, blob));
-    let features = features.collect::<Result<Vec<_>, _>>()?;
+        .map(|manifest| Prepared::open(manifest, blob))
+        .collect::<Result<Vec<_>, _>>()?;
     if dataset.version != preparation.version {
         let have = dataset.version.short();
         let want = preparation.version.short();
@@ -106,11 +112,13 @@ pub fn prepare_from_features(
             "the dataset has version {have}, but {want} is to be prepared"
         )));
     }
+
     if valid.map(|valid| valid.version) != preparation.valid {
         return Err(DataError::request(
             "valid: the validation dataset has another version than the one to be prepared",
         ));
     }
+
     let mut out = OutputDir::open(out.into())?;
     let job = PrepareRequest {
         dataset,
@@ -119,6 +127,7 @@ pub fn prepare_from_features(
         features: &features,
         first_image: None,
     };
+
     let manifest = if preparation.task == Task::LanguageModel {
         windows::prepare(&job, valid, &mut out, progress)?
     } else {
@@ -134,9 +143,11 @@ struct PrepareRequest<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     blob: BlobPath<'a>,
-    /// The features of the dataset's rows, followed by as many of the validation dataset. Empty if the rows need none.
+    /// The features of the dataset's rows, followed by as many of the validation dataset. Empty if
+    /// the rows need none.
     features: &'a [Prepared],
-    /// Set if the images are decoded already. Each row then gets the number of its image, and this is that of the dataset's first row.
+    /// Set if the images are decoded already. Each row then gets the number of its image, and this
+    /// is that of the dataset's first row.
     first_image: Option<u64>,
 }
 

@@ -12,7 +12,8 @@ use crate::error::DataError;
 use crate::input_format::{InputFormat, floats};
 use crate::order::Order;
 
-/// Random access to training, validation and test rows. Processes that open the same files share the memory.
+/// Random access to training, validation and test rows. Processes that open the same files share
+/// the memory.
 #[derive(Debug)]
 pub struct Prepared {
     train: Rows,
@@ -50,7 +51,8 @@ impl Prepared {
     /// The content of the files is not compared with their digests.
     ///
     /// # Errors
-    /// A file is missing or has another length than in the manifest, or the manifest contradicts itself.
+    /// A file is missing or has another length than in the manifest, or the manifest contradicts
+    /// itself.
     pub fn open(manifest: &PreparedManifest, blob: BlobPath<'_>) -> Result<Prepared, DataError> {
         let layout = RowLayout::of(manifest)?;
         let bytes = manifest.row_bytes.into();
@@ -81,7 +83,8 @@ impl Prepared {
         self.test.count
     }
 
-    /// The training rows at some positions of an epoch's order. Positions past the last row are left out, so the last batch may be smaller.
+    /// The training rows at some positions of an epoch's order. Positions past the last row are
+    /// left out, so the last batch may be smaller.
     pub fn train_batch(&self, order: &Order, epoch: u32, positions: Range<u64>) -> Batch {
         let order = order.epoch(epoch);
         let positions = positions.start..positions.end.min(self.train.count);
@@ -132,6 +135,7 @@ impl RowLayout {
                     "the input and the output of the prepared data do not fit together",
                 )
             })?;
+
         let weight_bytes = u64::from(manifest.has_weights) * WEIGHT_BYTES as u64;
         let expanded_bytes = bytes.saturating_add(weight_bytes);
         let mut bytes = expanded_bytes;
@@ -141,12 +145,14 @@ impl RowLayout {
             input = indexed.0;
             bytes = indexed.1 + TARGET_BYTES as u64 + weight_bytes;
         }
+
         if bytes != u64::from(manifest.row_bytes) {
             return Err(DataError::request(format!(
                 "prepared rows have {} bytes, but their shape needs {bytes}",
                 manifest.row_bytes
             )));
         }
+
         let row_bytes = manifest.row_bytes as usize;
         Ok(RowLayout {
             input,
@@ -213,7 +219,8 @@ impl Rows {
             }
             let open = File::open(&path).map_err(|e| DataError::read(&path, e))?;
             check_size(&path, &open, file.blob.bytes)?;
-            // A blob never changes once it is named by its digest: nobody writes or truncates the mapped file.
+            // A blob never changes once it is named by its digest: nobody writes or truncates the
+            // mapped file.
             #[allow(unsafe_code)]
             let map = unsafe { Mmap::map(&open) }.map_err(|e| DataError::read(&path, e))?;
             files.push((count, map));
@@ -239,10 +246,11 @@ impl Rows {
     }
 }
 
-/// The target of a batch without rows, and the size of a row in bytes. `None` if input and output do not fit together.
+/// The target of a batch without rows, and the size of a row in bytes. `None` if input and output
+/// do not fit together.
 ///
-/// A row has the model's input, then its target (a u32 class or an f32). For a language model it is a window of context + 1 bytes. See
-/// also [`PreparedManifest`].
+/// A row has the model's input, then its target (a u32 class or an f32). For a language model it is
+/// a window of context + 1 bytes. See also [`PreparedManifest`].
 fn layout(input: &InputShape, format: &InputFormat, output: &OutputShape) -> Option<(Target, u64)> {
     let target = match (output, input) {
         (OutputShape::Classes { .. }, _) => Target::Classes(Vec::new()),

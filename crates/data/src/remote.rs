@@ -1,8 +1,10 @@
-//! Prepared rows that are not on this machine. They are read in pieces: a piece has the rows that the next batches need, wherever they are
-//! stored. So any order works with limited memory and disk space.
+//! Prepared rows that are not on this machine. They are read in pieces: a piece has the rows that
+//! the next batches need, wherever they are stored. So any order works with limited memory and disk
+//! space.
 //!
-//! Pieces end where shuffle windows end. If a window fits into a piece, each row is downloaded once in an epoch; otherwise the window is
-//! downloaded once for each of its pieces. Chunks that are already on this machine, in an earlier piece or in the cache, are not downloaded.
+//! Pieces end where shuffle windows end. If a window fits into a piece, each row is downloaded once
+//! in an epoch; otherwise the window is downloaded once for each of its pieces. Chunks that are
+//! already on this machine, in an earlier piece or in the cache, are not downloaded.
 
 mod download;
 mod file;
@@ -103,11 +105,13 @@ impl RemotePart {
             });
             rows += file.rows;
         }
+
         if !is_consistent || rows != part.rows {
             return Err(DataError::request(
                 "the files of the prepared data do not have the rows that their manifest says",
             ));
         }
+
         Ok(RemotePart {
             files,
             layout: RowLayout::of(manifest)?,
@@ -119,7 +123,8 @@ impl RemotePart {
 
     /// Keeps the chunks that it downloads, for later epochs and other trials.
     ///
-    /// - `path`: where a file would be in the cache, if there is room for it. See [`CHUNKS_EXTENSION`].
+    /// - `path`: where a file would be in the cache, if there is room for it. See
+    ///   [`CHUNKS_EXTENSION`].
     #[must_use]
     pub fn with_cache(mut self, path: impl Fn(&Digest) -> Option<PathBuf>) -> RemotePart {
         for file in &mut self.files {
@@ -137,13 +142,15 @@ impl RemotePart {
         self.layout.batch_row_bytes()
     }
 
-    /// Number of pieces that this many rows of a window need. The chunks of the window are read for each of them.
+    /// Number of pieces that this many rows of a window need. The chunks of the window are read for
+    /// each of them.
     pub fn pieces_for(&self, rows: u64) -> u64 {
         let bytes_max = self.limits.memory_bytes.max(self.limits.disk_bytes);
         rows.div_ceil((bytes_max / self.row_bytes()).max(1))
     }
 
-    /// Downloads piece after piece, until nobody takes them any more. Sends each with the number of the next rows that it is for.
+    /// Downloads piece after piece, until nobody takes them any more. Sends each with the number of
+    /// the next rows that it is for.
     ///
     /// - `rows`: in the order of their use, each after the number of its window.
     /// - `window_rows`: no window has more.
@@ -160,7 +167,9 @@ impl RemotePart {
         let size = self.row_bytes();
         let rows_min = (PIECE_BYTES_MIN / size).min(PIECE_ROWS_MIN);
         let in_memory = (self.limits.memory_bytes / size).max(1);
-        // The window in which the disk has failed, for example because it was full. Smaller pieces do not need it.
+
+        // The window in which the disk has failed, for example because it was full. Smaller pieces
+        // do not need it.
         let mut without_disk = None;
         while let Some((first_window, _)) = rows.peek().copied() {
             let rows_max = if without_disk == Some(first_window) {
@@ -181,6 +190,7 @@ impl RemotePart {
                 window = next.0;
                 uses += 1;
             }
+
             let selected = selected.finish();
             let downloaded = if selected.count() as u64 > in_memory {
                 self.download_to_disk(&selected, &earlier, is_dropped)
@@ -192,6 +202,7 @@ impl RemotePart {
                 without_disk = Some(first_window);
                 continue;
             }
+
             let piece = Arc::new(MappedRows {
                 rows: selected,
                 bytes: downloaded?,
@@ -205,6 +216,7 @@ impl RemotePart {
                 .send(Ok((piece, uses)))
                 .map_err(|_| DataError::Cancelled)?;
         }
+
         Ok(())
     }
 }
@@ -221,7 +233,8 @@ struct MappedRows {
 
 type SentPiece = Result<(Arc<MappedRows>, u64), DataError>;
 
-/// The rows of a request, each after the number of its window. Without an order, each chunk is a window.
+/// The rows of a request, each after the number of its window. Without an order, each chunk is a
+/// window.
 fn rows_of(
     order: Option<Order>,
     chunk_rows: u64,
@@ -235,7 +248,8 @@ fn rows_of(
     })
 }
 
-/// The rows of a sequence of batches. A thread downloads the next piece while the current one is used.
+/// The rows of a sequence of batches. A thread downloads the next piece while the current one is
+/// used.
 pub(crate) struct RowStream {
     layout: RowLayout,
     order: Option<Order>,
@@ -248,7 +262,8 @@ pub(crate) struct RowStream {
 impl RowStream {
     /// Rows that another stream of this part holds now are not downloaded again.
     ///
-    /// - `is_dropped`: ends all waiting. Nobody waits for the thread, because its current download may take any time.
+    /// - `is_dropped`: ends all waiting. Nobody waits for the thread, because its current download
+    ///   may take any time.
     pub fn start(
         part: Arc<RemotePart>,
         order: Option<Order>,

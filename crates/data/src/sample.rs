@@ -1,4 +1,5 @@
-//! Some rows of a table in memory, for what the statistics of single columns do not show: how a column relates to the label.
+//! Some rows of a table in memory, for what the statistics of single columns do not show: how a
+//! column relates to the label.
 
 mod leak;
 
@@ -24,13 +25,16 @@ const CELLS: u64 = 200_000;
 const ROWS: (u64, u64) = (500, 20_000);
 /// About this many texts are sampled, since it takes time to divide them into tokens.
 const TEXTS: u64 = 5_000;
-/// Labels have a trend if the mean of the older half is this many standard deviations, and standard errors, from that of all rows.
+/// Labels have a trend if the mean of the older half is this many standard deviations, and standard
+/// errors, from that of all rows.
 const TREND_DEVIATIONS_MIN: f64 = 0.05;
 const TREND_ERRORS_MIN: f64 = 4.0;
-/// They also have one if the mean of the newest of this many parts is this many standard deviations from that of comparable rows.
+/// They also have one if the mean of the newest of this many parts is this many standard deviations
+/// from that of comparable rows.
 const NEWEST_ONE_IN: usize = 10;
 const SHIFT_DEVIATIONS_MIN: f64 = 0.4;
-/// Rows are comparable if they are up to so many days further into an earlier year. In one calendar year, these are its first rows.
+/// Rows are comparable if they are up to so many days further into an earlier year. In one calendar
+/// year, these are its first rows.
 const SEASON_SLACK_DAYS: f64 = 40.0;
 /// The number of classes whose shares are compared for that.
 const TREND_CLASSES_MAX: usize = 100;
@@ -57,8 +61,8 @@ pub struct TextCounts {
 }
 
 impl RowSample {
-    /// Samples the numeric and categorical columns among `names` from all files of a version. The same version gives the same sample.
-    /// `None` if there are no such columns or no rows.
+    /// Samples the numeric and categorical columns among `names` from all files of a version. The
+    /// same version gives the same sample. `None` if there are no such columns or no rows.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -145,8 +149,9 @@ impl RowSample {
     /// `None` if the column is no label for this task, or has only one value.
     pub fn labels(&self, label: &str, task: Task) -> Option<SampleLabels> {
         let values = self.column(label)?;
-        let rows = (0..self.0.num_rows()).filter(|row| !values.is_null(*row));
-        let rows: Vec<usize> = rows.collect();
+        let rows: Vec<usize> = (0..self.0.num_rows())
+            .filter(|row| !values.is_null(*row))
+            .collect();
         let (output, target) = match (task, &values) {
             (Task::Classification, _) => {
                 let texts: Vec<String> = rows.iter().map(|row| values.text(*row)).collect();
@@ -171,6 +176,7 @@ impl RowSample {
             }
             _ => return None,
         };
+
         Some(SampleLabels {
             output,
             target,
@@ -178,20 +184,25 @@ impl RowSample {
         })
     }
 
-    /// Whether the labels of the newer half of the rows differ from those of the older half, or those of the newest rows from earlier ones,
-    /// clearly and by more than chance.
+    /// Whether the labels of the newer half of the rows differ from those of the older half, or
+    /// those of the newest rows from earlier ones, clearly and by more than chance.
     pub fn has_trend(&self, labels: &SampleLabels, time: &str) -> bool {
         let Some(Values::Numbers(times)) = self.column(time) else {
             return false;
         };
-        let rows = labels.rows.iter().enumerate();
-        let rows = rows.filter(|(_, row)| times.is_valid(**row));
+
+        let rows = labels
+            .rows
+            .iter()
+            .enumerate()
+            .filter(|(_, row)| times.is_valid(**row));
         let mut order: Vec<_> = rows
             .map(|(i, row)| (times.value(*row), mark(i as u64), i))
             .collect();
         // Rows with the same time are shuffled, because a table may be sorted by its label.
         order.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         let (newest, comparable) = newest_and_comparable(&order);
+
         let differs = |value: &dyn Fn(usize) -> f64| {
             let mut all = Moments::default();
             let mut old = Moments::default();
@@ -210,6 +221,7 @@ impl RowSample {
                 || (mean(&newest) - mean(&comparable)).abs()
                     > all.std() * shift_by_chance.max(SHIFT_DEVIATIONS_MIN)
         };
+
         match &labels.target {
             BatchTarget::Values(values) => differs(&|i| f64::from(values[i])),
             BatchTarget::Classes(classes) => {
@@ -247,7 +259,8 @@ impl RowSample {
     }
 }
 
-/// The newest rows, and the earlier ones from the same season. If there are none of that season, all earlier ones.
+/// The newest rows, and the earlier ones from the same season. If there are none of that season,
+/// all earlier ones.
 ///
 /// - `order`: the time and, last, the index of each row, sorted.
 fn newest_and_comparable(order: &[(f64, u64, usize)]) -> (Vec<usize>, Vec<usize>) {

@@ -21,12 +21,14 @@ use crate::notice::Notice;
 
 /// Number of most frequent values that a manifest lists for a column.
 const TOP_MAX: usize = 32;
-/// A table with more columns than this gets no distributions, and lists of values only if they are complete. This keeps its manifest small.
+/// A table with more columns than this gets no distributions, and lists of values only if they are
+/// complete. This keeps its manifest small.
 const LISTED_COLUMNS_MAX: usize = 1_024;
-/// Maximum number of distinct values that are counted over all columns together. Above it, the column with the most values is no longer
-/// counted.
+/// Maximum number of distinct values that are counted over all columns together. Above it, the
+/// column with the most values is no longer counted.
 const COUNTED_MAX: usize = 4 << 20;
-/// Maximum number of bytes of a value that are kept for counting. A longer value is shortened, and its digest is added.
+/// Maximum number of bytes of a value that are kept for counting. A longer value is shortened, and
+/// its digest is added.
 const VALUE_BYTES_MAX: usize = 128;
 
 /// Running mean and standard deviation, in row order. Source: Welford 1962.
@@ -64,7 +66,8 @@ impl Moments {
     }
 }
 
-/// Counts how often each value appears, for the first [`DISTINCT_MAX`] distinct values. These counts are exact; further values are ignored.
+/// Counts how often each value appears, for the first [`DISTINCT_MAX`] distinct values. These
+/// counts are exact; further values are ignored.
 #[derive(Default)]
 struct FrequencyTable<K> {
     counts: HashMap<K, u64, RandomState>,
@@ -197,7 +200,8 @@ impl DatasetStatistics {
         self.limit_counts();
     }
 
-    /// Stops counting in the columns with the most distinct values while all columns together have more than [`COUNTED_MAX`].
+    /// Stops counting in the columns with the most distinct values while all columns together have
+    /// more than [`COUNTED_MAX`].
     fn limit_counts(&mut self) {
         let distinct = |s: &ColumnStatistics| match &s.value_counts {
             ValueCounts::Numbers(c) => c.counts.len(),
@@ -350,6 +354,7 @@ impl ColumnStatistics {
             ValueCounts::Texts(c) => (c.distinct(), c.top(String::clone)),
             ValueCounts::Pixels => (None, Vec::new()),
         };
+
         let if_finite = |x: f64| (self.moments.count > 0 && x.is_finite()).then_some(x);
         let is_listed = distinct == Some(top.len() as u64);
         let has_bytes = plan.is_encoded() || matches!(self.value_counts, ValueCounts::Texts(_));

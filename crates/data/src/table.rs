@@ -36,8 +36,8 @@ pub enum TableFormat {
 
 /// Writes a table. The file appears complete or not at all.
 ///
-/// In CSV a missing value is an empty cell and a list is a JSON array. In Parquet a column of mixed kinds is written as text. In JSON a
-/// number that is not finite is null.
+/// In CSV a missing value is an empty cell and a list is a JSON array. In Parquet a column of mixed
+/// kinds is written as text. In JSON a number that is not finite is null.
 ///
 /// # Errors
 /// Columns have different lengths, or the file cannot be written.

@@ -9,11 +9,13 @@ use tokenizers::{Encoding, TruncationParams};
 
 use crate::error::DataError;
 
-/// Only the first so many bytes for each token are read, so that a huge text takes no longer than a long one.
+/// Only the first so many bytes for each token are read, so that a huge text takes no longer than a
+/// long one.
 const TOKEN_BYTES_MAX: usize = 128;
 /// The tokens that a tokenizer may add to a text, and one of the text itself.
 const CONTEXT_MIN: usize = 3;
-/// What WordPiece and SentencePiece call the token for unknown words. Tokenizers of bytes never need one.
+/// What WordPiece and SentencePiece call the token for unknown words. Tokenizers of bytes never
+/// need one.
 const UNKNOWN: [&str; 2] = ["[UNK]", "<unk>"];
 
 /// Cheap to clone.
@@ -27,15 +29,17 @@ pub struct Tokenizer {
 }
 
 impl Tokenizer {
-    /// The file of a tokenizer that puts a prompt before each text, or converts both to lower case: a list of these two settings and the
-    /// `tokenizer.json`. So whatever has the tokenizer has them too. `None` if the published file is enough.
+    /// The file of a tokenizer that puts a prompt before each text, or converts both to lower case:
+    /// a list of these two settings and the `tokenizer.json`. So whatever has the tokenizer has
+    /// them too. `None` if the published file is enough.
     pub fn with_preprocessing(json: &[u8], prompt: &str, lower_case: bool) -> Option<Vec<u8>> {
         let start = format!("[{},{lower_case},", serde_json::Value::from(prompt));
         (lower_case || !prompt.is_empty()).then(|| [start.as_bytes(), json, b"]"].concat())
     }
 
     /// - `json`: a `tokenizer.json`, or what [`Tokenizer::with_preprocessing`] makes of it.
-    /// - `context`: the maximum number of tokens for a text, with those that mark its start and end.
+    /// - `context`: the maximum number of tokens for a text, with those that mark its start and
+    ///   end.
     ///
     /// # Errors
     /// The file is invalid.
@@ -93,7 +97,8 @@ impl Tokenizer {
         ))
     }
 
-    /// Whether most tokens of a text stand for unknown words. The text counts as cut if it is too long.
+    /// Whether most tokens of a text stand for unknown words. The text counts as cut if it is too
+    /// long.
     pub(crate) fn is_unknown(&self, text: &str) -> Result<bool, String> {
         let encoded = self.encode(text)?;
         let unknown = UNKNOWN.map(|name| self.inner.token_to_id(name));
@@ -106,8 +111,11 @@ impl Tokenizer {
     /// Fills `out` with the tokens of a text and then with padding, as little-endian i32.
     pub(crate) fn write(&self, text: &str, out: &mut [u8]) -> Result<(), String> {
         let encoded = self.encode(text)?;
-        let tokens = encoded.get_ids().iter().map(|id| id.cast_signed());
-        let tokens = tokens.chain(std::iter::repeat(NO_TOKEN));
+        let tokens = encoded
+            .get_ids()
+            .iter()
+            .map(|id| id.cast_signed())
+            .chain(std::iter::repeat(NO_TOKEN));
         for (out, token) in out.as_chunks_mut().0.iter_mut().zip(tokens) {
             *out = token.to_le_bytes();
         }
@@ -120,9 +128,10 @@ impl Tokenizer {
         if self.lower_case {
             prompted = prompted.to_lowercase();
         }
-        let encoded = self.inner.encode_fast(prompted, true);
-        let encoded =
-            encoded.map_err(|e| format!("the text cannot be divided into tokens: {e}"))?;
+        let encoded = self
+            .inner
+            .encode_fast(prompted, true)
+            .map_err(|e| format!("the text cannot be divided into tokens: {e}"))?;
         if read.len() < text.len() || !encoded.get_overflowing().is_empty() {
             self.add_cut(1);
         }

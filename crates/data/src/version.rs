@@ -1,9 +1,12 @@
-//! The digest of a dataset version: computed over names, kinds and rows, so it does not depend on the file format.
+//! The digest of a dataset version: computed over names, kinds and rows, so it does not depend on
+//! the file format.
 //!
-//! The encoding is little-endian: a tag; the number of columns; for each column its name (length, bytes), kind (one byte) and width; then
-//! for each block of 4,096 rows its columns in order. Numbers are f64 bits (a missing one is the canonical NaN), texts are length and bytes
-//! (a missing one has the length 2^64 - 1), and images are one byte (1, or 0 if missing) and f32 bits. The number of rows comes last.
-//! Encoded images are like texts, and a dataset that has them has blocks of 32 rows.
+//! The encoding is little-endian: a tag; the number of columns; for each column its name (length,
+//! bytes), kind (one byte) and width; then for each block of 4,096 rows its columns in order.
+//! Numbers are f64 bits (a missing one is the canonical NaN), texts are length and bytes (a missing
+//! one has the length 2^64 - 1), and images are one byte (1, or 0 if missing) and f32 bits. The
+//! number of rows comes last. Encoded images are like texts, and a dataset that has them has blocks
+//! of 32 rows.
 
 use crate::arrow::array::{Array, RecordBatch};
 use bonfire_spec::id::Digest;
@@ -93,11 +96,13 @@ impl VersionHasher {
                 }
                 None => {}
             }
+
             if buffer.len() >= HASHED_BYTES_MIN {
                 self.hasher.update(buffer);
                 buffer.clear();
             }
         }
+
         self.rows += block.num_rows() as u64;
     }
 

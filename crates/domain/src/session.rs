@@ -1,23 +1,26 @@
 //! The state machine of a worker.
 //!
-//! It knows slots, attempts and unacknowledged events, and nothing about processes, sockets or files. A slot runs one attempt; others may
-//! wait in its queue. Events are kept until they are acknowledged, and sent again after a reconnect or a timeout.
+//! It knows slots, attempts and unacknowledged events, and nothing about processes, sockets or
+//! files. A slot runs one attempt; others may wait in its queue. Events are kept until they are
+//! acknowledged, and sent again after a reconnect or a timeout.
 
+pub mod checkpoint_queue;
+pub mod checkpoint_uploads;
 mod input;
 mod missing_blobs;
 mod outbox;
-mod unsent;
+mod unsent_events;
 
 use std::collections::VecDeque;
 
 pub use input::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
-pub use unsent::UnsentEvents;
+pub use unsent_events::UnsentEvents;
 
 use self::missing_blobs::MissingBlobs;
 use self::outbox::{Numbered, Outbox};
-use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Now, Slot};
-use crate::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
+use crate::messages::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
+use crate::model::fault::AttemptEnd;
 
 #[derive(Clone, Debug)]
 struct RunningAttempt {
@@ -43,7 +46,8 @@ impl SlotState {
     }
 }
 
-/// Maximum number of attempts in the queue of a slot. Further ones are ignored, and the leader sends them again.
+/// Maximum number of attempts in the queue of a slot. Further ones are ignored, and the leader
+/// sends them again.
 const QUEUE_MAX: usize = 4;
 
 /// See the description of this module.
@@ -104,7 +108,8 @@ impl Session {
         }
     }
 
-    /// The content of a heartbeat. Its attempts are running or queued, or have ended without an acknowledgement.
+    /// The content of a heartbeat. Its attempts are running or queued, or have ended without an
+    /// acknowledgement.
     pub fn status(&self) -> WorkerStatus {
         let mut attempts = Vec::new();
         for slot in &self.slots {
@@ -133,7 +138,8 @@ impl Session {
         }
     }
 
-    /// The number of an unacknowledged event of an attempt, if there is any. With the last result as `known`, most calls need no search.
+    /// The number of an unacknowledged event of an attempt, if there is any. With the last result
+    /// as `known`, most calls need no search.
     pub fn unacknowledged_of(&self, id: AttemptId, known: Option<u64>) -> Option<u64> {
         let events = self.outbox.events();
         let last = || {
@@ -275,6 +281,7 @@ impl Session {
         let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
             return vec![];
         };
+
         match event {
             ExecutorEvent::Ready => {
                 slot.ready = true;
@@ -366,6 +373,7 @@ impl Session {
                 });
             }
         }
+
         if self.connected {
             actions.extend(send(self.outbox.due(now, self.config.resend_ms)));
             let due = self
@@ -376,6 +384,7 @@ impl Session {
                 actions.push(SessionAction::Heartbeat(self.status()));
             }
         }
+
         actions
     }
 

@@ -1,4 +1,5 @@
-//! The JSON documents for scripts, made from the replicated state. Field names do not change once they are released.
+//! The JSON documents for scripts, made from the replicated state. Field names do not change once
+//! they are released.
 
 mod artifacts;
 mod attempts;
@@ -6,24 +7,24 @@ mod confirmation;
 mod datasets;
 mod external;
 mod fleet;
-mod hidden;
 mod holds;
 mod hours;
-mod loading;
+pub mod importance;
 mod machines;
 mod objective;
 mod outline;
-mod pools;
 mod provenance;
 mod queue;
-mod reported;
+mod reasons;
+mod redaction;
+mod reported_values;
 mod row;
 mod sample;
+pub mod selector;
 mod space;
 mod status;
 mod steps;
 mod suggestions;
-mod text;
 mod trial;
 mod warnings;
 mod weights;
@@ -34,11 +35,14 @@ use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::uses_positive;
-use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, TrialState};
+use crate::cluster::{AuditEntry, Cluster, EarlierSweep, Sweep, TrialState};
 use crate::id::{Digest, SweepId, WallMs};
-use crate::origin::Origin;
+use crate::model::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
+pub use crate::leader::pool::{JobDocument, PoolDocument};
+pub use crate::leader::{HoldDocument, LoadingDocument, RUNNING_MAX};
+pub use crate::model::time::{time_of, time_text};
 pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::{ArtifactDocument, artifacts_of, links_of};
 pub use attempts::AttemptDocument;
@@ -46,23 +50,21 @@ pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use external::{AskDocument, TellDocument, ask_document};
 pub use fleet::{
-    FleetDocument, NodeDocument, WorkerDocument, away_workers, closed_workers, lost_workers,
-    workers,
+    FleetDocument, NodeDocument, WorkerDocument, closed_workers, lost_workers, unreachable_workers,
+    used_slots, workers,
 };
-pub use hidden::{hide_env, hide_env_of_model, without_env, without_shell};
-pub use holds::{HoldDocument, HoldKey, UnsavedDocument, notable_holds};
+pub use holds::{HoldKey, UnsavedDocument, notable_holds};
 pub use hours::{HoursDocument, UserHours, hours, parse_period};
-pub use loading::LoadingDocument;
 pub use machines::{GpuCell, GpuState, JobOnMachine, MachineDocument, machines};
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
-pub use pools::{JobDocument, PoolDocument};
 pub use provenance::{
     CodeDiff, Facts, FileDiff, Provenance, StoredFile, hides_program, job_command, provenance,
     stored_files, value_name,
 };
 pub use queue::{QueueDocument, RunningEntry, UserEntry, WaitingEntry, queue};
-pub use reported::reported_values;
+pub use redaction::{hide_env, hide_env_of_model, without_env, without_shell};
+pub use reported_values::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
 pub use sample::keep_sample;
@@ -72,12 +74,8 @@ pub use steps::{RelatedSweep, StepDocument, steps};
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
-pub use text::{run_id, time_of, time_text};
-pub use trial::{CheckpointDocument, TrialDocument, checkpoints, trial};
+pub use trial::{CheckpointDocument, TrialDocument, checkpoints, run_id, trial};
 pub use warnings::{SEVERAL_MODELS, WarningDocument};
-
-/// Maximum number of running trials that are listed with a sweep.
-pub const RUNNING_MAX: usize = 12;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BestDocument {
@@ -87,7 +85,8 @@ pub struct BestDocument {
     /// Metrics on the test rows at the best evaluation, after the sweep has ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub test: BTreeMap<String, f64>,
-    /// After the sweep has ended: why the fleet has no weights with this value. Left out if it has them, and in lists of sweeps.
+    /// After the sweep has ended: why the fleet has no weights with this value. Left out if it has
+    /// them, and in lists of sweeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_weights: Option<String>,
 }
@@ -139,7 +138,7 @@ pub struct SweepDocument {
     pub rungs: Vec<RungDocument>,
     /// Who did what, for callers with named tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<ActDocument>,
+    pub history: Vec<AuditEntryDocument>,
     /// Signs that its results are not what its user wants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<WarningDocument>,
@@ -152,7 +151,7 @@ pub struct SweepDocument {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ActDocument {
+pub struct AuditEntryDocument {
     pub time: String,
     /// The name of the token.
     pub by: String,
@@ -224,7 +223,8 @@ pub struct SweepRow {
     /// Whether the value of a trial is its mean over folds or seeds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub averages: bool,
-    /// Whether it runs in place, under an account or with a terminal, so that only its owner may retry it.
+    /// Whether it runs in place, under an account or with a terminal, so that only its owner may
+    /// retry it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub personal: bool,
     /// The command of a program without a search.
@@ -354,8 +354,8 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
     })
 }
 
-fn act(act: &Act) -> ActDocument {
-    ActDocument {
+fn act(act: &AuditEntry) -> AuditEntryDocument {
+    AuditEntryDocument {
         time: time_text(act.at),
         by: act.by.clone(),
         what: act.what.clone(),
@@ -409,8 +409,11 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
 
 /// The running trials with the lowest numbers.
 fn running(sweep: &Sweep) -> Vec<TrialRow> {
-    let trials = sweep.running().iter().take(RUNNING_MAX);
-    let trials = trials.filter_map(|number| sweep.live_trial(*number));
+    let trials = sweep
+        .running()
+        .iter()
+        .take(RUNNING_MAX)
+        .filter_map(|number| sweep.live_trial(*number));
     trials.map(|trial| trial_row(sweep, trial)).collect()
 }
 

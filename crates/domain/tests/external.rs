@@ -1,17 +1,19 @@
-//! Random histories of an external sweep: clients ask, leave, repeat requests and report late, the leader is replaced, and the state is
-//! restored from snapshots. No two clients have the same trial, no report is lost, and the sweep ends.
+//! Random histories of an external sweep: clients ask, leave, repeat requests and report late, the
+//! leader is replaced, and the state is restored from snapshots. No two clients have the same
+//! trial, no report is lost, and the sweep ends.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bonfire_domain::cluster::invariants;
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::command::{ClientReport, Command, SweepAction, decode, encode};
-use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{Action, Answer, Input, Time};
+use bonfire_domain::messages::command::{ClientReport, Command, SweepAction, decode, encode};
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::search::{Ending, Event};
 use bonfire_domain::{
     Attempt, AttemptId, Cluster, Leader, LeaderConfig, LogIndex, Now, Suggester, SweepId, TrialId,
-    WallMs, invariant, spec,
+    WallMs, spec,
 };
 use proptest::prelude::*;
 
@@ -44,7 +46,8 @@ enum Op {
     PassMs(u64),
     Pause,
     Resume,
-    /// Replaces the leader. The proposals of the old one are applied if the flag is set, and lost otherwise.
+    /// Replaces the leader. The proposals of the old one are applied if the flag is set, and lost
+    /// otherwise.
     Elect(bool),
     Restore,
 }
@@ -130,7 +133,7 @@ impl Simulation {
         let mut effects = Vec::new();
         for command in commands {
             effects.extend(self.cluster.apply(index, command));
-            invariant::check_all(&self.cluster).unwrap();
+            invariants::check_all(&self.cluster).unwrap();
         }
         let applied = Input::Applied {
             tag,
@@ -177,6 +180,7 @@ impl Simulation {
         let Some((trial, attempt)) = self.trials.get(n % self.trials.len().max(1)).copied() else {
             return false;
         };
+
         let before = self.cluster.trial(trial).unwrap().into_owned();
         let command = Command::Tell {
             id: AttemptId { trial, attempt },
@@ -185,6 +189,7 @@ impl Simulation {
         };
         let effects = self.apply(None, vec![command]);
         let after = self.cluster.trial(trial).unwrap().into_owned();
+
         let answer = effects.iter().find_map(|e| match e {
             Effect::TrialReported {
                 repeated,
@@ -194,11 +199,13 @@ impl Simulation {
             } => Some((!repeated && *kept, *proceed)),
             _ => None,
         });
+
         let refused = effects.iter().any(|e| matches!(e, Effect::Refused(_)));
         assert_ne!(answer.is_some(), refused, "{report:?}: {effects:?}");
         if attempt != before.attempt {
             assert!(refused, "an older attempt reported {report:?}");
         }
+
         let changed = matches!(answer, Some((true, _)));
         if !changed {
             assert_eq!(before, after, "{report:?} should change nothing");
@@ -209,6 +216,7 @@ impl Simulation {
         if let Some((_, proceed)) = answer {
             assert_eq!(proceed, after.state == TrialState::Running);
         }
+
         changed
     }
 
@@ -283,7 +291,7 @@ impl Simulation {
                     for command in commands {
                         self.cluster.apply(index, command);
                     }
-                    invariant::check_all(&self.cluster).unwrap();
+                    invariants::check_all(&self.cluster).unwrap();
                 }
                 let (leader, actions) = Leader::new(self.time(), config, &self.cluster);
                 assert!(!actions.iter().any(|a| matches!(a, Action::Answer { .. })));
@@ -391,7 +399,8 @@ fn with_three_assigned(scheduler: &str) -> Simulation {
     sim
 }
 
-/// Reports a value of the n-th assigned trial. Returns the events for the sampler, and whether the client should continue.
+/// Reports a value of the n-th assigned trial. Returns the events for the sampler, and whether the
+/// client should continue.
 fn tell_value(sim: &mut Simulation, n: usize, at: Option<u64>, value: f64) -> (Vec<Event>, bool) {
     let (trial, attempt) = sim.trials[n];
     let report = match at {
@@ -430,6 +439,7 @@ fn the_value_of_a_trial_over_instances_is_their_mean() {
             "the sampler gets no single instances: {events:?}"
         );
     }
+
     assert_eq!((value(&sim, 0), best(&sim)), (Some(2.0), None));
     learned.extend(tell_value(&mut sim, 0, None, 2.5).0);
     assert_eq!((value(&sim, 0), best(&sim)), (Some(2.5), Some((2.5, 0))));
@@ -443,6 +453,7 @@ fn the_value_of_a_trial_over_instances_is_their_mean() {
         })
         .collect();
     assert_eq!(continues, [true, true, false]);
+
     let pruned = sim.cluster.trial(sim.trials[1].0).unwrap().into_owned();
     assert_eq!(
         (pruned.state, pruned.value),
@@ -455,6 +466,7 @@ fn the_value_of_a_trial_over_instances_is_their_mean() {
             .contains("worse than trial 0 on 3 common instances")
     );
     let ended = |number, ending| Event::Ended { number, ending };
+
     let seen = |number, at, value| Event::Observed { number, at, value };
     let expected = [
         seen(0, 4, 2.5),
@@ -463,12 +475,12 @@ fn the_value_of_a_trial_over_instances_is_their_mean() {
         ended(1, Ending::Pruned),
     ];
     assert_eq!(learned, expected);
+
     // A rebuilt sampler gets the same events.
     let sweep = sim.cluster.sweep(SWEEP).unwrap();
-    let again = bonfire_domain::suggest::events(sweep)
+    let again: Vec<Event> = bonfire_domain::leader::suggester::events(sweep)
         .into_iter()
-        .map(|(_, event)| event);
-    let again: Vec<Event> = again
+        .map(|(_, event)| event)
         .filter(|e| !matches!(e, Event::Created { .. }))
         .collect();
     assert_eq!(again, expected);

@@ -1,8 +1,8 @@
 //! Reads the files in `tests/released`, which released versions wrote.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, SnapshotError, Sweep, SweepState, TrialState};
+use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::{Attempt, Cluster, Digest, WallMs, WorkerId};
 
 const FORMAT_6: &[u8] = include_bytes!("../../../tests/released/snapshot-6.bin");
@@ -76,11 +76,15 @@ fn the_sections_of_format_9_have_their_values() {
     assert_eq!(files(0)["out/114.txt"].blob.digest, Digest::of(b"1\n"));
 }
 
-/// Two trials have had two GPUs for half an hour each. The third one runs, and the clock has jumped by 8 s since its start.
+/// Two trials have had two GPUs for half an hour each. The third one runs, and the clock has jumped
+/// by 8 s since its start.
 #[test]
 fn all_13_sections_have_their_values() {
     let cluster = Cluster::decode(ALL_SECTIONS).unwrap();
-    assert_eq!(bonfire_domain::invariant::check_all(&cluster), Ok(()));
+    assert_eq!(
+        bonfire_domain::cluster::invariants::check_all(&cluster),
+        Ok(())
+    );
     assert_eq!(cluster.restore_mark().0, 0x1234);
 
     let sweep = sweep(&cluster, "sections");
@@ -107,7 +111,7 @@ fn all_13_sections_have_their_values() {
         slots.into_iter().collect::<Vec<_>>(),
         [0, 1, 2, 3, 8, 9, 10, 11]
     );
-    assert_eq!(cluster.closures().last().unwrap().reason, "a new fan");
+    assert_eq!(cluster.cordons().last().unwrap().reason, "a new fan");
     let used = cluster.gpus_by_user(WallMs(start.0 + 3_600_000))[&Some("team-a".to_owned())];
     assert_eq!((used.now, used.hours), (2.0, 4.0));
 

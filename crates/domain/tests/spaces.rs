@@ -1,4 +1,5 @@
-//! Search spaces with steps, null, lists and a variable number of layers: all samplers suggest trials that can be trained.
+//! Search spaces with steps, null, lists and a variable number of layers: all samplers suggest
+//! trials that can be trained.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use bonfire_domain::spec::{ModelSpec, Spec, check};
@@ -22,7 +23,8 @@ fn spec(model: &str, search: &str) -> Result<Spec, String> {
     })
 }
 
-/// The parameters and specs of trials that all samplers suggest. Checks that encoding changes neither.
+/// The parameters and specs of trials that all samplers suggest. Checks that encoding changes
+/// neither.
 #[track_caller]
 fn trials(model: &str, parameters: &str) -> Vec<(Assignment, Spec)> {
     let mut found = Vec::new();
@@ -56,6 +58,7 @@ fn trials(model: &str, parameters: &str) -> Vec<(Assignment, Spec)> {
             sampler.observe(&Event::Ended { number, ending });
         }
     }
+
     found
 }
 

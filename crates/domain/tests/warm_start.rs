@@ -1,9 +1,10 @@
-//! `search.from`: which trials a new sweep copies from earlier ones, and that later changes of those have no effect.
+//! `search.from`: which trials a new sweep copies from earlier ones, and that later changes of
+//! those have no effect.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_domain::cluster::SOURCE_TRIALS_MAX;
-use bonfire_domain::command::{ClientReport, Command, SweepAction, SweepEnding};
-use bonfire_domain::effect::Effect;
+use bonfire_domain::messages::command::{ClientReport, Command, SweepAction, SweepEnding};
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::spec::check;
 use bonfire_domain::{Attempt, AttemptId, Cluster, LogIndex, Suggester, SweepId, TrialId, WallMs};

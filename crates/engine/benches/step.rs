@@ -1,15 +1,20 @@
-//! Compares the training step of this engine with a plain burn loop. Both have the same model sizes, batches, mathematics (AdamW, clipping
-//! by the global norm, cosine schedule, no dropout), reported metrics, malloc and threads, with data in memory.
+//! Compares the training step of this engine with a plain burn loop. Both have the same model
+//! sizes, batches, mathematics (AdamW, clipping by the global norm, cosine schedule, no dropout),
+//! reported metrics, malloc and threads, with data in memory.
 //!
-//! `bonfire-step MODEL BLOCKS` with mlp, cnn or transformer prints one line per block: milliseconds per step of this engine, of the plain
-//! loop, and of this engine with four virtual shards, which are measured in turn. `bonfire-bench training T1` starts it and compares.
+//! `bonfire-step MODEL BLOCKS` with mlp, cnn or transformer prints one line per block: milliseconds
+//! per step of this engine, of the plain loop, and of this engine with four virtual shards, which
+//! are measured in turn. `bonfire-bench training T1` starts it and compares.
 //!
-//! `bonfire-step stall BLOCKS DIR` prints one line per checkpoint of 1.2 GB, with two numbers of milliseconds: how long the training loop
-//! stopped for it (the call itself, and how much longer than usual the next update took), and how much training time was lost until the
-//! checkpoint was synced to DIR, including the time that the writing thread took from it (`bonfire-bench checkpoint C1`). The first
-//! checkpoint has to allocate its memory and is reported on standard error.
+//! `bonfire-step stall BLOCKS DIR` prints one line per checkpoint of 1.2 GB, with two numbers of
+//! milliseconds: how long the training loop stopped for it (the call itself, and how much longer
+//! than usual the next update took), and how much training time was lost until the checkpoint was
+//! synced to DIR, including the time that the writing thread took from it
+//! (`bonfire-bench checkpoint C1`). The first checkpoint has to allocate its memory and is reported
+//! on standard error.
 //!
-//! `bonfire-step peak` prints the floating-point operations per second of all threads together in a loop of nothing but multiply-adds.
+//! `bonfire-step peak` prints the floating-point operations per second of all threads together in a
+//! loop of nothing but multiply-adds.
 // This is a program for benchmarks: it may print, and a failure may end it.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -48,6 +53,7 @@ fn main() {
     if name.as_deref() == Some("peak") {
         return println!("{}", peak::operations_per_second());
     }
+
     let steps = STEPS
         .iter()
         .find(|(known, _)| Some(*known) == name.as_deref());
@@ -56,6 +62,7 @@ fn main() {
         eprintln!("usage: bonfire-step mlp|cnn|transformer BLOCKS");
         std::process::exit(2);
     };
+
     let toy = toy(name);
     let mut engine = EngineLoop::new(&toy, 1);
     let mut plain = plain_loop::PlainLoop::new(&toy);
@@ -65,6 +72,7 @@ fn main() {
         engine.trainer.parameters(),
         "the models must have the same size"
     );
+
     for block in 0..=blocks {
         let mut a = 0.0;
         let mut b = 0.0;
@@ -84,13 +92,15 @@ fn main() {
     }
 }
 
-/// Measures how much checkpoints delay training. They have a hundred million parameters with both moments.
+/// Measures how much checkpoints delay training. They have a hundred million parameters with both
+/// moments.
 fn stall(blocks: u32, dir: &std::path::Path) {
     let mut toy = toy("mlp");
     toy.rows = 32;
     if let ModelSpec::Mlp { hidden, .. } = &mut toy.spec.model {
         *hidden = vec![9_600, 9_600];
     }
+
     let mut engine = EngineLoop::new(&toy, 1);
     // The first steps fill caches and buffers.
     (0..USUAL_STEPS).for_each(|step| _ = engine.timed_step(step));
@@ -112,12 +122,14 @@ fn stall(blocks: u32, dir: &std::path::Path) {
             snapshot(&mut file).unwrap();
             file.0.sync_all().unwrap();
         });
+
         let stall = call + engine.timed_step(0).update - usual.update;
         let mut steps = 1;
         while !writing.is_finished() {
             engine.timed_step(steps);
             steps += 1;
         }
+
         let lost = ms_since(began) - usual.total * steps as f64;
         writing.join().unwrap();
         let result = format!("{stall} {lost}");
@@ -214,6 +226,7 @@ fn toy(name: &str) -> Toy {
         }
     };
     toy.spec.loss.label_smoothing = 0.0;
+
     toy.spec.loss.class_weights = ClassWeights::None;
     toy.spec.optimizer.lr = 1e-3;
     toy.spec.optimizer.clip_norm = Some(1.0);

@@ -18,7 +18,8 @@ use crate::trees::Booster;
 /// Builds the spec's model, with parameters drawn from `spec.train.seed`, and its optimiser.
 ///
 /// # Errors
-/// [`TrainError::Unsupported`] if the model does not fit the data, [`TrainError::Device`] if the device is missing.
+/// [`TrainError::Unsupported`] if the model does not fit the data, [`TrainError::Device`] if the
+/// device is missing.
 pub fn build(config: &TrainerConfig<'_>) -> Result<AnyTrainer, TrainError> {
     let ModelSpec::Trees(trees) = &config.spec.model else {
         return build_network(config).map(AnyTrainer::Gradients);
@@ -205,12 +206,14 @@ fn check_layers(model: &ModelSpec, input: &InputShape, outputs: usize) -> Result
             (vec![*width], (!width.is_multiple_of(*heads)).then(problem))
         }
     };
+
     if widths.contains(&0) {
         return Err("a layer has width 0".to_owned());
     }
     if let Some(problem) = problem {
         return Err(problem);
     }
+
     match layer_problem(model, input, outputs as u64) {
         Some(problem) => Err(format!("too large: {}", problem.message)),
         None => Ok(()),

@@ -18,9 +18,11 @@ use crate::networks::net::{Net, NetInput, Pass};
 use crate::train::choose::build_trainer;
 use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
-/// A model of your own. Call [`register`] to make it available to specs with `model: { kind: custom, name: NAME }`.
+/// A model of your own. Call [`register`] to make it available to specs with
+/// `model: { kind: custom, name: NAME }`.
 ///
-/// Layers whose state changes during training, such as burn's `BatchNorm`, are refused. `LayerNorm`, `GroupNorm` and frozen layers work.
+/// Layers whose state changes during training, such as burn's `BatchNorm`, are refused.
+/// `LayerNorm`, `GroupNorm` and frozen layers work.
 pub trait Model: Module + 'static {
     /// `Tensor<2>` for tables and images, `Tensor<2, Int>` for text.
     type Input: NetInput;
@@ -31,16 +33,19 @@ pub trait Model: Module + 'static {
     /// A problem with the options or the data. The trial fails with this text.
     fn new(about: &About<'_>, device: &Device) -> Result<Self, String>;
 
-    /// The outputs for a batch, shape `[rows, outputs]`. A language model has outputs for each position: `[rows * context, outputs]`.
+    /// The outputs for a batch, shape `[rows, outputs]`. A language model has outputs for each
+    /// position: `[rows * context, outputs]`.
     fn forward(&self, input: Self::Input) -> Tensor<2>;
 
-    /// The loss for training, summed over the rows of a batch. By default it is that of the task, which evaluations always use.
+    /// The loss for training, summed over the rows of a batch. By default it is that of the task,
+    /// which evaluations always use.
     fn loss(&self, _output: Tensor<2>, _target: &Target) -> Option<Tensor<1>> {
         None
     }
 
-    /// Metrics in addition to those of the task, as `valid.NAME` and `train.NAME`. Each is a function of the model's output for one row and
-    /// the target: the index of the class, or the standardised value. Not available for language models.
+    /// Metrics in addition to those of the task, as `valid.NAME` and `train.NAME`. Each is a
+    /// function of the model's output for one row and the target: the index of the class, or the
+    /// standardised value. Not available for language models.
     fn metrics() -> &'static [OwnMetric] {
         &[]
     }
@@ -50,7 +55,8 @@ pub trait Model: Module + 'static {
 pub struct About<'a> {
     /// The shape of an input row.
     pub input: &'a InputShape,
-    /// Number of outputs: one per class, 1 for regression, 257 for a language model (each byte, and padding).
+    /// Number of outputs: one per class, 1 for regression, 257 for a language model (each byte, and
+    /// padding).
     pub outputs: usize,
     options: &'a BTreeMap<String, String>,
 }
@@ -121,11 +127,13 @@ pub(crate) fn build_named(
     loss_function: LossFunction,
     device: Device,
 ) -> Result<Box<dyn GradientTrainer>, TrainError> {
-    let build = registry().get(name).copied();
-    let build = build.ok_or_else(|| TrainError::Unsupported {
-        model: "custom",
-        problem: format!("this worker has no model {name:?}"),
-    })?;
+    let build = registry()
+        .get(name)
+        .copied()
+        .ok_or_else(|| TrainError::Unsupported {
+            model: "custom",
+            problem: format!("this worker has no model {name:?}"),
+        })?;
     build(config, loss_function, device)
 }
 
@@ -146,7 +154,8 @@ fn build<M: Model>(
         outputs: loss_function.outputs(),
         options,
     };
-    // Checks for errors first. This instance is cheap, because layers draw their weights only when they are used.
+    // Checks for errors first. This instance is cheap, because layers draw their weights only when
+    // they are used.
     if has_running_state(&M::new(&about, &device).map_err(refuse)?) {
         return Err(refuse(
             "it has layers such as BatchNorm, whose running statistics workers cannot share: use LayerNorm or GroupNorm, or the crate bonfire-burn".to_owned(),
@@ -158,8 +167,9 @@ fn build<M: Model>(
     build_trainer(config, loss_function, device, init)
 }
 
-/// Running statistics look like frozen weights, but only statistics are shared between clones. So this gives the tensors of a clone other
-/// sizes, and looks whether the next clone has these sizes. A model with statistics is useless afterwards.
+/// Running statistics look like frozen weights, but only statistics are shared between clones. So
+/// this gives the tensors of a clone other sizes, and looks whether the next clone has these sizes.
+/// A model with statistics is useless afterwards.
 fn has_running_state(model: &impl Module) -> bool {
     struct Resize(Vec<usize>);
     impl ModuleMapper for Resize {

@@ -1,4 +1,5 @@
-//! Describes GPUs, and opens burn's device for a trial. Builds without a feature refuse the devices that need it.
+//! Describes GPUs, and opens burn's device for a trial. Builds without a feature refuse the devices
+//! that need it.
 
 #[cfg(feature = "cuda")]
 mod cuda;
@@ -64,7 +65,8 @@ pub fn cuda_gpu(index: u16) -> Result<CudaGpu, DeviceError> {
     }
 }
 
-/// The GPUs that this build can use with Vulkan, in the order of the numbers in [`DeviceSpec::Gpu`].
+/// The GPUs that this build can use with Vulkan, in the order of the numbers in
+/// [`DeviceSpec::Gpu`].
 pub fn vulkan_gpus() -> Vec<VulkanGpu> {
     #[cfg(feature = "gpu")]
     return vulkan::all().into_iter().map(|(_, gpu)| gpu).collect();
@@ -126,8 +128,8 @@ pub(crate) fn is_cpu(device: &Device) -> bool {
     !HAS_GPU || device.clone().inner() == Device::flex()
 }
 
-/// Calls `copy`, which copies a batch to the device. A GPU gets the batch on a stream of its own, so that the copy does not wait until the
-/// previous step is computed.
+/// Calls `copy`, which copies a batch to the device. A GPU gets the batch on a stream of its own,
+/// so that the copy does not wait until the previous step is computed.
 pub(crate) fn upload<T>(device: &Device, copy: impl FnOnce() -> T) -> T {
     static STREAM: LazyLock<StreamId> = LazyLock::new(StreamId::allocate);
     if is_cpu(device) {

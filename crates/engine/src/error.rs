@@ -5,7 +5,8 @@ use bonfire_collective::ReduceError;
 /// Why a trainer cannot be built, or has failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TrainError {
-    /// The spec asks for something that this model or data does not support. The user has to change it.
+    /// The spec asks for something that this model or data does not support. The user has to change
+    /// it.
     #[error("model {model}: {problem}")]
     Unsupported {
         model: &'static str,
@@ -13,7 +14,8 @@ pub enum TrainError {
     },
     #[error(transparent)]
     Device(#[from] DeviceError),
-    /// The loss or the gradient is NaN or infinite. The parameters were not changed. A retry would fail in the same way.
+    /// The loss or the gradient is NaN or infinite. The parameters were not changed. A retry would
+    /// fail in the same way.
     #[error("{what} is not finite at step {step}")]
     NonFinite { step: u64, what: &'static str },
     /// A batch does not fit the shapes of the model. This is a bug in the caller.

@@ -1,11 +1,13 @@
 //! Tasks, models and the training step. No other crate depends on burn or LibTorch.
 //!
-//! The executor uses a [`Trainer`] and does not know about tensors. On the CPU a step is computed in the same way for any number of virtual
-//! shards: the gradient of each shard as a flat vector, their sum along the fixed tree of the `collective` crate, and this crate's
-//! optimiser, which updates the parameters in place. Results depend on (spec, data, seed, step, virtual shard) and never on which worker
-//! has computed them.
+//! The executor uses a [`Trainer`] and does not know about tensors. On the CPU a step is computed
+//! in the same way for any number of virtual shards: the gradient of each shard as a flat vector,
+//! their sum along the fixed tree of the `collective` crate, and this crate's optimiser, which
+//! updates the parameters in place. Results depend on (spec, data, seed, step, virtual shard) and
+//! never on which worker has computed them.
 //!
-//! Optimiser state is saved as safetensors by parameter path, so it does not depend on burn's record format.
+//! Optimiser state is saved as safetensors by parameter path, so it does not depend on burn's
+//! record format.
 //!
 //! burn has one random generator per process, so a process must train only one trial at a time.
 

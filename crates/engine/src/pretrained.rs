@@ -1,6 +1,8 @@
-//! Pretrained models: a published network, the body, with a new linear layer on top of it, the head.
+//! Pretrained models: a published network, the body, with a new linear layer on top of it, the
+//! head.
 //!
-//! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all tensors under their published names.
+//! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all
+//! tensors under their published names.
 
 mod encoder;
 mod published;
@@ -35,7 +37,8 @@ use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
 /// A kind of published networks. Its outputs are the features of each row.
 trait Body: Net + ModuleDisplay + Sync {
-    /// The path of a tensor without [`BODY`], as it is in a published file after [`published::plain_name`].
+    /// The path of a tensor without [`BODY`], as it is in a published file after
+    /// [`published::plain_name`].
     fn published_name(&self, path: &str) -> String;
 
     /// The shape of a tensor with as many dimensions as it is published with, in their order here.
@@ -73,7 +76,8 @@ impl Layers<'_> {
     }
 }
 
-/// Evaluates an expression in which `$new` builds the body of this architecture. Its tensors have no values yet.
+/// Evaluates an expression in which `$new` builds the body of this architecture. Its tensors have
+/// no values yet.
 macro_rules! with_body {
     ($architecture:expr, |$new:ident| $work:expr) => {
         match Layers::of($architecture) {
@@ -160,6 +164,7 @@ pub(crate) fn build(
         };
         return build_trainer(config, loss_function, device, init);
     }
+
     check_input(&network.architecture, config.input)?;
     let file = PublishedFile::open(config.pretrained)?;
     with_body!(&network.architecture, |new| {

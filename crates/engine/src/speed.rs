@@ -15,7 +15,8 @@ use crate::train::trainer::TrainerConfig;
 /// The fastest of these steps counts, because the first ones fill caches.
 const STEPS: u64 = 4;
 
-/// Floating-point operations per second of one thread that trains the default model of the spec's kind. Takes about a tenth of a second.
+/// Floating-point operations per second of one thread that trains the default model of the spec's
+/// kind. Takes about a tenth of a second.
 ///
 /// # Errors
 /// [`TrainError::Unsupported`] if the model accepts none of the inputs.
@@ -29,6 +30,7 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
         | ModelSpec::Noop { .. } => "mlp",
         model => model.kind(),
     };
+
     let mut spec = spec.clone();
     spec.model = ModelSpec::of_kind(kind).unwrap_or(ModelSpec::Linear);
     spec.loss = LossSpec {
@@ -36,14 +38,18 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
         class_weights: ClassWeights::None,
     };
     spec.train.strategy = None;
+
     // The weights stay the same, because a high learning rate could make them infinite.
     spec.optimizer.lr = 0.0;
     // The workers may have LibTorch although this program does not.
     if !crate::device::HAS_TORCH {
         spec.train.engine = EngineSpec::Auto;
     }
-    let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
-    let pool = pool.map_err(|error| TrainError::Backend(error.to_string()))?;
+
+    let pool = rayon::ThreadPoolBuilder::new()
+        .num_threads(1)
+        .build()
+        .map_err(|error| TrainError::Backend(error.to_string()))?;
     let measure = |input: InputShape, rows: usize| -> Result<f64, TrainError> {
         let seconds = pool.install(|| seconds_per_step(&spec, &input, rows))?;
         Ok(training_operations(&spec.model, &input, 1) * rows as f64 / seconds)
@@ -68,6 +74,7 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         device: DeviceSpec::Cpu,
         pretrained: &[],
     })?;
+
     let values = |count: u32| (0..rows as u32 * count).map(|position| position % 7);
     let numbers = |count| BatchInput::Values(values(count).map(|value| value as f32).collect());
     let batch = Batch {
@@ -82,6 +89,7 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         target: BatchTarget::Values(vec![0.5; rows]),
         ..Batch::default()
     };
+
     let mut fastest = f64::INFINITY;
     for step in 0..STEPS {
         let shard = std::iter::once((0, batch.clone()));
@@ -89,5 +97,6 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         train_step(&mut *trainer, step, shard, 1, false)?;
         fastest = fastest.min(began.elapsed().as_secs_f64());
     }
+
     Ok(fastest)
 }

@@ -1,6 +1,7 @@
 //! Gradient-boosted trees: their rounds, evaluations and checkpoints.
 //!
-//! A round depends only on the seed, its number and the earlier trees. So a checkpoint needs nothing but the trees.
+//! A round depends only on the seed, its number and the earlier trees. So a checkpoint needs
+//! nothing but the trees.
 //!
 //! Source: Chen and Guestrin 2016, XGBoost, sections 2 and 3.4, <https://arxiv.org/abs/1603.02754>.
 

@@ -1,4 +1,5 @@
-//! The same training gives the same bits: after a resume, and with any distribution of the virtual shards.
+//! The same training gives the same bits: after a resume, and with any distribution of the virtual
+//! shards.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_collective::Tree;
@@ -9,7 +10,8 @@ use safetensors::SafeTensors;
 
 use crate::support::{Toy, every_model, lock_training, mlp, saved};
 
-/// The result of twelve steps: weights and optimiser state, the reports, and the metrics of an evaluation.
+/// The result of twelve steps: weights and optimiser state, the reports, and the metrics of an
+/// evaluation.
 type Outcome = (Saved, Vec<StepReport>, Vec<(&'static str, u64)>);
 
 fn outcome(toy: &Toy, trainer: &mut dyn GradientTrainer, reports: Vec<StepReport>) -> Outcome {
@@ -27,8 +29,8 @@ fn train_uninterrupted(toy: &Toy, shards: u32) -> Outcome {
     outcome(toy, &mut *trainer, reports)
 }
 
-/// Checks that a new trainer can load the state after six steps, and that six more steps then give the same result as twelve without an
-/// interruption.
+/// Checks that a new trainer can load the state after six steps, and that six more steps then give
+/// the same result as twelve without an interruption.
 #[track_caller]
 fn check_resume(toy: &Toy) {
     let expected = train_uninterrupted(toy, 1);
@@ -65,6 +67,7 @@ fn a_snapshot_does_not_change_when_training_continues() {
     if let ModelSpec::Mlp { hidden, .. } = &mut wide.spec.model {
         *hidden = vec![300, 300];
     }
+
     for toy in every_model().into_iter().chain([wide]) {
         for optimizer in [OptimizerKind::Adamw, OptimizerKind::Sgd] {
             let toy = toy.clone().with_optimizer(optimizer, 0.9);
@@ -167,6 +170,7 @@ fn members_and_order_of_shards_do_not_change_bits() {
             let reduced = root.finish().unwrap().unwrap();
             reports.push(trainer.apply(step, &reduced, true).unwrap());
         }
+
         assert_eq!(outcome(&toy, &mut *trainer, reports), expected, "{toy:?}");
         assert_ne!(
             train_uninterrupted(&toy, 1).0,
@@ -183,6 +187,7 @@ fn saved_tensors_are_named_by_path() {
     let mut trainer = toy.build();
     toy.train(&mut *trainer, 0..3, 1);
     let state = saved(&mut *trainer);
+
     let names = |bytes: &[u8]| -> Vec<(String, Vec<usize>)> {
         let file = SafeTensors::deserialize(bytes).unwrap();
         let mut names: Vec<_> = file
@@ -195,6 +200,7 @@ fn saved_tensors_are_named_by_path() {
     };
     let weights = names(&state.weights);
     assert_eq!(weights.len(), 2 * 6 + 2);
+
     for expected in [
         ("layers.0.dense.weight", vec![5, 16]),
         ("layers.0.norm.batch_norm.running_mean", vec![16]),
@@ -204,6 +210,7 @@ fn saved_tensors_are_named_by_path() {
         let expected = (expected.0.to_owned(), expected.1);
         assert!(weights.contains(&expected), "{expected:?} in {weights:?}");
     }
+
     let optimizer = names(&state.optimizer);
     // Two moments for each parameter, and the number of steps. Running statistics have no moments.
     assert_eq!(optimizer.len(), 2 * (2 * 4 + 2) + 1);
@@ -221,7 +228,8 @@ fn saved_tensors_are_named_by_path() {
     assert_eq!(trainer.parameters(), parameter_count);
 }
 
-/// Checks that loading a state that `damage` has changed fails as expected and leaves the trainer unchanged.
+/// Checks that loading a state that `damage` has changed fails as expected and leaves the trainer
+/// unchanged.
 #[track_caller]
 fn check_load(damage: impl FnOnce(&mut Saved), expected: impl FnOnce(&SavedError) -> bool) {
     let toy = mlp();
@@ -240,8 +248,10 @@ fn check_load(damage: impl FnOnce(&mut Saved), expected: impl FnOnce(&SavedError
 /// Copies a file without some tensors.
 fn rewrite(bytes: &[u8], rename: impl Fn(&str) -> Option<String>) -> Vec<u8> {
     let file = SafeTensors::deserialize(bytes).unwrap();
-    let tensors = file.tensors().into_iter();
-    let tensors = tensors.filter_map(|(name, tensor)| Some((rename(&name)?, tensor)));
+    let tensors = file
+        .tensors()
+        .into_iter()
+        .filter_map(|(name, tensor)| Some((rename(&name)?, tensor)));
     safetensors::serialize(tensors, None).unwrap()
 }
 
@@ -261,6 +271,7 @@ fn invalid_states_are_refused_and_change_nothing() {
             )
         },
     );
+
     check_load(
         |s| truncate(&mut s.optimizer),
         |e| {
@@ -273,6 +284,7 @@ fn invalid_states_are_refused_and_change_nothing() {
             )
         },
     );
+
     let without =
         |removed: &'static str| move |name: &str| (name != removed).then(|| name.to_owned());
     check_load(
@@ -287,10 +299,12 @@ fn invalid_states_are_refused_and_change_nothing() {
         |s| s.optimizer = rewrite(&s.optimizer, without("output.bias.moment_2")),
         |e| matches!(e, SavedError::Missing { name, .. } if name == "output.bias.moment_2"),
     );
+
     let mut wider = mlp();
     if let bonfire_spec::spec::ModelSpec::Mlp { hidden, .. } = &mut wider.spec.model {
         *hidden = vec![16, 9];
     }
+
     let other = saved(&mut *wider.build());
     check_load(
         |s| s.weights = other.weights,
@@ -304,6 +318,7 @@ fn invalid_states_are_refused_and_change_nothing() {
             )
         },
     );
+
     let sgd = mlp().with_optimizer(OptimizerKind::Sgd, 0.9);
     let other = saved(&mut *sgd.build());
     check_load(
@@ -318,6 +333,7 @@ fn invalid_states_are_refused_and_change_nothing() {
             )
         },
     );
+
     let plain = mlp().with_optimizer(OptimizerKind::Sgd, 0.0);
     let mut trainer = plain.build();
     let mut state = saved(&mut *trainer);

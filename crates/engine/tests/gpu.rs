@@ -61,7 +61,8 @@ fn gradients_in_f16_have_at_most_twice_the_error_of_pytorchs_autocast() {
     check_gradients(DeviceSpec::Gpu(None), &[Precision::F16]);
 }
 
-/// With more than 32 columns, tall products in 16 bits are divided into batches, and tall gradients of weights are transposed.
+/// With more than 32 columns, tall products in 16 bits are divided into batches, and tall gradients
+/// of weights are transposed.
 #[test]
 fn tall_products_in_f16_equal_those_on_the_cpu_and_resume_exactly() {
     let _lock = lock_training();
@@ -74,6 +75,7 @@ fn tall_products_in_f16_equal_those_on_the_cpu_and_resume_exactly() {
         dropout,
         norm,
     };
+
     let cnn = ModelSpec::Cnn {
         channels: vec![40, 48],
         kernel: 3,
@@ -82,12 +84,14 @@ fn tall_products_in_f16_equal_those_on_the_cpu_and_resume_exactly() {
         dropout,
         norm,
     };
+
     let transformer = ModelSpec::Transformer {
         layers: 1,
         heads: 2,
         width: 40,
         dropout,
     };
+
     let norm_of = |values: &mut dyn Iterator<Item = f32>| values.map(|x| x * x).sum::<f32>().sqrt();
     for (model, input, rows) in [
         (mlp, InputShape::Features(163), 2_304),
@@ -144,7 +148,8 @@ fn long_sums_equal_those_on_the_cpu() {
         let [cpu, gpu] =
             [toy.build(), on_gpu(toy)].map(|mut trainer| gradients(&mut *trainer, &batch));
         assert!(cpu.len() >= 5);
-        // Some gradients are zero except for rounding, such as that of a bias before a batch normalisation.
+        // Some gradients are zero except for rounding, such as that of a bias before a batch
+        // normalisation.
         let rounding = 1e-5 * cpu.values().map(largest).fold(0.0, f32::max);
         for (path, expected) in cpu {
             let allowed = 1e-4 * largest(&expected) + rounding;
@@ -189,6 +194,7 @@ fn two_workers_keep_the_weights_that_one_would_have() {
     if let ModelSpec::Mlp { hidden, .. } = &mut toy.spec.model {
         *hidden = vec![256, 128];
     }
+
     let mut alone = on_gpu(&toy);
     let mut workers = [on_gpu(&toy), on_gpu(&toy)];
     let parameters = alone.parameters();
@@ -219,6 +225,7 @@ fn two_workers_keep_the_weights_that_one_would_have() {
             assert!(report.loss.is_none() || report.grad_norm > CLIP_NORM);
         }
     }
+
     let expected = saved(&mut *alone);
     assert!(workers.iter_mut().all(|w| saved(&mut **w) == expected));
 }

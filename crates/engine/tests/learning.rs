@@ -115,12 +115,14 @@ fn gradients_equal_finite_differences() {
 #[test]
 fn gradients_of_shards_add_up_to_that_of_the_batch() {
     let _lock = lock_training();
-    // Without batch normalisation and dropout, the gradients of four shards add up to that of the whole batch.
+    // Without batch normalisation and dropout, the gradients of four shards add up to that of the
+    // whole batch.
     let mut toy = mlp();
     if let ModelSpec::Mlp { dropout, norm, .. } = &mut toy.spec.model {
         *dropout = 0.0;
         *norm = Norm::None;
     }
+
     let mut trainer = toy.build();
     let of_batch = gradient_sum(&mut *trainer, toy.batch(3, 0, 1));
     let mut sum = gradient_sum(&mut *trainer, toy.batch(3, 0, 4));
@@ -131,6 +133,7 @@ fn gradients_of_shards_add_up_to_that_of_the_batch() {
         )
         .unwrap();
     }
+
     assert!((of_batch.weight - sum.weight).abs() < 1e-9 && of_batch.samples == sum.samples);
     assert!((of_batch.loss - sum.loss).abs() < 1e-5 * of_batch.loss);
     let report = trainer.apply(3, &of_batch, true).unwrap();
@@ -207,6 +210,7 @@ fn clipping_limits_the_global_norm() {
         (squares.sqrt() / report.lr, report.grad_norm)
     };
     let (unclipped, norm) = step_length(None);
+
     assert!((unclipped - norm).abs() < 1e-3 * norm, "{unclipped} {norm}");
     let (clipped, reported) = step_length(Some(norm / 3.0));
     assert_eq!(
@@ -217,7 +221,8 @@ fn clipping_limits_the_global_norm() {
     assert_eq!(step_length(Some(2.0 * norm)), (unclipped, norm));
 }
 
-/// Trains on toy batches, and checks that a metric on other batches is good enough afterwards but not before.
+/// Trains on toy batches, and checks that a metric on other batches is good enough afterwards but
+/// not before.
 #[track_caller]
 fn check_learns(mut toy: Toy, steps: u64, metric: &str, is_enough: impl Fn(f64) -> bool) {
     toy.spec.loss.label_smoothing = 0.0;
@@ -244,6 +249,7 @@ fn models_learn() {
     if let ModelSpec::Mlp { dropout, .. } = &mut plain.spec.model {
         *dropout = 0.0;
     }
+
     plain.rows = 64;
     check_learns(plain.clone(), 200, "accuracy", |x| x > 0.85);
     plain.output = value.clone();
@@ -254,6 +260,7 @@ fn models_learn() {
         "r2",
         |x| x > 0.99,
     );
+
     let cnn = ModelSpec::Cnn {
         channels: vec![8],
         kernel: 3,
@@ -264,12 +271,14 @@ fn models_learn() {
     };
     let image = toy(cnn, InputShape::Image([1, 4, 4]), classes(2), 64);
     check_learns(image, 150, "accuracy", |x| x > 0.85);
+
     let transformer = ModelSpec::Transformer {
         layers: 1,
         heads: 2,
         width: 16,
         dropout: 0.0,
     };
+
     // The next byte depends only on the current one.
     let text = InputShape::Bytes { context: 8 };
     let mut bytes = toy(transformer.clone(), text.clone(), OutputShape::NextByte, 16);
@@ -291,6 +300,7 @@ fn a_decoder_uses_only_earlier_positions() {
         .find(|toy| toy.output == OutputShape::NextByte)
         .unwrap();
     let mut trainer = toy.build();
+
     // The last byte does not change the losses of the other positions.
     let mut loss = |last_input: i32, last_target: i32| {
         let mut tokens = vec![10, 20, 30, 40, 50, 60];
@@ -305,15 +315,19 @@ fn a_decoder_uses_only_earlier_positions() {
         trainer.evaluate(&mut next).unwrap()[0].1 * 6.0
     };
     let base = loss(60, 6) - loss(60, 7);
+
     let other = loss(61, 6) - loss(61, 7);
     assert!(
         (base - other).abs() > 1e-6,
         "the last position must depend on its own byte"
     );
-    // The sum of the losses at all other positions, computed from the total losses for each possible last target.
+
+    // The sum of the losses at all other positions, computed from the total losses for each
+    // possible last target.
     let other_losses = |loss: &mut dyn FnMut(i32) -> f64| {
         let totals: Vec<f64> = (0..257).map(&mut *loss).collect();
-        // total = others - ln p, and the probabilities p of the last position add up to 1, so sum exp(-total) = exp(-others).
+        // total = others - ln p, and the probabilities p of the last position add up to 1, so sum
+        // exp(-total) = exp(-others).
         -totals.iter().map(|l| (-l).exp()).sum::<f64>().ln()
     };
     let first = other_losses(&mut |t| loss(60, t));
@@ -355,6 +369,7 @@ fn every_metric_of_a_task_is_reported() {
             OutputShape::Value { .. } => Task::Regression,
             OutputShape::NextByte => Task::LanguageModel,
         };
+
         // With more than two classes, some metrics need `data.positive`.
         let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\n\
                     data: { dataset: d, label: y, positive: 0 }";
@@ -364,6 +379,7 @@ fn every_metric_of_a_task_is_reported() {
         let mut trainer = toy.build();
         let evaluated = toy.evaluate(&mut *trainer);
         let report = toy.train(&mut *trainer, 0..1, 2).remove(0);
+
         for (name, _) in &metrics(Some(task)) {
             let Some(name) = name.strip_prefix("valid.") else {
                 assert_eq!(name, MODEL_PARAMETERS);

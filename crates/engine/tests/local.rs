@@ -52,7 +52,8 @@ fn every_model_resumes_exactly_between_rounds() {
     }
 }
 
-/// The result does not depend on the order in which copies are trained, nor on whether their changes are sent to other workers as bytes.
+/// The result does not depend on the order in which copies are trained, nor on whether their
+/// changes are sent to other workers as bytes.
 #[test]
 fn changes_sent_as_int8_give_the_same_weights() {
     let _lock = lock_training();

@@ -1,4 +1,5 @@
-//! The tests of this folder. They are one binary, because each binary would compile and link the same generic code again.
+//! The tests of this folder. They are one binary, because each binary would compile and link the
+//! same generic code again.
 
 mod autocast;
 mod exact;

@@ -35,6 +35,7 @@ fn single_rows_get_the_same_predictions_as_large_batches() {
         mean: 3.0,
         std: 2.0,
     };
+
     for activation in [
         Activation::Relu,
         Activation::Gelu,

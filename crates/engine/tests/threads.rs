@@ -1,4 +1,5 @@
-//! Each kind of network gives the same bits if its threads change between steps. `trees.rs` has the trees.
+//! Each kind of network gives the same bits if its threads change between steps. `trees.rs` has the
+//! trees.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_engine::step::train_step;

@@ -48,7 +48,8 @@ fn output(classes: usize) -> OutputShape {
     }
 }
 
-/// The target counts how many of these are true: the size is large, `gap` is missing, the number of the town is odd.
+/// The target counts how many of these are true: the size is large, `gap` is missing, the number of
+/// the town is odd.
 fn rows(mut seed: u64, rows: usize, classes: usize) -> Batch {
     let mut draw = || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -1,8 +1,9 @@
 //! The command that runs a program in a container.
 //!
-//! The container shares the network and the process ids of the worker, and has the attempt's folders at the same paths. So addresses
-//! and paths work as without it. With Docker and Podman, the executor is not the program's parent, so a launcher in the container
-//! passes on signals and reports the exit status (`launcher.sh`).
+//! The container shares the network and the process ids of the worker, and has the attempt's
+//! folders at the same paths. So addresses and paths work as without it. With Docker and Podman,
+//! the executor is not the program's parent, so a launcher in the container passes on signals and
+//! reports the exit status (`launcher.sh`).
 
 pub mod image;
 mod owner;
@@ -61,10 +62,12 @@ pub struct Container<'a> {
     pub options: Vec<String>,
 }
 
-/// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
+/// The options with which a container of Docker or Podman may lock memory and use InfiniBand.
+/// Apptainer needs none.
 pub fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
     let mut options = Vec::new();
-    // Without a daemon, the container inherits the limit. Also, any `--ulimit` makes Podman ignore the limits in its configuration.
+    // Without a daemon, the container inherits the limit. Also, any `--ulimit` makes Podman ignore
+    // the limits in its configuration.
     if engine.has_daemon {
         // A daemon that cannot raise the limit would refuse to start the container.
         let may_raise = !engine.is_rootless && locked_memory::may_root_raise();
@@ -80,13 +83,17 @@ pub fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
 
 /// A script without its comments. It becomes an argument, so `ps` shows all of it.
 pub fn shortened(script: &str) -> String {
-    let lines = script.lines().map(str::trim_start);
-    let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
+    let lines: Vec<&str> = script
+        .lines()
+        .map(str::trim_start)
+        .filter(|line| !line.starts_with('#'))
+        .collect();
     lines.join("\n")
 }
 
 impl Container<'_> {
-    /// - `spool`: the folder of the attempt. `None` for a program that serves a model: it needs its standard input, and has no launcher.
+    /// - `spool`: the folder of the attempt. `None` for a program that serves a model: it needs its
+    ///   standard input, and has no launcher.
     pub fn command(&self, program: &[String], spool: Option<&Path>) -> Command {
         let mut command = self.engine.runtime.command();
         match self.engine.runtime {
@@ -110,7 +117,8 @@ impl Container<'_> {
         command.envs(self.variables.get_key_value(METRICS));
         command.args(["--silent", "exec", "--cleanenv", "--no-eval"]);
         if self.user.0 == 0 {
-            // Otherwise root needs all capabilities, which it lacks inside another container. For other users, Apptainer decides.
+            // Otherwise root needs all capabilities, which it lacks inside another container. For
+            // other users, Apptainer decides.
             command.arg("--userns");
         }
         command.args(
@@ -129,8 +137,10 @@ impl Container<'_> {
 
     fn add_for_docker(&self, command: &mut Command, spool: Option<&Path>) {
         let engine = self.engine;
-        // The image's HEALTHCHECK would run in the container, and count as a process of the program.
+        // The image's HEALTHCHECK would run in the container, and count as a process of the
+        // program.
         command.args(["run", "--rm", "--no-healthcheck"]);
+
         // If the worker is itself in a container, the program joins the namespaces of that one.
         let around = engine.around.as_ref();
         let sharing = around.filter(|own| own.shares_ipc);
@@ -138,6 +148,7 @@ impl Container<'_> {
             let place = own.map_or("host".to_owned(), |own| format!("container:{}", own.id));
             command.arg(format!("--{kind}={place}"));
         }
+
         match spool {
             Some(spool) => {
                 let owner = Owner::of(spool.parent().unwrap_or(spool));
@@ -148,6 +159,7 @@ impl Container<'_> {
             }
             None => command.arg("--interactive"),
         };
+
         // Otherwise SELinux would deny access to the mounted folders.
         command.arg("--security-opt=label=disable");
         self.add_user(command);
@@ -161,6 +173,7 @@ impl Container<'_> {
             let has_cores = !cores.is_empty() && !engine.is_rootless;
             command.args(has_cores.then(|| format!("--cpuset-cpus={}", cores.join(","))));
         }
+
         command.args::<&[&str], _>(match (self.gpu.map(is_amd), engine.runtime) {
             (None, _) => &[],
             (Some(false), Runtime::Docker) => &["--gpus=all"],
@@ -172,6 +185,7 @@ impl Container<'_> {
             ],
             (Some(true), _) => &["--device=/dev/kfd", "--device=/dev/dri"],
         });
+
         command.args(&self.options);
         self.add_mounts(command);
         command.arg("--workdir").arg(self.work);
@@ -185,6 +199,7 @@ impl Container<'_> {
                 command.arg(format!("--env={name}")).env(name, value);
             }
         }
+
         command.args(&engine.options);
         command.args(["--entrypoint=/bin/sh", &self.image.name]);
         if let Some(spool) = spool {
@@ -197,7 +212,8 @@ impl Container<'_> {
     fn add_user(&self, command: &mut Command) {
         let engine = self.engine;
         if engine.is_rootless {
-            // In a rootless container, root is the worker's user. The worker's groups have no ids there, so they can only be inherited.
+            // In a rootless container, root is the worker's user. The worker's groups have no ids
+            // there, so they can only be inherited.
             command.arg("--user=0:0");
             command.args((!engine.has_daemon).then_some("--group-add=keep-groups"));
             return;
@@ -205,7 +221,8 @@ impl Container<'_> {
         let (user, group) = self.user;
         command.arg(format!("--user={user}:{group}"));
         command.args(own_groups().iter().map(|id| format!("--group-add={id}")));
-        // The image's /etc/passwd may lack this id. Without the variable, `getpass.getuser` then fails, which PyTorch calls.
+        // The image's /etc/passwd may lack this id. Without the variable, `getpass.getuser` then
+        // fails, which PyTorch calls.
         if user != 0 && !self.variables.contains_key("USER") {
             command.arg("--env=USER=bonfire");
         }
@@ -273,15 +290,18 @@ mod tests {
         let command = container.command(&["train".to_owned(), "a b".to_owned()], None);
         let found: Vec<&str> = command.get_args().map(|a| a.to_str().unwrap()).collect();
         let (found, rest) = found.split_at(found.len() - 8);
+
         let start = shortened(START);
         assert_eq!(rest, ["-c", &start, "sh", "/py", "", "app", "train", "a b"]);
-        let groups = own_groups().into_iter();
-        let groups: Vec<String> = groups.map(|id| format!(" --group-add={id}")).collect();
+        let groups: Vec<String> = own_groups()
+            .into_iter()
+            .map(|id| format!(" --group-add={id}"))
+            .collect();
         let arguments = arguments.replace(" GROUPS", &groups.concat());
         let mounts = r#"--mount=type=bind,"source=/s","destination=/s" --mount=type=bind,"source=/a,""b","destination=/a,""b",ro"#;
         assert_eq!(found.join(" "), arguments.replace("MOUNTS", mounts));
-        let found = command.get_envs();
-        let found = found
+        let found = command
+            .get_envs()
             .filter_map(|(name, value)| Some(format!("{}={}", name.display(), value?.display())));
         assert_eq!(found.collect::<Vec<_>>().join(" "), variables);
     }

@@ -25,7 +25,8 @@ pub fn remove(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Deletes a folder, also if folders in it are read-only, as those of `data.files` and copies of them are.
+/// Deletes a folder, also if folders in it are read-only, as those of `data.files` and copies of
+/// them are.
 ///
 /// # Errors
 /// As [`fs::remove_dir_all`].

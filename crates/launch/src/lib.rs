@@ -1,5 +1,5 @@
-//! What a user's program needs for its start on this machine. Workers use this crate for trials, and servers for the programs that
-//! predict. The crate knows neither attempts nor the coordinator.
+//! What a user's program needs for its start on this machine. Workers use this crate for trials,
+//! and servers for the programs that predict. The crate knows neither attempts nor the coordinator.
 
 pub mod container;
 pub mod files;

@@ -1,4 +1,5 @@
-//! The limit of locked memory. NCCL locks its buffers for InfiniBand and similar networks, and fails or slows down with the usual 8 MiB.
+//! The limit of locked memory. NCCL locks its buffers for InfiniBand and similar networks, and
+//! fails or slows down with the usual 8 MiB.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
@@ -10,13 +11,16 @@ pub fn allow_all() {
     }
 }
 
-/// Whether a daemon that runs as root on this machine can raise the limit. In an unprivileged container or a sandbox, it cannot.
+/// Whether a daemon that runs as root on this machine can raise the limit. In an unprivileged
+/// container or a sandbox, it cannot.
 pub fn may_root_raise() -> bool {
     const CAP_SYS_RESOURCE: u32 = 24;
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     let status = read("status");
-    let possible = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
-    let possible = possible.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
+    let possible = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapBnd:"))
+        .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
     let has_all_users = read("uid_map").contains(&u32::MAX.to_string());
     has_all_users && possible.is_some_and(|bits| (bits >> CAP_SYS_RESOURCE) & 1 == 1)
 }

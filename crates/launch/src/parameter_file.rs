@@ -1,12 +1,13 @@
-//! Puts parameters into a project's YAML or JSON file. Only their values are replaced, so tags, anchors, comments and the spelling of all
-//! other values stay as the project's own parser expects them.
+//! Puts parameters into a project's YAML or JSON file. Only their values are replaced, so tags,
+//! anchors, comments and the spelling of all other values stay as the project's own parser expects
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
-use bonfire_domain::arguments::json_for_yaml;
+use bonfire_domain::model::arguments::json_for_yaml;
 use bonfire_domain::spec::{Piece, RESUME, pieces};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, StructureStyle};
@@ -15,7 +16,8 @@ const BYTES_MAX: u64 = 4 << 20;
 
 pub struct ParameterFile {
     text: String,
-    /// The values that can be replaced, by keys such as `optimizer.lr` and `layers.0`: those on one line, and those in brackets.
+    /// The values that can be replaced, by keys such as `optimizer.lr` and `layers.0`: those on one
+    /// line, and those in brackets.
     places: BTreeMap<String, Range<usize>>,
 }
 
@@ -39,6 +41,7 @@ impl ParameterFile {
         if read.map_err(|error| format!("cannot be read: {error}"))? as u64 == BYTES_MAX {
             return Err(format!("has more than {} MiB", BYTES_MAX >> 20));
         }
+
         let mut places = BTreeMap::new();
         let mut open = Vec::<Open>::new();
         for event in Parser::new_from_str(&text) {
@@ -74,6 +77,7 @@ impl ParameterFile {
                 Event::Alias(_) => (Some(range), ""),
                 _ => continue,
             };
+
             let path: Vec<_> = open
                 .iter()
                 .map(|above| {
@@ -84,6 +88,7 @@ impl ParameterFile {
                     }
                 })
                 .collect();
+
             if let Some(parent) = open.last_mut() {
                 if parent.is_map && parent.count % 2 == 0 {
                     key.clone_into(&mut parent.key);
@@ -93,6 +98,7 @@ impl ParameterFile {
                 parent.count += 1;
             }
         }
+
         Ok(ParameterFile { text, places })
     }
 
@@ -107,7 +113,8 @@ impl ParameterFile {
         self.places.contains_key(key)
     }
 
-    /// The new values of the keys that have `"{resume}"`, or `"{resume?A:B}"`. `resume`: the restored checkpoint.
+    /// The new values of the keys that have `"{resume}"`, or `"{resume?A:B}"`. `resume`: the
+    /// restored checkpoint.
     pub fn resume_values(&self, resume: Option<&str>) -> BTreeMap<String, Value> {
         let filled = |text: &str| match pieces(text.trim_matches(['"', '\'']), |_| false)[..] {
             [Piece::Parameter(RESUME)] => Some(Value::from(resume)),

@@ -34,11 +34,12 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// Keeps other attempts on this machine away from a port of a range, also while nobody listens there: a program opens its port only
-/// seconds after its start.
+/// Keeps other attempts on this machine away from a port of a range, also while nobody listens
+/// there: a program opens its port only seconds after its start.
 #[derive(Debug, Default)]
 pub struct PortClaim {
-    /// Has an abstract name. Like a port, such a name is unique in a network namespace, and is free again when its process ends.
+    /// Has an abstract name. Like a port, such a name is unique in a network namespace, and is free
+    /// again when its process ends.
     _socket: Option<UnixDatagram>,
 }
 

@@ -1,5 +1,5 @@
-//! The Python modules that programs import: `bonfire`, and `sitecustomize` with its helpers. A program always gets the version that
-//! belongs to its worker.
+//! The Python modules that programs import: `bonfire`, and `sitecustomize` with its helpers. A
+//! program always gets the version that belongs to its worker.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,7 +9,8 @@ use crate::files::remove;
 /// Paths and contents of the files in this crate's folder `python`. `build.rs` lists them.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/python.rs"));
 
-/// The folder from which programs import the Python modules. `worker_dir`: the data folder of the worker.
+/// The folder from which programs import the Python modules. `worker_dir`: the data folder of the
+/// worker.
 pub fn python_dir(worker_dir: &Path) -> PathBuf {
     worker_dir.join("python")
 }
@@ -27,7 +28,8 @@ pub fn install_module(worker_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The module that redirects imports to a trial's copy, and the variable that gives this module the user's folder.
+/// The module that redirects imports to a trial's copy, and the variable that gives this module the
+/// user's folder.
 pub const EDITABLE: &str = include_str!("../python/bonfire_editable.py");
 pub const PROJECT_VARIABLE: &str = "BONFIRE_PROJECT";
 

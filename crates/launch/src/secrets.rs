@@ -1,4 +1,5 @@
-//! Finds the secrets of a program in texts. The executor hides them in the log, and the agent in stacks and kept files.
+//! Finds the secrets of a program in texts. The executor hides them in the log, and the agent in
+//! stacks and kept files.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ pub fn secrets_of(names: &[String]) -> Vec<String> {
     secret_lines(names, &worker_variables())
 }
 
-/// The lines of all secrets of a program. The log is searched line by line, and many secrets end with a line break.
+/// The lines of all secrets of a program. The log is searched line by line, and many secrets end
+/// with a line break.
 fn secret_lines(names: &[String], worker: &BTreeMap<String, String>) -> Vec<String> {
     let secrets = names.iter().filter_map(|name| worker.get(name));
     let lines = secrets.flat_map(|secret| secret.lines());

@@ -1,4 +1,5 @@
-//! The environment variables of a program: some of the worker's, those in the spec, and secrets that the spec names.
+//! The environment variables of a program: some of the worker's, those in the spec, and secrets
+//! that the spec names.
 
 mod inherited;
 
@@ -13,11 +14,13 @@ use crate::python::python_dir;
 
 pub use self::inherited::is_of_network;
 
-/// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
+/// Environment variable with the path of the metrics file. All processes of a program have it, so
+/// they can be found by it.
 pub const METRICS: &str = "BONFIRE_METRICS";
 /// Lists to which bonfire may add an entry.
 const LISTS: [&str; 3] = ["PATH", "PYTHONPATH", "no_proxy"];
-/// These set the number of threads or processes of libraries. MKL, OpenBLAS and numexpr follow the first one.
+/// These set the number of threads or processes of libraries. MKL, OpenBLAS and numexpr follow the
+/// first one.
 const THREADS: [&str; 5] = [
     "OMP_NUM_THREADS",
     "LOKY_MAX_CPU_COUNT",
@@ -37,7 +40,8 @@ pub fn worker_variables() -> BTreeMap<String, String> {
     texts.collect()
 }
 
-/// Whether a variable of a shell describes the GPUs, ranks or threads of the shell's own machine or job.
+/// Whether a variable of a shell describes the GPUs, ranks or threads of the shell's own machine or
+/// job.
 fn is_of_other_job(name: &str) -> bool {
     const NAMES: &str = "RANK LOCAL_RANK NODE_RANK GROUP_RANK WORLD_SIZE LOCAL_WORLD_SIZE MASTER_ADDR MASTER_PORT CUDA_DEVICE_ORDER HOSTNAME";
     NAMES.split(' ').any(|known| known == name)
@@ -58,7 +62,8 @@ fn is_named(program: &Program, name: &String) -> bool {
 impl Variables {
     /// The variables for a program.
     ///
-    /// - `worker`: the environment variables of the worker; `threads`: number of threads for the program.
+    /// - `worker`: the environment variables of the worker; `threads`: number of threads for the
+    ///   program.
     ///
     /// # Errors
     /// The name of a secret or other variable that the worker does not have.
@@ -95,7 +100,8 @@ impl Variables {
         Ok(Variables(all))
     }
 
-    /// Tells `bonfire_threads.py` the number of threads, and the variables with that number which the spec has not set.
+    /// Tells `bonfire_threads.py` the number of threads, and the variables with that number which
+    /// the spec has not set.
     pub fn let_ranks_divide(&mut self, program: &Program, threads: usize) {
         let mut names = THREADS.map(str::to_owned).to_vec();
         names.retain(|name| !is_named(program, name));
@@ -123,7 +129,8 @@ impl Variables {
         variables
     }
 
-    /// Sets a variable, unless the spec has it, or the worker's operator has chosen it for the network.
+    /// Sets a variable, unless the spec has it, or the worker's operator has chosen it for the
+    /// network.
     pub fn set_default(&mut self, program: &Program, name: &str, value: String) {
         let name = name.to_owned();
         let is_chosen = is_of_network(&name) && self.0.get(&name).is_some_and(|it| !it.is_empty());
@@ -132,7 +139,8 @@ impl Variables {
         }
     }
 
-    /// A warning if some of the variables `named` have other values here. It shows no values, since they may be secrets.
+    /// A warning if some of the variables `named` have other values here. It shows no values, since
+    /// they may be secrets.
     pub fn overwritten(&self, named: &Variables) -> Option<String> {
         let is_kept = |name: &str, wanted: &str| {
             let value = self.0.get(name);
@@ -164,7 +172,8 @@ impl Variables {
         self.0.insert("no_proxy".to_owned(), excluded);
     }
 
-    /// Lets the program import the module `bonfire`. A module of the program with the same name takes precedence.
+    /// Lets the program import the module `bonfire`. A module of the program with the same name
+    /// takes precedence.
     pub fn add_import_path(&mut self, worker_dir: &Path) {
         let added = python_dir(worker_dir).display().to_string();
         let path = match self.0.get("PYTHONPATH") {
@@ -234,6 +243,7 @@ mod tests {
             ..Program::default()
         };
         let found = Variables::new(&program, &worker, 2);
+
         let expected = pairs(&[
             ("PATH", "/bin"),
             ("HF_TOKEN", "t"),
@@ -248,6 +258,7 @@ mod tests {
             ("PYTHONUNBUFFERED", "1"),
         ]);
         assert_eq!(found, Ok(Variables(expected)));
+
         program.image = Some("train:1".to_owned());
         program.env_names = vec!["A".to_owned(), "LC_ALL".to_owned()];
         let found = Variables::new(&program, &worker, 2).unwrap().0;

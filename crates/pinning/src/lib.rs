@@ -1,4 +1,5 @@
-//! Verifies certificates by their fingerprints, for connections to coordinators and between the members of a trial.
+//! Verifies certificates by their fingerprints, for connections to coordinators and between the
+//! members of a trial.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub struct Pinned {
 }
 
 impl Pinned {
-    /// Accepts servers and clients whose own certificate has one of these fingerprints, whoever has signed it.
+    /// Accepts servers and clients whose own certificate has one of these fingerprints, whoever has
+    /// signed it.
     pub fn certificates<'a>(fingerprints: impl IntoIterator<Item = &'a str>) -> Pinned {
         Pinned {
             fingerprints: fingerprints.into_iter().map(str::to_owned).collect(),
@@ -41,7 +43,8 @@ impl Pinned {
         }
     }
 
-    /// Accepts servers with a valid certificate from the authority that has this fingerprint. They must send its certificate, too.
+    /// Accepts servers with a valid certificate from the authority that has this fingerprint. They
+    /// must send its certificate, too.
     pub fn authority(fingerprint: &str) -> Pinned {
         Pinned {
             is_authority: true,

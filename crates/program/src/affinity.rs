@@ -1,4 +1,5 @@
-//! Gives a program cores of its own. Executors claim cores for the whole machine, so that several workers do not use the same cores.
+//! Gives a program cores of its own. Executors claim cores for the whole machine, so that several
+//! workers do not use the same cores.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -17,22 +18,27 @@ const CALLING_THREAD: Pid = Pid::from_raw(0);
 
 /// The processor cores that are reserved for one program.
 ///
-/// Each claim is a socket with an abstract name, which the kernel frees even if this process is killed.
+/// Each claim is a socket with an abstract name, which the kernel frees even if this process is
+/// killed.
 #[derive(Debug, Default)]
 pub struct ClaimedCores(Vec<(usize, UnixDatagram)>);
 
 impl ClaimedCores {
-    /// Claims `count` cores. Claims none if there are not enough, and the kernel then places the program.
+    /// Claims `count` cores. Claims none if there are not enough, and the kernel then places the
+    /// program.
     ///
-    /// - `has_gpu`: slots with and without a GPU share the cores separately, see [`machine::threads`].
+    /// - `has_gpu`: slots with and without a GPU share the cores separately, see
+    ///   [`machine::threads`].
     /// - `gpu_nodes`: the NUMA nodes of the GPUs.
     pub fn claim(count: usize, has_gpu: bool, gpu_nodes: &[usize]) -> ClaimedCores {
         let allowed = allowed_cores();
-        // With a quota of processor time, and in a pod, the machine is shared with other tenants whose claims cannot be seen.
+        // With a quota of processor time, and in a pod, the machine is shared with other tenants
+        // whose claims cannot be seen.
         if count >= allowed.len() || machine::cores() < allowed.len() || machine::pod::is_pod() {
             return ClaimedCores::default();
         }
-        // Containers cannot see each other's claims either, so the host name decides at which core the search begins.
+        // Containers cannot see each other's claims either, so the host name decides at which core
+        // the search begins.
         let host = Digest::of(machine::host_name().unwrap_or_default().as_bytes());
         let cores = topology::read(
             Path::new("/sys/devices/system/cpu"),

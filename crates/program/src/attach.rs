@@ -1,4 +1,5 @@
-//! Serves the clients of a running program: the client of an interactive job, `trial exec` and `trial forward`.
+//! Serves the clients of a running program: the client of an interactive job, `trial exec` and
+//! `trial forward`.
 
 mod idle;
 
@@ -12,7 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Millis;
 use bonfire_launch::variables::{METRICS, Variables};
 use bonfire_runtime::executor::trial::Trial;
@@ -41,7 +42,8 @@ type ClientRequest = (Arc<AttachedClientConnection>, Open);
 
 /// Accepts and serves the clients that attach to a running program.
 ///
-/// Helper threads read the first frame of each client. Only the attempt's thread acts on a request, so nothing starts after the end.
+/// Helper threads read the first frame of each client. Only the attempt's thread acts on a request,
+/// so nothing starts after the end.
 pub(super) struct AttachedClients {
     request_sender: Sender<ClientRequest>,
     request_receiver: Receiver<ClientRequest>,
@@ -136,6 +138,7 @@ impl AttachedClients {
                 client.send(&FromTrial::Refused(error.to_string()));
             }
         }
+
         self.end_if_idle(target);
         let AttachedClients {
             job: Some((console, last_seen)),
@@ -146,20 +149,24 @@ impl AttachedClients {
         else {
             return;
         };
+
         target.trial.report_progress();
         let has_client = console.has_client();
         if has_client {
             *last_seen = Instant::now();
         }
+
         let processes = target.processes;
         let is_over = match target.trial.requested_end() {
-            // Commands get SIGTERM and time to save. Interactive shells ignore SIGTERM and are left over.
+            // Commands get SIGTERM and time to save. Interactive shells ignore SIGTERM and are left
+            // over.
             Some(_) => console.has_terminal() && processes().into_iter().all(is_shell),
             // A client can reconnect only to a terminal: a pipe would have lost bytes.
             None => {
                 (!has_client && !console.has_terminal()) || last_seen.elapsed() > CLIENT_AWAY_MAX
             }
         };
+
         let has_saved =
             |since: Instant| since.elapsed() > IDLE_GRACE || processes().into_iter().all(is_shell);
         if is_over || idle_end.is_some_and(has_saved) {
@@ -223,8 +230,8 @@ impl AttachedClients {
     }
 }
 
-/// The running program that clients attach to. A client's command gets the program's environment, and a forwarded port must belong to
-/// a process of the program.
+/// The running program that clients attach to. A client's command gets the program's environment,
+/// and a forwarded port must belong to a process of the program.
 pub struct AttachTarget<'a> {
     pub trial: &'a Trial<'a>,
     pub is_in_container: bool,
@@ -246,6 +253,7 @@ impl AttachTarget<'_> {
         if self.is_in_container {
             return Err(io::Error::other("trial exec cannot enter a container"));
         }
+
         let mut command = self.variables.command(program);
         // What this command reports or saves does not belong to the trial.
         command
@@ -257,6 +265,7 @@ impl AttachTarget<'_> {
             .env_remove("BONFIRE_SAVES")
             .env_remove("MLFLOW_RUN_ID");
         self.cores.restrict(&mut command);
+
         if let Some(here) = self
             .trial
             .spec
@@ -266,6 +275,7 @@ impl AttachTarget<'_> {
         {
             crate::here::inherit_from_shell(&mut command, here);
         }
+
         let (console, mut child) = CommandConsole::start(command, terminal, client)
             .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
         let wait = move || {
@@ -299,10 +309,10 @@ impl AttachTarget<'_> {
             .into_iter()
             .filter(|socket| socket.local.port() == port && socket.remote.port() == 0);
         let listener = listeners
-            .find(|socket| open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))));
-        let listener = listener.ok_or_else(|| {
-            io::Error::other(format!("none of its processes listens on port {port}"))
-        })?;
+            .find(|socket| open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))))
+            .ok_or_else(|| {
+                io::Error::other(format!("none of its processes listens on port {port}"))
+            })?;
         // Linux treats an address such as 0.0.0.0 as the loopback address.
         let server = TcpStream::connect_timeout(&listener.local, HANGUP_GRACE)?;
         server.set_nodelay(true)?;

@@ -1,4 +1,5 @@
-//! The input and output of a command that a client uses: a pseudo-terminal, or three pipes. Neither input nor output goes to the log.
+//! The input and output of a command that a client uses: a pseudo-terminal, or three pipes. Neither
+//! input nor output goes to the log.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -32,7 +33,8 @@ pub(super) struct AttachedClientConnection {
     has_input: Arc<AtomicBool>,
 }
 
-/// Relays the input and output of a command between its pseudo-terminal or pipes and the current client.
+/// Relays the input and output of a command between its pseudo-terminal or pipes and the current
+/// client.
 pub(super) struct CommandConsole {
     /// `None` after the end of a pipe's input.
     input: Mutex<Option<File>>,
@@ -129,18 +131,21 @@ impl CommandConsole {
             command.stdin(input.0).stdout(output.1).stderr(errors.1);
             (input.1.into(), vec![output.0.into(), errors.0.into()])
         };
+
         // SAFETY: the closure only makes system calls. For a pipe, `ioctl` fails.
         unsafe {
             command.pre_exec(|| {
                 libc::setsid();
                 libc::ioctl(0, libc::TIOCSCTTY, 0);
-                // A worker that was started in the background ignores these signals, and Ctrl-C would do nothing.
+                // A worker that was started in the background ignores these signals, and Ctrl-C
+                // would do nothing.
                 for signal in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
                     libc::signal(signal, libc::SIG_DFL);
                 }
                 Ok(())
             });
         }
+
         let console = Arc::new(CommandConsole {
             terminal: terminal
                 .map(|_| input.try_clone().map(File::from))
@@ -149,6 +154,7 @@ impl CommandConsole {
             client: Mutex::new(Arc::clone(&client)),
             open_outputs: outputs.len().into(),
         });
+
         let child = command.spawn()?;
         console.serve(client)?;
         for (output, frame) in outputs
@@ -165,6 +171,7 @@ impl CommandConsole {
                 console.open_outputs.fetch_sub(1, Ordering::Release);
             })?;
         }
+
         Ok((console, child))
     }
 

@@ -1,5 +1,6 @@
-//! The end of a program. Every kind of end goes through [`wait`]. First the program exits or is terminated. Then all that the program has
-//! written is handed to the agent. No time limit applies to that handover, or to the uploads (`agent/supervisor/uploads.rs`).
+//! The end of a program. Every kind of end goes through [`wait`]. First the program exits or is
+//! terminated. Then all that the program has written is handed to the agent. No time limit applies
+//! to that handover, or to the uploads (`agent/supervisor/uploads.rs`).
 
 mod failure;
 mod stop;
@@ -11,7 +12,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_runtime::executor::sigterm;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree;
@@ -29,12 +30,14 @@ use crate::start::running::RunningProgram;
 use crate::start::warn_of_lost_files;
 use crate::team::{CHECK_INTERVAL, TeamMembership};
 
-/// How long after the order to end a worker other than the first may take to begin a checkpoint. Only the first worker sees the values.
+/// How long after the order to end a worker other than the first may take to begin a checkpoint.
+/// Only the first worker sees the values.
 const MEMBER_SAVE_BEGIN: Duration = Duration::from_secs(10);
 /// Time between two checks whether the children of an ended shell are gone.
 const CHILDREN_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Follows a program until the program ends, and ends the program when the attempt must end. Then stores what is left.
+/// Follows a program until the program ends, and ends the program when the attempt must end. Then
+/// stores what is left.
 pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
     let trial = running.trial;
     let folder = &running.folder;
@@ -51,7 +54,8 @@ pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
     supervisor.wait()
 }
 
-/// Monitors a running program, stops the program when the attempt must end, and stores the last values and checkpoints.
+/// Monitors a running program, stops the program when the attempt must end, and stores the last
+/// values and checkpoints.
 struct ProgramSupervisor<'a> {
     trial: &'a Trial<'a>,
     running: RunningProgram<'a>,
@@ -66,7 +70,9 @@ impl ProgramSupervisor<'_> {
         let (status, kernel_oom) = self.running.child.status();
         let was_ended =
             || self.running.reports.is_at_rung() || sigterm::wait(signal_delay(&status));
-        // At a limit of memory or progress, the agent sends an order and kills the program at the same time.
+
+        // At a limit of memory or progress, the agent sends an order and kills the program at the
+        // same time.
         let is_killed = status
             .as_ref()
             .is_ok_and(|status| status.signal() == Some(libc::SIGKILL));
@@ -81,6 +87,7 @@ impl ProgramSupervisor<'_> {
         if let Some(stop) = &mut stop {
             self.wait_for_children(stop, &status);
         }
+
         let _storing = self.trial.outbox.storing();
         if let Some(text) = self
             .running
@@ -90,16 +97,19 @@ impl ProgramSupervisor<'_> {
         {
             self.trial.outbox.warn("lost-files", &text);
         }
+
         self.running.child.kill_remaining_processes();
         if self.note_container_stop() {
             stop.get_or_insert_with(|| ProgramShutdown::new(true, Instant::now()));
         }
+
         let lines = self.running.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
         self.running.child.finish_container();
         if self.running.folder.is_in_place() && self.trial.is_reporter() {
             self.running.collect_outputs();
         }
+
         let end = match stop {
             Some(_)
                 if self.running.reports.is_at_rung() && self.trial.requested_end().is_none() =>
@@ -117,6 +127,7 @@ impl ProgramSupervisor<'_> {
         };
         let end = failure::check_folder(&mut self.running).unwrap_or(end);
         let end = self.running.clients.finish(self.trial, status.ok(), end);
+
         let saver = &self.running.saver;
         self.running.reports.check_end(
             &end,
@@ -126,7 +137,8 @@ impl ProgramSupervisor<'_> {
         self.running.reports.fail_if_diverged(end)
     }
 
-    /// Returns when the program has ended, with the state of the shutdown if the program was told to stop.
+    /// Returns when the program has ended, with the state of the shutdown if the program was told
+    /// to stop.
     fn follow(&mut self) -> Option<ProgramShutdown> {
         let mut stop: Option<ProgramShutdown> = None;
         let mut shells: Option<SuspendedShells> = None;
@@ -135,24 +147,29 @@ impl ProgramSupervisor<'_> {
             self.running.serve_clients();
             self.running.read_metrics(false);
             self.running.save_watched(None);
+
             // The program may finish the current write, but all further training would be lost.
             let requested = self
                 .trial
                 .requested_end()
                 .or_else(|| failure::check_folder(&mut self.running).map(|_| true));
-            // Many programs evaluate first and then save. At a rung, the signal would end such a program before the save.
+            // Many programs evaluate first and then save. At a rung, the signal would end such a
+            // program before the save.
             if requested.is_some() || self.running.reports.is_at_rung() {
                 let _ = File::create(&self.running.folder.stop);
             }
+
             if sigterm::is_received() {
                 self.running.interrupt();
             }
+
             if let Some(save) = requested.or(self.running.is_past_rung().then_some(true)) {
                 let stop = stop.get_or_insert_with(|| self.begin_stop(save));
                 stop.save &= save;
                 if !self.running.saver.is_known_to_save() {
                     stop.await_middle_of_epoch(self.running.saver.lag());
                 }
+
                 match stop.decide(&self.facts(stop)) {
                     ShutdownAction::Wait => {}
                     // For programs that do not check whether the file exists.
@@ -170,20 +187,24 @@ impl ProgramSupervisor<'_> {
                         self.running.child.signal(Signal::SIGKILL);
                     }
                 }
+
                 if let Some(is_clean) = shells.as_ref().and_then(SuspendedShells::have_ended_well) {
                     stop.have_commands_ended_well = is_clean;
                     shells = None;
                 }
+
                 self.trial.report_progress();
             }
+
             let child = &self.running.child;
             child.wait(self.trial, READ_INTERVAL, stop.is_some());
         }
+
         stop
     }
 
-    /// Returns whether somebody else has stopped the container. That counts as an order to end, or a program that then saves and exits
-    /// would be complete.
+    /// Returns whether somebody else has stopped the container. That counts as an order to end, or
+    /// a program that then saves and exits would be complete.
     fn note_container_stop(&mut self) -> bool {
         let is_stopped = self.running.child.is_stopped();
         if is_stopped {
@@ -202,9 +223,10 @@ impl ProgramSupervisor<'_> {
             return stop;
         }
         let mut awaited = self.running.saver.begin_last_save();
-        // The first process may have reached `stop_at`, and need the other processes for the checkpoint.
-        // With `checkpoint.files`, the first worker sees all parts, and the other workers follow its lead. A longer wait would only let
-        // the other workers save later epochs alone.
+        // The first process may have reached `stop_at`, and need the other processes for the
+        // checkpoint.
+        // With `checkpoint.files`, the first worker sees all parts, and the other workers follow
+        // its lead. A longer wait would only let the other workers save later epochs alone.
         let follows =
             self.running.team.is_some() && !self.running.program.checkpoint_files.is_empty();
         if !self.trial.is_reporter() && !follows && self.trial.spec.objective.stop_at.is_some() {
@@ -249,7 +271,8 @@ impl ProgramSupervisor<'_> {
         }
     }
 
-    /// Whether the program has probably had SIGTERM from somebody else. A container is not in the control group of this process.
+    /// Whether the program has probably had SIGTERM from somebody else. A container is not in the
+    /// control group of this process.
     fn has_outside_signal(&self) -> bool {
         (sigterm::is_received() && !self.running.is_detached) || self.running.child.is_signalled()
     }
@@ -271,11 +294,13 @@ impl ProgramSupervisor<'_> {
         }
     }
 
-    /// Reports the last values, and writes the last checkpoints. All processes of the program must have ended.
+    /// Reports the last values, and writes the last checkpoints. All processes of the program must
+    /// have ended.
     fn store_the_rest(&mut self, status: &io::Result<ExitStatus>, stop: Option<&ProgramShutdown>) {
         if sigterm::is_received() {
             self.running.interrupt();
         }
+
         let code = status.as_ref().ok().and_then(ExitStatus::code);
         let is_signalled = sigterm::is_received() || stop.is_some_and(|stop| stop.is_signalled);
         let exit = match code {
@@ -288,18 +313,22 @@ impl ProgramSupervisor<'_> {
             _ if stop.is_some_and(|stop| stop.have_commands_ended_well) => ProgramExitKind::Clean,
             _ => ProgramExitKind::AfterSignal,
         };
+
         // For example, the agent has killed the program at `limits.no_progress`.
         if code != Some(0) && !self.running.is_past_rung() {
             self.running.reports.interrupt_evaluation();
         }
+
         if code == Some(0) && !is_signalled {
             self.running.saver.trust_values();
         }
+
         // The last lines may contain metrics.
         self.running.read_metrics(true);
         if let Some(team) = &self.running.team {
             team.end_program(code == Some(0), stop.is_some());
         }
+
         // The programs of the other workers may run for hours, or until this worker is lost.
         while self
             .running
@@ -311,6 +340,7 @@ impl ProgramSupervisor<'_> {
             self.trial.report_progress();
             std::thread::sleep(CHECK_INTERVAL);
         }
+
         self.running.save_watched(Some(exit));
         let last_step = self.running.saver.lag().last_counted_step();
         self.running.reports.report_values(last_step);

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 
 pub fn io_failed(what: &'static str) -> impl Fn(io::Error) -> AttemptEnd {
     move |error| {

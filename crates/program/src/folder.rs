@@ -1,4 +1,5 @@
-//! The files of an attempt that runs a program: working directory, data, and the files through which the program communicates.
+//! The files of an attempt that runs a program: working directory, data, and the files through
+//! which the program communicates.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -7,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use bonfire_domain::checkpoint::ORIGIN_FILE;
+use bonfire_domain::model::checkpoint::ORIGIN_FILE;
 use bonfire_launch::files::{move_into, remove};
 use bonfire_runtime::protocol::draft::{UNPACKED, UNPACKED_BESIDE};
 use bonfire_runtime::protocol::frames::LocalBlob;
@@ -17,25 +18,27 @@ use bonfire_runtime::protocol::spool::{
 use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
-/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. The folder's files become further parts of the checkpoint, and are
-/// restored to the same paths in the working directory.
+/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. The folder's files become
+/// further parts of the checkpoint, and are restored to the same paths in the working directory.
 pub(super) const BESIDE: &str = ".beside";
 
-/// Metadata stored with a checkpoint that `checkpoint.files` names: where the program has written the checkpoint, and what the next start
-/// needs to know about the earlier starts. Paths are relative to the working directory.
+/// Metadata stored with a checkpoint that `checkpoint.files` names: where the program has written
+/// the checkpoint, and what the next start needs to know about the earlier starts. Paths are
+/// relative to the working directory.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct CheckpointOrigin {
     pub path: PathBuf,
     /// The best checkpoint so far, and its value.
     pub best: Option<(PathBuf, f64)>,
-    /// Set if each process has written a file or folder like `path`. The checkpoint is then a folder with the files of all processes,
-    /// collected from below `parent`.
+    /// Set if each process has written a file or folder like `path`. The checkpoint is then a
+    /// folder with the files of all processes, collected from below `parent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delays: Option<CheckpointDelays>,
-    /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot learn that again.
+    /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot
+    /// learn that again.
     pub loop_sites: BTreeSet<i64>,
     pub usual_values: Option<usize>,
     /// Whether any checkpoint has an assumed value.
@@ -52,7 +55,8 @@ pub(super) struct CheckpointOrigin {
 pub(super) struct CheckpointDelays {
     /// The time until the program began further files.
     pub further: Duration,
-    /// The time until the program reported the checkpoint's value, if the value came after the checkpoint.
+    /// The time until the program reported the checkpoint's value, if the value came after the
+    /// checkpoint.
     pub validation: Option<Duration>,
 }
 
@@ -83,11 +87,13 @@ impl CheckpointOrigin {
     }
 }
 
-/// The paths of the files and folders that a program uses in one attempt. All but the working directory are in the attempt's spool folder.
+/// The paths of the files and folders that a program uses in one attempt. All but the working
+/// directory are in the attempt's spool folder.
 pub(super) struct AttemptFolder {
     /// Working directory of the program.
     pub work: PathBuf,
-    /// Equals `work`, unless the program runs in the user's folder. Of the two, bonfire only writes to `private`.
+    /// Equals `work`, unless the program runs in the user's folder. Of the two, bonfire only writes
+    /// to `private`.
     pub private: PathBuf,
     pub params: PathBuf,
     pub metrics: PathBuf,
@@ -103,12 +109,14 @@ pub(super) struct AttemptFolder {
     /// The home folder in a container.
     pub home: PathBuf,
     spool: PathBuf,
-    /// Set if the working directory belongs to another member. The lock keeps the directory from being deleted.
+    /// Set if the working directory belongs to another member. The lock keeps the directory from
+    /// being deleted.
     shared_work_lock: Option<File>,
 }
 
 impl AttemptFolder {
-    /// Creates empty folders. `trial_dir`: the folder that holds the working directory. The agent has moved earlier files away.
+    /// Creates empty folders. `trial_dir`: the folder that holds the working directory. The agent
+    /// has moved earlier files away.
     pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<AttemptFolder> {
         let folder = AttemptFolder {
             work: work_folder(trial_dir),
@@ -155,15 +163,17 @@ impl AttemptFolder {
         Ok(())
     }
 
-    /// Takes the checkpoint that was unpacked for another member. Files for a working directory are copied, because
-    /// programs write into them; other files are only linked.
+    /// Takes the checkpoint that was unpacked for another member. Files for a working directory are
+    /// copied, because programs write into them; other files are only linked.
     ///
-    /// - `owns_work`: whether this member fills its working directory. Otherwise the other member puts the files there.
+    /// - `owns_work`: whether this member fills its working directory. Otherwise the other member
+    ///   puts the files there.
     pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
         let source_and_target = |name: &str| (from_spool.join(name), self.spool.join(name));
         let (saved, own_saved) = source_and_target(UNPACKED);
         let (beside, own_beside) = source_and_target(UNPACKED_BESIDE);
-        // The first member on each worker has its own files, also if the machine has several workers.
+        // The first member on each worker has its own files, also if the machine has several
+        // workers.
         if own_saved.exists() && owns_work {
             return Ok(());
         }
@@ -181,8 +191,8 @@ impl AttemptFolder {
         }
     }
 
-    /// Returns the unpacked file or folder, or the enclosing folder if there are several. A checkpoint that has an origin is
-    /// moved back to the original path.
+    /// Returns the unpacked file or folder, or the enclosing folder if there are several. A
+    /// checkpoint that has an origin is moved back to the original path.
     pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<CheckpointOrigin>)> {
         let unpacked = self.spool.join(UNPACKED);
         let beside = self.spool.join(UNPACKED_BESIDE);
@@ -202,7 +212,8 @@ impl AttemptFolder {
             path.parent().map(fs::create_dir_all).transpose()?;
             let to = origin.parent.as_ref().map(|parent| self.work.join(parent));
             move_into(&only_entry(&unpacked)?, to.as_ref().unwrap_or(&path))?;
-            // Scripts look for the match that was modified or changed last. The clock of files advances in ticks.
+            // Scripts look for the match that was modified or changed last. The clock of files
+            // advances in ticks.
             std::thread::sleep(std::time::Duration::from_millis(10));
             File::open(&path)?.set_modified(std::time::SystemTime::now())?;
         }
@@ -213,8 +224,9 @@ impl AttemptFolder {
 /// The only file or folder in a folder, or the folder itself if there are several entries.
 fn only_entry(folder: &Path) -> io::Result<PathBuf> {
     let mut entries = fs::read_dir(folder)?;
-    let first = entries.next();
-    let first = first.ok_or_else(|| io::Error::other("it is empty"))??;
+    let first = entries
+        .next()
+        .ok_or_else(|| io::Error::other("it is empty"))??;
     Ok(match entries.next() {
         None => first.path(),
         Some(_) => folder.to_owned(),

@@ -1,7 +1,9 @@
-//! Supports `workdir: here`, with which a program runs in the user's folder. bonfire only ever reads that folder.
+//! Supports `workdir: here`, with which a program runs in the user's folder. bonfire only ever
+//! reads that folder.
 //!
-//! Such a trial also has the usual private working directory, in which no program runs. That directory gets the restored checkpoints and
-//! copies of what `keep` names. So the agent, which stores and deletes, never learns the path of the user's folder.
+//! Such a trial also has the usual private working directory, in which no program runs. That
+//! directory gets the restored checkpoints and copies of what `keep` names. So the agent, which
+//! stores and deletes, never learns the path of the user's folder.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -25,7 +27,8 @@ type FileFingerprints = BTreeMap<PathBuf, (u64, i128)>;
 /// The version of each file, by path in the private folder.
 type FileVersions = BTreeMap<String, Version>;
 
-/// A snapshot of the files at the start of the program. A comparison at the end shows which files the program has written.
+/// A snapshot of the files at the start of the program. A comparison at the end shows which files
+/// the program has written.
 #[derive(Default)]
 pub(super) struct InitialFiles {
     /// The matches of `keep` that this trial has not written.
@@ -35,7 +38,8 @@ pub(super) struct InitialFiles {
 }
 
 impl InitialFiles {
-    /// The files that the program has written into the private folder. Scripts do that by saving beside the path of `{resume}`.
+    /// The files that the program has written into the private folder. Scripts do that by saving
+    /// beside the path of `{resume}`.
     fn stray_files(&self, folder: &AttemptFolder) -> FileVersions {
         let mut files: FileVersions = versions_below(&folder.private).into_iter().collect();
         files.retain(|name, version| {
@@ -55,7 +59,8 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
             .filter(|rest| rest.starts_with('/'))
             .unwrap_or(pattern);
         patterns.add_line(None, pattern).map_err(io::Error::other)?;
-        // The folder may have terabytes of data, so only a pattern for any depth searches the whole folder.
+        // The folder may have terabytes of data, so only a pattern for any depth searches the whole
+        // folder.
         // The search follows a link only if a pattern names the link.
         if !pattern.starts_with('!') {
             let fixed_prefix: PathBuf = pattern
@@ -67,11 +72,13 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
             roots.extend((!pattern.trim_end_matches('/').contains('/')).then(|| work.to_owned()));
         }
     }
+
     let patterns = patterns.build().map_err(io::Error::other)?;
     let is_git_or_bonfire_data = |path: &Path| {
         path.ends_with(".git")
             || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "))
     };
+
     let entries = roots.iter().flat_map(|root| {
         WalkBuilder::new(root)
             .standard_filters(false)
@@ -81,13 +88,15 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
             })
             .build()
     });
+
     let files = entries.flatten().filter_map(|entry| {
         let name = entry.path().strip_prefix(work).ok().filter(|name| {
             patterns
                 .matched_path_or_any_parents(name, false)
                 .is_ignore()
         })?;
-        // The files behind a link to a folder may be matches too, and their copies must not go through a copy of the link.
+        // The files behind a link to a folder may be matches too, and their copies must not go
+        // through a copy of the link.
         if entry.path_is_symlink()
             && roots.iter().any(|root| root.starts_with(entry.path()))
             && entry.path().is_dir()
@@ -107,8 +116,8 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
     Ok(files.collect())
 }
 
-/// Copies the changed matches of `keep` into the private folder, and warns of stray files. Must be called when a program in the user's
-/// folder has ended, before the trial's files are stored.
+/// Copies the changed matches of `keep` into the private folder, and warns of stray files. Must be
+/// called when a program in the user's folder has ended, before the trial's files are stored.
 pub(super) fn collect_outputs(
     trial: &Trial<'_>,
     keep: Option<&[String]>,
@@ -159,7 +168,8 @@ fn copy_kept(
     result
 }
 
-/// A link stays a link, unless the search has followed it and so has listed the `fingerprint` of its target.
+/// A link stays a link, unless the search has followed it and so has listed the `fingerprint` of
+/// its target.
 fn copy_entry(from: &Path, to: &Path, fingerprint: (u64, i128)) -> io::Result<()> {
     if from.is_symlink() && stamp_of(&from.symlink_metadata()?) == fingerprint {
         std::os::unix::fs::symlink(fs::read_link(from)?, to)

@@ -1,4 +1,5 @@
-//! Trials that are users' programs. The programs run as child processes and communicate through files in the attempt's folder.
+//! Trials that are users' programs. The programs run as child processes and communicate through
+//! files in the attempt's folder.
 //!
 //! [`ProgramRunner`] is the only entry point. `README.md` says which module owns which state.
 
@@ -18,7 +19,7 @@ mod team;
 
 use std::time::Duration;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree::kill_descendants;
@@ -37,10 +38,12 @@ pub struct ProgramRunner {
 }
 
 impl ProgramRunner {
-    /// How long an idle executor should wait for the next attempt before calling [`ProgramRunner::free_memory`].
+    /// How long an idle executor should wait for the next attempt before calling
+    /// [`ProgramRunner::free_memory`].
     pub const IDLE_MAX: Duration = IDLE_MAX;
 
-    /// Runs the program until the program ends, or until the attempt must end. `sweep`: the spec with the search.
+    /// Runs the program until the program ends, or until the attempt must end. `sweep`: the spec
+    /// with the search.
     pub fn run(
         &mut self,
         trial: &Trial<'_>,
@@ -48,10 +51,11 @@ impl ProgramRunner {
         sweep: &Spec,
         local: &LocalProgram,
     ) -> AttemptEnd {
-        // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills
-        // the program, too.
+        // If the agent ends, the signal would only kill this process. Without the signal, this
+        // process notices the closed pipe and kills the program, too.
         let _ = set_pdeathsig(None);
-        // Podman's monitor must not become a descendant: if the monitor is killed, nobody removes the container.
+        // Podman's monitor must not become a descendant: if the monitor is killed, nobody removes
+        // the container.
         let _ = set_child_subreaper(!local.is_detached());
         PythonPreloader::select(&mut self.preloader, trial, program, local);
         let running = start::start(trial, program, sweep, local, self.preloader.as_mut());

@@ -1,8 +1,8 @@
 //! Signals the commands of a shell in place of the shell, and finds out how the commands end.
 //!
-//! SIGTERM kills a shell at once, and the exit code of its command is then lost. But only that code shows that a checkpoint which the
-//! command writes at the signal is complete. So the shell is suspended meanwhile. A suspended shell starts nothing else, and its
-//! commands remain as zombies.
+//! SIGTERM kills a shell at once, and the exit code of its command is then lost. But only that code
+//! shows that a checkpoint which the command writes at the signal is complete. So the shell is
+//! suspended meanwhile. A suspended shell starts nothing else, and its commands remain as zombies.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -13,24 +13,28 @@ use bonfire_runtime::machine::process::tree::{CHECK_INTERVAL, children, send};
 use nix::sys::signal::Signal;
 
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
-/// Programs that pass output on, as in `train | tee log`. If a filter ended first, the training would die at its next output.
+/// Programs that pass output on, as in `train | tee log`. If a filter ended first, the training
+/// would die at its next output.
 const FILTERS: [&str; 7] = ["tee", "cat", "grep", "sed", "awk", "tail", "ts"];
 /// How long a shell may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
-/// Shells that are suspended with SIGSTOP while their commands handle SIGTERM. The shells get SIGTERM when this value is dropped.
+/// Shells that are suspended with SIGSTOP while their commands handle SIGTERM. The shells get
+/// SIGTERM when this value is dropped.
 #[derive(Default)]
 pub struct SuspendedShells {
     stopped: Vec<u32>,
     commands: Vec<u32>,
-    /// Set if the kernel would show 0 as the exit code of a command, because the command belongs to another user.
+    /// Set if the kernel would show 0 as the exit code of a command, because the command belongs to
+    /// another user.
     has_hidden_command: bool,
     /// Shells on a terminal ignore SIGTERM, and do not forward the signal.
     has_terminal: bool,
 }
 
 impl SuspendedShells {
-    /// Sends SIGTERM to the commands of a program. `None` if the program is not a shell, or handles the signal itself.
+    /// Sends SIGTERM to the commands of a program. `None` if the program is not a shell, or handles
+    /// the signal itself.
     pub fn terminate(program: u32, has_terminal: bool) -> Option<SuspendedShells> {
         let mut shells = SuspendedShells::default();
         shells.has_terminal = has_terminal;
@@ -61,7 +65,8 @@ impl SuspendedShells {
         }
     }
 
-    /// `None` while a command runs. Afterwards, whether all commands have exited with the code of a successful SIGTERM handler.
+    /// `None` while a command runs. Afterwards, whether all commands have exited with the code of a
+    /// successful SIGTERM handler.
     pub fn have_ended_well(&self) -> Option<bool> {
         let mut is_clean = !self.commands.is_empty() && !self.has_hidden_command;
         for pid in &self.commands {
@@ -91,8 +96,10 @@ impl Drop for SuspendedShells {
 fn is_plain_shell(pid: u32, has_terminal: bool) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let lacks_sigterm = |key: &str| {
-        let mask = status.lines().find_map(|line| line.strip_prefix(key));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix(key))
+            .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
         mask.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) == 0)
     };
     is_shell(pid) && (has_terminal || ["SigCgt:", "SigIgn:"].into_iter().all(lacks_sigterm))

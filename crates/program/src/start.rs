@@ -1,4 +1,5 @@
-//! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
+//! Starts a program: prepares its files, variables, cores and container, and connects to the other
+//! workers.
 
 pub(super) mod child;
 mod container;
@@ -17,8 +18,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use bonfire_domain::arguments::command_of;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::arguments::command_of;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
 use bonfire_launch::python::PROJECT_VARIABLE;
 use bonfire_launch::secrets::secrets_of;
@@ -59,7 +60,8 @@ const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 /// Environment variable with the path of the restored checkpoint.
 const RESUME: &str = "BONFIRE_RESUME";
 
-/// Collects the folder, variables and secrets of a program while one attempt prepares to start the program.
+/// Collects the folder, variables and secrets of a program while one attempt prepares to start the
+/// program.
 struct ProgramLaunch<'a> {
     trial: &'a Trial<'a>,
     program: &'a Program,
@@ -69,7 +71,8 @@ struct ProgramLaunch<'a> {
     folder: AttemptFolder,
     machine: ColocatedMembers,
     variables: Variables,
-    /// The variables that the spec names, with the values from before bonfire added its own variables.
+    /// The variables that the spec names, with the values from before bonfire added its own
+    /// variables.
     spec_variables: Variables,
     secrets: Vec<String>,
 }
@@ -87,14 +90,18 @@ pub(super) fn start<'a>(
 ) -> Result<RunningProgram<'a>, AttemptEnd> {
     let mut launch = ProgramLaunch::new(trial, program, sweep, local)?;
     let environment = launch.set_up()?;
-    let image = program.image.as_deref().map(|name| launch.image(name));
-    let image = image.transpose()?;
+    let image = program
+        .image
+        .as_deref()
+        .map(|name| launch.image(name))
+        .transpose()?;
     let has_checkpoints = trial.begin.resume.is_some() || !program.checkpoint_files.is_empty();
     let mut rendezvous = group::join(trial, has_checkpoints || launch.is_shared())?;
     let mut link = rendezvous
         .connections
         .as_mut()
         .and_then(|connections| connections.team.take());
+
     let origin = launch.add_inputs(
         environment.as_ref(),
         preloader.as_deref(),
@@ -118,15 +125,18 @@ pub(super) fn start<'a>(
     {
         eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
     }
+
     let (connections, rendezvous_variables, ports) =
         rendezvous.release_port(trial, command, local.threads, &launch.folder.error);
     for (name, value) in rendezvous_variables {
         launch.variables.set_default(program, name, value);
     }
+
     if let Some(connections) = &connections {
         let written = launch.write_membership(&connections.membership);
         written.map_err(io_failed("write the member list"))?;
     }
+
     let all_upload = connections
         .as_ref()
         .is_some_and(|connections| connections.all_upload);
@@ -137,8 +147,9 @@ pub(super) fn start<'a>(
         group,
         local.blobs.clone(),
         all_upload,
-    );
-    let shards = shards.map_err(io_failed("start a thread"))?;
+    )
+    .map_err(io_failed("start a thread"))?;
+
     let (watched, team) = launch
         .watch(command, origin, link)
         .map_err(io_failed("watch checkpoint.files"))?;
@@ -154,6 +165,7 @@ pub(super) fn start<'a>(
         Some(image) => launch.in_container(image, command, &cores)?,
         None => (launch.command(command), None),
     };
+
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
     let hook = watched.as_ref().and_then(WatchedCheckpoints::hook).cloned();
@@ -169,6 +181,7 @@ pub(super) fn start<'a>(
         sources,
         launch.folder.metrics.clone(),
     );
+
     let restored = from.and(launch.variables.0.get(RESUME)).map(Path::new);
     let saver = CheckpointSaver::new(trial, &launch.folder, shards, watched, restored);
     Ok(RunningProgram {
@@ -197,17 +210,19 @@ impl<'a> ProgramLaunch<'a> {
         sweep: &'a Spec,
         local: &'a LocalProgram,
     ) -> Result<ProgramLaunch<'a>, AttemptEnd> {
-        let variables = Variables::new(program, &worker_variables(), local.threads);
-        let mut variables = variables.map_err(|name| {
-            let kind = if program.secrets.contains(&name) {
-                "secret"
-            } else {
-                "variable"
-            };
-            let text = format!("the {kind} {name} is not set in the environment of this worker");
-            failed(Failure::Unusable, text)
-        })?;
+        let mut variables =
+            Variables::new(program, &worker_variables(), local.threads).map_err(|name| {
+                let kind = if program.secrets.contains(&name) {
+                    "secret"
+                } else {
+                    "variable"
+                };
+                let text =
+                    format!("the {kind} {name} is not set in the environment of this worker");
+                failed(Failure::Unusable, text)
+            })?;
         let spec_variables = variables.named(program);
+
         variables.let_ranks_divide(program, local.threads);
         variables.0.extend(local.gpu_variables.iter().cloned());
         // A program may use its own MLflow server.
@@ -215,6 +230,7 @@ impl<'a> ProgramLaunch<'a> {
             variables.0.extend(local.mlflow_variables.iter().cloned());
             variables.exclude_from_proxy();
         }
+
         let mut secrets = secrets_of(&program.secrets);
         // This address contains a secret, and MLflow's client prints it.
         let uri = local
@@ -227,6 +243,7 @@ impl<'a> ProgramLaunch<'a> {
         let folder = folder.map_err(io_failed("make the trial's folder"))?;
         set_path(&mut variables, "BONFIRE_PARAMS", &folder.params);
         set_path(&mut variables, METRICS, &folder.metrics);
+
         set_path(&mut variables, "BONFIRE_STOP", &folder.stop);
         set_path(&mut variables, "BONFIRE_SAVES", &folder.saves);
         if program.image.is_none() {
@@ -235,6 +252,7 @@ impl<'a> ProgramLaunch<'a> {
                 set_path(&mut variables, PROJECT_VARIABLE, project.as_ref());
             }
         }
+
         Ok(ProgramLaunch {
             trial,
             program,
@@ -251,7 +269,8 @@ impl<'a> ProgramLaunch<'a> {
     fn warn_of_overwritten(&self) {
         let mut program_variables = self.variables.clone();
         if self.local.engine.is_some() && !self.local.is_detached() {
-            program_variables.0.remove("HOME"); // Apptainer takes the home folder only from its own option
+            // Apptainer takes the home folder only from its own option.
+            program_variables.0.remove("HOME");
         }
         if let Some(text) = program_variables.overwritten(&self.spec_variables)
             && self.trial.is_reporter()
@@ -267,7 +286,8 @@ impl<'a> ProgramLaunch<'a> {
         }
     }
 
-    /// Starts the watcher of `checkpoint.files` and the team, where needed. Must be called before the program starts.
+    /// Starts the watcher of `checkpoint.files` and the team, where needed. Must be called before
+    /// the program starts.
     ///
     /// - `restored`: the checkpoint from which the program continues.
     fn watch(
@@ -285,6 +305,7 @@ impl<'a> ProgramLaunch<'a> {
         if program.checkpoint_files.is_empty() {
             return Ok((None, team(None).transpose()?));
         }
+
         let is_detached = self.local.is_detached();
         if !trial.is_reporter() {
             let service = watch::serve(
@@ -296,11 +317,11 @@ impl<'a> ProgramLaunch<'a> {
             )?;
             return Ok((None, team(Some(service)).transpose()?));
         }
+
         let team = team(None).transpose()?;
         // Other launchers start a process for each GPU.
-        let processes_per_member =
-            Torchrun::find(command).and_then(|torchrun| torchrun.processes());
-        let processes_per_member = processes_per_member
+        let processes_per_member = Torchrun::find(command)
+            .and_then(|torchrun| torchrun.processes())
             .unwrap_or(trial.spec.resources.gpu as u32)
             .max(1);
         let members = trial
@@ -317,6 +338,7 @@ impl<'a> ProgramLaunch<'a> {
             team.as_ref().map(TeamMembership::handle),
             processes_per_member.saturating_mul(members.into()),
         )?;
+
         let from = trial.begin.order.from.as_ref();
         let watched = WatchedCheckpoints::new(watcher, from.map(|from| from.step));
         Ok((Some(watched), team))
@@ -324,10 +346,13 @@ impl<'a> ProgramLaunch<'a> {
 
     fn command(&self, arguments: &[String]) -> Command {
         let mut executable = arguments.first().cloned().unwrap_or_default();
-        // Uses the worker's own binary, in any location. After an upgrade, the binary's path is no longer valid.
+        // Uses the worker's own binary, in any location. After an upgrade, the binary's path is no
+        // longer valid.
         if executable == "bonfire" {
-            let path = std::env::current_exe().ok().filter(|path| path.exists());
-            let path = path.unwrap_or_else(|| SAME_BINARY.into());
+            let path = std::env::current_exe()
+                .ok()
+                .filter(|path| path.exists())
+                .unwrap_or_else(|| SAME_BINARY.into());
             executable = path.display().to_string();
         }
         let mut command = self.variables.command(&executable);
@@ -347,8 +372,8 @@ impl<'a> ProgramLaunch<'a> {
         hook: Option<PythonHook>,
         clients: &mut AttachedClients,
     ) -> Result<ChildProcess, AttemptEnd> {
-        let metrics = PrintedMetrics::new(&self.program.metrics);
-        let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
+        let metrics =
+            PrintedMetrics::new(&self.program.metrics).map_err(|e| failed(Failure::Unusable, e))?;
         let mut printed = PrintedMetricsRecorder::new(
             metrics,
             first_printed_epoch(self.trial, self.program),
@@ -364,6 +389,7 @@ impl<'a> ProgramLaunch<'a> {
                 eprintln!("cannot record a printed metric: {error}");
             }
         };
+
         let executable = command.get_program().to_owned();
         let trial = self.trial;
         let secrets = self.secrets.clone();
@@ -389,6 +415,7 @@ impl<'a> ProgramLaunch<'a> {
             }
             None => ChildProcess::start(command, launcher, trial, secrets, on_line),
         };
+
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),
             None => failed(
@@ -411,8 +438,8 @@ fn run_to_end(
     secrets: &[String],
     on_wait: impl Fn(),
 ) -> Result<(), String> {
-    let child = ChildProcess::start(command, None, trial, secrets.to_vec(), |_| {});
-    let mut child = child.map_err(|e| e.to_string())?;
+    let mut child = ChildProcess::start(command, None, trial, secrets.to_vec(), |_| {})
+        .map_err(|e| e.to_string())?;
     while !child.has_ended(trial) {
         if trial.requested_end().is_some() {
             child.signal(Signal::SIGKILL);

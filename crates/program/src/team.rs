@@ -1,8 +1,8 @@
-//! Coordinates the members of an attempt while the program runs and when the program ends. The members use separate connections for
-//! this, so that the upload of a checkpoint delays nothing.
+//! Coordinates the members of an attempt while the program runs and when the program ends. The
+//! members use separate connections for this, so that the upload of a checkpoint delays nothing.
 //!
-//! The first member regularly broadcasts the states of all members, and each other member answers with its own state. In the same
-//! exchange, the first member can ask for the other members' files.
+//! The first member regularly broadcasts the states of all members, and each other member answers
+//! with its own state. In the same exchange, the first member can ask for the other members' files.
 
 pub(super) mod link;
 pub(super) mod machines;
@@ -43,15 +43,16 @@ pub type QuestionHandler = Box<dyn FnMut(&[u8]) -> io::Result<Vec<u8>> + Send>;
 /// An encoded question of the first member, and the channel that gets the other members' answers.
 type QueuedQuestion = (Vec<u8>, Sender<Vec<Vec<u8>>>);
 
-/// Shared flags that decide when the blocking calls of a [`MemberLink`] are cancelled. The rule changes when the program starts.
+/// Shared flags that decide when the blocking calls of a [`MemberLink`] are cancelled. The rule
+/// changes when the program starts.
 #[derive(Clone, Default)]
 pub struct LinkCancellation {
     has_started: Arc<AtomicBool>,
     is_over: Arc<AtomicBool>,
 }
 
-/// This member's part in an attempt with several members: shares the state of the local program, and waits for the other members at
-/// the end. Dropping the value closes the connections.
+/// This member's part in an attempt with several members: shares the state of the local program,
+/// and waits for the other members at the end. Dropping the value closes the connections.
 pub struct TeamMembership {
     handle: TeamHandle,
     phase: LinkCancellation,
@@ -76,7 +77,8 @@ struct TeamStatus {
 }
 
 impl MemberProgramState {
-    /// `is_told`: whether the program had to end. The first member may miss the short time between a signal and the end.
+    /// `is_told`: whether the program had to end. The first member may miss the short time between
+    /// a signal and the end.
     fn after_end(self, is_success: bool, is_told: bool) -> MemberProgramState {
         if self == MemberProgramState::Signalled || (is_told && !is_success) {
             MemberProgramState::Interrupted
@@ -98,7 +100,8 @@ impl MemberProgramState {
 }
 
 impl TeamStatus {
-    /// Whether this member's order to end is so old that the same order would have reached the other members by now.
+    /// Whether this member's order to end is so old that the same order would have reached the
+    /// other members by now.
     fn is_late(&self) -> bool {
         self.told_to_end_at
             .is_some_and(|time| time.elapsed() >= ORDER_DELAY_MAX)
@@ -106,7 +109,8 @@ impl TeamStatus {
 }
 
 impl LinkCancellation {
-    /// The function that cancels the calls of a link. The function reports progress while the other members unpack their files.
+    /// The function that cancels the calls of a link. The function reports progress while the other
+    /// members unpack their files.
     pub fn canceller(&self, trial: &Trial<'_>) -> Box<dyn Fn() -> bool + Send> {
         let phase = self.clone();
         let inbox = trial.inbox.clone();
@@ -123,7 +127,8 @@ impl LinkCancellation {
 }
 
 impl TeamMembership {
-    /// Must be called before the program starts. `phase`: the flags that cancel the calls of `link`.
+    /// Must be called before the program starts. `phase`: the flags that cancel the calls of
+    /// `link`.
     ///
     /// # Errors
     /// No thread can be started.
@@ -152,7 +157,8 @@ impl TeamMembership {
         };
         let thread = std::thread::Builder::new().name("team".to_owned());
         thread.spawn(move || {
-            // This is how each attempt ends. If the end is too early, the member that has left reports why.
+            // This is how each attempt ends. If the end is too early, the member that has left
+            // reports why.
             let _ = match exchange.handle.rank {
                 0 => exchange.lead(&received),
                 _ => exchange.follow(handler),
@@ -166,7 +172,8 @@ impl TeamMembership {
         self.handle.clone()
     }
 
-    /// Must be called before the program gets a signal, since the other members may fail once this program is gone.
+    /// Must be called before the program gets a signal, since the other members may fail once this
+    /// program is gone.
     pub fn announce_signal(&self) {
         let own = &mut self.handle.lock().states[self.handle.rank];
         if !own.has_ended() {
@@ -174,7 +181,8 @@ impl TeamMembership {
         }
     }
 
-    /// Whether this member delays its signal, because the first member still waits for a checkpoint to which all members contribute.
+    /// Whether this member delays its signal, because the first member still waits for a checkpoint
+    /// to which all members contribute.
     pub fn follows_first(&self) -> bool {
         let status = self.handle.lock();
         let is_open = match status.states[0] {
@@ -196,14 +204,17 @@ impl TeamMembership {
         status.states[rank] = status.states[rank].after_end(is_success, is_told);
     }
 
-    /// Whether this is the first member, and waits for the other members' programs, which may still write parts of a checkpoint.
+    /// Whether this is the first member, and waits for the other members' programs, which may still
+    /// write parts of a checkpoint.
     pub fn awaits_programs(&self) -> bool {
         self.handle.rank == 0 && self.is_waiting()
     }
 
-    /// The other members stay until the first member has fetched their files, and until nobody works in their folders any more.
+    /// The other members stay until the first member has fetched their files, and until nobody
+    /// works in their folders any more.
     ///
-    /// Returns whether another member is ending or gone. That may be why the program of this member has failed.
+    /// Returns whether another member is ending or gone. That may be why the program of this member
+    /// has failed.
     pub fn leave(self, trial: &Trial<'_>) -> bool {
         let rank = self.handle.rank;
         let progress = trial.outbox.progress_reporter();
@@ -234,9 +245,11 @@ impl Drop for TeamMembership {
     }
 }
 
-/// Whether a member whose program has ended waits for the other members. `is_late`: the member was told to end a while ago.
+/// Whether a member whose program has ended waits for the other members. `is_late`: the member was
+/// told to end a while ago.
 fn must_wait(states: &[MemberProgramState], rank: usize, is_late: bool) -> bool {
-    // After a failure, and if only this member was told to end, the leader stops the other members on learning of this end.
+    // After a failure, and if only this member was told to end, the leader stops the other members
+    // on learning of this end.
     if states[rank] == MemberProgramState::Failed
         || (is_late && states.contains(&MemberProgramState::Running))
     {
@@ -296,8 +309,8 @@ impl TeamHandle {
     }
 }
 
-/// The thread that owns the link and exchanges states with the other members. Each message has states, and then a question or an
-/// answer, which may be empty.
+/// The thread that owns the link and exchanges states with the other members. Each message has
+/// states, and then a question or an answer, which may be empty.
 struct TeamStateExchange {
     link: MemberLink,
     handle: TeamHandle,

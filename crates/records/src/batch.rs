@@ -40,8 +40,8 @@ pub(crate) fn log(
     logged::put_metrics(connection, run, &metrics)
 }
 
-/// A parameter cannot be changed. Setting the same value again is allowed. For trials, other values are ignored, because the program may
-/// write a value differently (1e-05 instead of 0.00001).
+/// A parameter cannot be changed. Setting the same value again is allowed. For trials, other values
+/// are ignored, because the program may write a value differently (1e-05 instead of 0.00001).
 fn put_parameters(connection: &Connection, run: i64, new: &[Pair]) -> Result<(), RunsError> {
     let sql = "INSERT INTO parameters VALUES (?1, ?2, ?3) \
                ON CONFLICT DO UPDATE SET value = value RETURNING value";
@@ -63,12 +63,14 @@ fn put_metrics(connection: &Connection, run: i64, metrics: &[Metric]) -> Result<
     let sql = "INSERT INTO metric_keys (name) VALUES (?1) \
                ON CONFLICT DO UPDATE SET name = name RETURNING id";
     let mut keys = connection.prepare_cached(sql)?;
-    // The value with the highest step counts, then the latest time, then the highest value. NaN counts as 0.
+    // The value with the highest step counts, then the latest time, then the highest value. NaN
+    // counts as 0.
     let sql = "INSERT INTO metrics VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
                SET value = excluded.value, time = excluded.time, step = excluded.step \
                WHERE (excluded.step, excluded.time, coalesce(excluded.value, 0.0)) \
                > (step, time, coalesce(value, 0.0))";
     let mut latest = connection.prepare_cached(sql)?;
+
     // Batches often have many values of one metric.
     for metrics in metrics.chunk_by(|one, next| one.key == next.key) {
         let name = &metrics[0].key;
@@ -90,5 +92,6 @@ fn put_metrics(connection: &Connection, run: i64, metrics: &[Metric]) -> Result<
         let value = (!last.value.is_nan()).then_some(last.value);
         latest.execute((run, name, value, last.time, last.step))?;
     }
+
     Ok(())
 }

@@ -25,7 +25,8 @@ pub struct Deployment {
     pub model: String,
     /// The file with `kind: deployment`.
     pub spec: StoredDeploymentSpec,
-    /// Time of the last alert of each kind, and of the last start of retraining (`retrain`), in milliseconds since 1970.
+    /// Time of the last alert of each kind, and of the last start of retraining (`retrain`), in
+    /// milliseconds since 1970.
     #[serde(default, rename = "alerts")]
     pub last_alerts_ms: BTreeMap<String, i64>,
     /// Minimum time between two alerts of the same kind in milliseconds.
@@ -37,7 +38,8 @@ pub struct Deployment {
     /// The sweep of the current retraining. Empty if there is none. Only earlier versions store it.
     #[serde(default)]
     pub retraining: String,
-    /// The leader's records of the newest retrainings, the oldest first. Only [`ServingWrite::Retrain`] changes them.
+    /// The leader's records of the newest retrainings, the oldest first. Only
+    /// [`ServingWrite::Retrain`] changes them.
     #[serde(default)]
     pub retrainings: Vec<Value>,
     /// Number of changes of `retrainings`.
@@ -86,7 +88,8 @@ impl Deployment {
         last.is_none_or(|last| last + self.alert_interval_ms <= time)
     }
 
-    /// The version of the model that it serves: the one in its file, or that of the alias there, or else the newest.
+    /// The version of the model that it serves: the one in its file, or that of the alias there, or
+    /// else the newest.
     ///
     /// # Errors
     /// [`RunsError::Database`].
@@ -169,7 +172,8 @@ pub enum ServingWrite {
         time: i64,
     },
     Put(Box<Deployment>),
-    /// Records the time of an alert. The result is [`WriteResult::Nothing`] if the last one of this kind was too recent.
+    /// Records the time of an alert. The result is [`WriteResult::Nothing`] if the last one of this
+    /// kind was too recent.
     Alert {
         deployment: String,
         #[serde(default)]
@@ -177,8 +181,8 @@ pub enum ServingWrite {
         time: i64,
     },
     Delete(String),
-    /// Replaces the retrainings of a deployment. Nothing happens, and the result is [`WriteResult::Nothing`], if they have changed since
-    /// `revision`.
+    /// Replaces the retrainings of a deployment. Nothing happens, and the result is
+    /// [`WriteResult::Nothing`], if they have changed since `revision`.
     Retrain {
         deployment: String,
         revision: u64,
@@ -283,5 +287,6 @@ pub(crate) fn apply(
             connection.execute("DELETE FROM deployments WHERE name = ?1", [name])?;
         }
     }
+
     Ok(WriteResult::Nothing)
 }

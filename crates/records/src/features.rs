@@ -37,7 +37,8 @@ pub struct NewestRow {
 
 /// The features of each entity in each view; null if they are unknown or too old.
 ///
-/// - `entities`: texts or numbers. If the view has the other of these types, they match as in a join: `7` and `"007"` are the same.
+/// - `entities`: texts or numbers. If the view has the other of these types, they match as in a
+///   join: `7` and `"007"` are the same.
 /// - `now`: seconds since 1970.
 ///
 /// # Errors

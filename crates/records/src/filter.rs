@@ -1,4 +1,5 @@
-//! Parses the filters and orders of MLflow's clients. A filter is a list of comparisons that are joined by `AND`.
+//! Parses the filters and orders of MLflow's clients. A filter is a list of comparisons that are
+//! joined by `AND`.
 
 use crate::error::{RunsError, invalid};
 

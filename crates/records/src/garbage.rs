@@ -1,4 +1,5 @@
-//! Finds and removes deleted runs, logged models and experiments. Until then, runs and experiments can be restored.
+//! Finds and removes deleted runs, logged models and experiments. Until then, runs and experiments
+//! can be restored.
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,8 @@ pub struct Garbage {
     pub experiments: Vec<String>,
     /// Size of their files.
     pub bytes: u64,
-    /// Deleted runs and logged models that stay, because they are trials of existing sweeps or have files of registered models.
+    /// Deleted runs and logged models that stay, because they are trials of existing sweeps or have
+    /// files of registered models.
     pub kept: Vec<String>,
     /// The locations of the files.
     #[serde(skip)]
@@ -25,7 +27,8 @@ pub struct Garbage {
 }
 
 impl Garbage {
-    /// Adds the files of a run or model, unless a registered model needs one of them. Returns whether they were added.
+    /// Adds the files of a run or model, unless a registered model needs one of them. Returns
+    /// whether they were added.
     fn add_files(&mut self, connection: &Connection, location: String) -> Result<bool, RunsError> {
         let files = files_in(connection, &location)?;
         let folder = location.trim_start_matches("mlflow-artifacts:/");
@@ -66,6 +69,7 @@ pub fn garbage(
             found.kept.push(id);
         }
     }
+
     let sql = "SELECT m.id, m.experiment FROM logged_models m JOIN experiments e ON e.id = m.experiment \
                WHERE m.deleted <= ?1 OR e.stage = 'deleted' AND e.updated <= ?1 ORDER BY m.id";
     let mut statement = connection.prepare(sql)?;
@@ -77,6 +81,7 @@ pub fn garbage(
             found.kept.push(id);
         }
     }
+
     let sql = "SELECT CAST(id AS TEXT) FROM experiments WHERE stage = 'deleted' AND updated <= ?1 \
                AND id NOT IN (SELECT experiment FROM runs WHERE id NOT IN (SELECT value FROM json_each(?2))) \
                AND id NOT IN (SELECT experiment FROM logged_models WHERE id NOT IN (SELECT value FROM json_each(?3))) \
@@ -90,7 +95,8 @@ pub fn garbage(
     Ok(found)
 }
 
-/// Removes what [`garbage`] finds. The contents of files are outside the database; the caller deletes those that are no longer listed.
+/// Removes what [`garbage`] finds. The contents of files are outside the database; the caller
+/// deletes those that are no longer listed.
 pub(crate) fn remove(
     connection: &Connection,
     before: i64,

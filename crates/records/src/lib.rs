@@ -1,7 +1,8 @@
-//! Runs that programs log through MLflow's client, with parameters, metrics, tags and files, and registered models.
+//! Runs that programs log through MLflow's client, with parameters, metrics, tags and files, and
+//! registered models.
 //!
-//! Names, limits and filters are those of MLflow. Everything is in one SQLite database, which only changes by a [`Write`]. The same writes
-//! in the same order give equal databases.
+//! Names, limits and filters are those of MLflow. Everything is in one SQLite database, which only
+//! changes by a [`Write`]. The same writes in the same order give equal databases.
 
 mod batch;
 mod check;

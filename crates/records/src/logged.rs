@@ -102,7 +102,8 @@ fn metrics(connection: &Connection, id: &str) -> rusqlite::Result<Vec<Value>> {
     metrics.collect()
 }
 
-/// Adds the values that name a model to that model. An unknown model is no error, because imported runs name models of another server.
+/// Adds the values that name a model to that model. An unknown model is no error, because imported
+/// runs name models of another server.
 pub(crate) fn put_metrics(
     connection: &Connection,
     run: i64,

@@ -11,7 +11,8 @@ use crate::error::RunsError;
 /// # Errors
 /// The database cannot be read.
 pub fn is_model_file(connection: &Connection, path: &str) -> Result<bool, RunsError> {
-    // The source is a folder, a logged model (`models:/ID`), or a folder of a run (`runs:/ID/FOLDER`).
+    // The source is a folder, a logged model (`models:/ID`), or a folder of a run
+    // (`runs:/ID/FOLDER`).
     let parts: Vec<&str> = path.splitn(4, '/').collect();
     let other_name = match parts[..] {
         [_, "models", id, _] => format!("models:/{id}/"),
@@ -25,7 +26,8 @@ pub fn is_model_file(connection: &Connection, path: &str) -> Result<bool, RunsEr
     Ok(statement.query_row(names, |row| row.get(0))?)
 }
 
-/// The versions that `bonfire model register` has added, as `NAME@VERSION`, each with the digest of the file that describes its model.
+/// The versions that `bonfire model register` has added, as `NAME@VERSION`, each with the digest of
+/// the file that describes its model.
 ///
 /// # Errors
 /// The database cannot be read.
@@ -37,7 +39,8 @@ pub fn descriptions(connection: &Connection) -> Result<Vec<(String, String)>, Ru
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// The files that `bonfire model register` has uploaded up to the time `before`, and that no version has any more. Each with its size.
+/// The files that `bonfire model register` has uploaded up to the time `before`, and that no
+/// version has any more. Each with its size.
 ///
 /// # Errors
 /// The database cannot be read.
@@ -48,8 +51,9 @@ pub fn unused_model_files(
     // A source may also be the whole address of the folder.
     let sql = "SELECT rtrim(substr(source, instr(source, '/registered/') + 1), '/') FROM versions";
     let mut statement = connection.prepare_cached(sql)?;
-    let sources = statement.query_map([], |row| row.get(0))?;
-    let sources: BTreeSet<String> = sources.collect::<Result<_, _>>()?;
+    let sources: BTreeSet<String> = statement
+        .query_map([], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
     // They are in `registered/NAME/DIGEST`, with 12 digits of the digest.
     let sql = "SELECT path, bytes FROM files WHERE path GLOB 'registered/*/????????????/*' AND time <= ?1";
     let mut statement = connection.prepare_cached(sql)?;

@@ -49,7 +49,8 @@ impl Quality {
     }
 }
 
-/// What a server has counted since its last report. The column [`PREDICTIONS`] comes last, if there is one.
+/// What a server has counted since its last report. The column [`PREDICTIONS`] comes last, if there
+/// is one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     pub version: i64,
@@ -92,7 +93,8 @@ pub struct ColumnDrift {
     pub missing_before: f64,
     /// Share of rows without a value in production.
     pub missing: f64,
-    /// Share of values that the training data did not have: new categories, and numbers outside its range.
+    /// Share of values that the training data did not have: new categories, and numbers outside its
+    /// range.
     pub unknown: f64,
     /// The beginning of such a value.
     pub example: Option<String>,
@@ -155,7 +157,8 @@ fn compare(baseline: BaselineColumn, counts: &BinCounts) -> ColumnDrift {
     }
 }
 
-/// Compares the data that a model has received since a time with its training data. Without `version`, for the one in use.
+/// Compares the data that a model has received since a time with its training data. Without
+/// `version`, for the one in use.
 ///
 /// # Errors
 /// [`RunsError::Refused`]: there are no reports.
@@ -168,8 +171,8 @@ pub fn monitor_report(
     let version = match version {
         Some(version) => version,
         None => {
-            // Several versions may have reports in the newest interval: one that only got labels, the new one of a rollout, and those to
-            // which an alias pointed before.
+            // Several versions may have reports in the newest interval: one that only got labels,
+            // the new one of a rollout, and those to which an alias pointed before.
             let rollout = rollout(connection, model).ok();
             let candidate = rollout.filter(|found| found.state != RolloutState::Promoted);
             let sql = "SELECT version FROM spans \
@@ -184,6 +187,7 @@ pub fn monitor_report(
                 .ok_or_else(|| not_found(format!("no server of {model} has reported anything")))?
         }
     };
+
     let columns = baseline_columns(connection, model, version)?.ok_or_else(|| {
         not_found(format!(
             "no server has reported anything for version {version} of {model}; without a version you get the one in use"
@@ -198,6 +202,7 @@ pub fn monitor_report(
     for json in intervals {
         all.add(&serde_json::from_str(&json?).unwrap_or_default());
     }
+
     all.counts.resize(columns.len(), BinCounts::default());
     let mut columns: Vec<ColumnDrift> = columns
         .into_iter()
@@ -213,6 +218,7 @@ pub fn monitor_report(
         Some(predictions) => matches!(predictions.bins, Bins::Values(_)),
         None => quality.correct > 0,
     };
+
     let mean = |sum: f64| (quality.rows > 0).then(|| sum / quality.rows as f64);
     let (positive, counts) = quality.positive.clone().unzip();
     Ok(MonitorReport {
@@ -234,7 +240,8 @@ pub fn monitor_report(
     })
 }
 
-/// Model, version, column and population stability index (PSI) of all models with reports since a time.
+/// Model, version, column and population stability index (PSI) of all models with reports since a
+/// time.
 ///
 /// # Errors
 /// [`RunsError::Database`].
@@ -280,6 +287,7 @@ pub(crate) fn apply(
         counts,
         quality,
     } = report;
+
     Version::open(connection, model, version)?;
     let has_all_bins = |(baseline, counts): (&BaselineColumn, &BinCounts)| {
         baseline.shares.len() == counts.counts.len()
@@ -287,6 +295,7 @@ pub(crate) fn apply(
     if columns.len() != counts.len() || !columns.iter().zip(&counts).all(has_all_bins) {
         return Err(invalid("each column needs a count for each of its bins"));
     }
+
     if baseline_columns(connection, model, version)?.as_ref() != Some(&columns) {
         // Counts with different bins cannot be added.
         let sql = "DELETE FROM spans WHERE model = ?1 AND version = ?2";
@@ -295,6 +304,7 @@ pub(crate) fn apply(
         let sql = "INSERT OR REPLACE INTO watched VALUES (?1, ?2, ?3)";
         connection.execute(sql, (model, version, json))?;
     }
+
     let start = time - time.rem_euclid(INTERVAL_MS);
     let sql = "SELECT json FROM spans WHERE model = ?1 AND version = ?2 AND time = ?3";
     let found: Option<Interval> = read::query_json(connection, sql, (model, version, start))?;
@@ -306,10 +316,12 @@ pub(crate) fn apply(
     connection
         .prepare_cached(sql)?
         .execute((model, version, start, json))?;
+
     if is_new {
         let sql = "DELETE FROM spans WHERE model = ?1 AND time < ?2";
         connection.execute(sql, (model, time - RETENTION_MS))?;
     }
+
     Ok(WriteResult::Nothing)
 }
 

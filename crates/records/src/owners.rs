@@ -1,4 +1,5 @@
-//! Who owns a run, a model or an experiment. It is in a tag, so it is set together with the rest, follows a new name, and can be searched.
+//! Who owns a run, a model or an experiment. It is in a tag, so it is set together with the rest,
+//! follows a new name, and can be searched.
 
 use rusqlite::{Connection, OptionalExtension};
 

@@ -272,17 +272,19 @@ pub(crate) fn run_by_number(connection: &Connection, number: SqlValue) -> Result
 fn read_run(connection: &Connection, info: RunInfo, number: i64) -> Result<Run, RunsError> {
     let sql = "SELECT key, value, time, step FROM metrics WHERE owner = ?1";
     let mut statement = connection.prepare_cached(sql)?;
-    let metrics = statement.query_map([number], |row| {
-        let value: Option<f64> = row.get(1)?;
-        Ok(Metric {
-            key: row.get(0)?,
-            value: value.unwrap_or(f64::NAN),
-            time: row.get(2)?,
-            step: row.get(3)?,
-            ..Metric::default()
-        })
-    })?;
-    let metrics = metrics.collect::<Result<_, _>>()?;
+    let metrics = statement
+        .query_map([number], |row| {
+            let value: Option<f64> = row.get(1)?;
+            Ok(Metric {
+                key: row.get(0)?,
+                value: value.unwrap_or(f64::NAN),
+                time: row.get(2)?,
+                step: row.get(3)?,
+                ..Metric::default()
+            })
+        })?
+        .collect::<Result<_, _>>()?;
+
     let links = |kind: &str| -> rusqlite::Result<Vec<Value>> {
         let sql = "SELECT json FROM run_links WHERE run = ?1 AND kind = ?2";
         let mut statement = connection.prepare_cached(sql)?;
@@ -295,6 +297,7 @@ fn read_run(connection: &Connection, info: RunInfo, number: i64) -> Result<Run, 
     let inputs = links("input")?.into_iter();
     let (datasets, models): (Vec<Value>, Vec<Value>) =
         inputs.partition(|link| link.get("dataset").is_some());
+
     Ok(Run {
         info,
         data: RunData {
@@ -364,6 +367,7 @@ pub fn files(connection: &Connection, folder: &str) -> Result<Vec<FileEntry>, Ru
         folder => format!("{folder}/"),
     };
     let mut entries: Vec<FileEntry> = Vec::new();
+
     // Skips all files in a subfolder at once.
     let mut from = folder.clone();
     let sql = "SELECT path, bytes FROM files WHERE path >= ?1 ORDER BY path LIMIT 1";
@@ -378,6 +382,7 @@ pub fn files(connection: &Connection, folder: &str) -> Result<Vec<FileEntry>, Ru
         let Some(rest) = path.strip_prefix(&folder) else {
             break;
         };
+
         match rest.split_once('/') {
             Some((inner, _)) => {
                 // In ASCII, '0' follows '/'.
@@ -398,6 +403,7 @@ pub fn files(connection: &Connection, folder: &str) -> Result<Vec<FileEntry>, Ru
             }
         }
     }
+
     entries.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(entries)
 }

@@ -139,6 +139,7 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
             name,
         })
     })?;
+
     let missing = || not_found("there is no registered model of that name");
     let mut found = found.ok_or_else(missing)?;
     // The newest version in each stage, beginning with the newest of all.
@@ -149,6 +150,7 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
         let version = version_by_number(connection, number?)?;
         found.latest_versions.push(version);
     }
+
     Ok(found)
 }
 
@@ -221,7 +223,8 @@ impl Version {
     }
 }
 
-/// The source of a new version. A copy of another version, `models:/NAME/VERSION`, gets the location of its files.
+/// The source of a new version. A copy of another version, `models:/NAME/VERSION`, gets the
+/// location of its files.
 ///
 /// # Errors
 /// [`RunsError::Refused`]: there is no such version.

@@ -4,8 +4,9 @@ use rusqlite::Connection;
 
 use crate::error::RunsError;
 
-/// Lets the ids of new experiments begin at the time of the restore, in milliseconds since 1970. Clients remember the id of their
-/// experiment, and one from after the backup must not lead to another experiment. Runs and logged models have random ids.
+/// Lets the ids of new experiments begin at the time of the restore, in milliseconds since 1970.
+/// Clients remember the id of their experiment, and one from after the backup must not lead to
+/// another experiment. Runs and logged models have random ids.
 ///
 /// # Errors
 /// [`RunsError::Database`].
@@ -15,7 +16,8 @@ pub fn skip_experiment_ids(connection: &Connection, now_ms: i64) -> Result<(), R
     Ok(())
 }
 
-/// The id for a new experiment. `None` if the database was never restored: SQLite then takes the next number.
+/// The id for a new experiment. `None` if the database was never restored: SQLite then takes the
+/// next number.
 pub(crate) fn next_experiment_id(connection: &Connection) -> Result<Option<i64>, RunsError> {
     if !connection.table_exists(None, "restores")? {
         return Ok(None);

@@ -1,7 +1,9 @@
-//! Gradual rollout of a new model version, while its predictions are compared with those of the old one.
+//! Gradual rollout of a new model version, while its predictions are compared with those of the old
+//! one.
 //!
-//! A growing share of the requests is answered by both versions, the rest only by the old one. A step ends when the new version is proven
-//! good enough, or when the time of the step is over. Only reports of servers end steps, so a version that no server runs is never promoted.
+//! A growing share of the requests is answered by both versions, the rest only by the old one. A
+//! step ends when the new version is proven good enough, or when the time of the step is over. Only
+//! reports of servers end steps, so a version that no server runs is never promoted.
 
 mod compare;
 
@@ -63,7 +65,8 @@ pub struct Rollout {
     pub steps: Vec<u8>,
     /// Index of the current share.
     pub step: usize,
-    /// Whether clients only get the predictions of the old version, also for requests that are compared.
+    /// Whether clients only get the predictions of the old version, also for requests that are
+    /// compared.
     pub shadow: bool,
     /// Maximum share of different predictions.
     #[serde(rename = "differ")]
@@ -81,7 +84,8 @@ pub struct Rollout {
     /// After this time, a step also ends without proof.
     #[serde(default, rename = "step_time")]
     pub step_time_ms: Option<i64>,
-    /// When the time of this step is over, in milliseconds since 1970. `None` until a server reports that it runs the new version.
+    /// When the time of this step is over, in milliseconds since 1970. `None` until a server
+    /// reports that it runs the new version.
     #[serde(default, rename = "step_ends")]
     pub step_ends_ms: Option<i64>,
 }
@@ -105,12 +109,14 @@ impl Rollout {
         checks(&self.all, self.differ_max)
     }
 
-    /// Whether the time of the step is over, but the step goes on because the new version looks worse.
+    /// Whether the time of the step is over, but the step goes on because the new version looks
+    /// worse.
     pub fn is_extended(&self, time: i64) -> bool {
         self.is_time_over(time) && looks_worse(&self.since_increase, self.differ_max)
     }
 
-    /// Whether a report would start or end the time of a step. Servers then send one even without requests.
+    /// Whether a report would start or end the time of a step. Servers then send one even without
+    /// requests.
     pub fn is_report_due(&self, time: i64) -> bool {
         let starts = self.step_end_from(time).is_some() && self.step_ends_ms.is_none();
         starts || (self.is_time_over(time) && !self.is_extended(time))
@@ -162,8 +168,11 @@ impl Rollout {
     /// Describes a step that ends because its time is over.
     fn describe_timed_step(&self) -> String {
         let checks = checks(&self.since_increase, self.differ_max);
-        let open = checks.iter().filter(|check| !check.proven);
-        let open: Vec<&str> = open.map(|check| check.kind.name()).collect();
+        let open: Vec<&str> = checks
+            .iter()
+            .filter(|check| !check.proven)
+            .map(|check| check.kind.name())
+            .collect();
         format!(
             "the time of the step is over (requests compared: {}; not proven: {})",
             self.since_increase.requests,
@@ -387,7 +396,8 @@ pub(crate) fn apply(
         } => {
             let mut found = rollout(connection, &model)?;
             if found.version != version || found.state != RolloutState::Running {
-                return Ok(WriteResult::Nothing); // the server did not know yet that the rollout has ended or is paused
+                // The server did not know yet that the rollout has ended or is paused.
+                return Ok(WriteResult::Nothing);
             }
             count(connection, &mut found, &counts, time)?;
             found

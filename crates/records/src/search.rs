@@ -23,7 +23,8 @@ const PATTERN_BYTES_MAX: usize = 50_000;
 /// Maximum number of orders, and of datasets.
 const LIST_MAX: usize = 100;
 
-/// Whether the text of a parameter is a number. SQLite converts such a text for the comparison, and no other.
+/// Whether the text of a parameter is a number. SQLite converts such a text for the comparison, and
+/// no other.
 const IS_NUMBER: &str = "CAST(o.value AS NUMERIC) = o.value";
 
 const IS_PROMPT: &str = "mlflow.prompt.is_prompt";
@@ -47,7 +48,8 @@ pub struct Search {
     pub limit: Option<usize>,
     /// The token of the previous page; empty for the first page.
     pub page: String,
-    /// For logged models: only values on one of these datasets count. If there are none, all values count.
+    /// For logged models: only values on one of these datasets count. If there are none, all values
+    /// count.
     pub datasets: Vec<DatasetFilter>,
     /// For logged models: the dataset of each entry of `order`, if it names one.
     pub order_datasets: Vec<Option<DatasetFilter>>,
@@ -78,7 +80,8 @@ struct Query {
     parameters: Vec<SqlValue>,
     /// As in [`Search::datasets`].
     datasets: Vec<DatasetFilter>,
-    /// Whether parameters can be compared and sorted as numbers. For MLflow's server, they are always texts.
+    /// Whether parameters can be compared and sorted as numbers. For MLflow's server, they are
+    /// always texts.
     has_numeric_parameters: bool,
 }
 
@@ -114,8 +117,9 @@ impl Query {
     /// The column of an attribute, and whether it contains numbers.
     fn attribute(&self, key: &str) -> Result<(&'static str, bool), RunsError> {
         let mut attributes = self.table.attributes.iter();
-        let found = attributes.find(|(name, ..)| name.eq_ignore_ascii_case(key));
-        let found = found.map(|(_, column, is_number)| (*column, *is_number));
+        let found = attributes
+            .find(|(name, ..)| name.eq_ignore_ascii_case(key))
+            .map(|(_, column, is_number)| (*column, *is_number));
         found.ok_or_else(|| {
             let names: Vec<&str> = self.table.attributes.iter().map(|a| a.0).collect();
             let prefixed = match self.table.name {
@@ -132,8 +136,9 @@ impl Query {
     /// The table with the tags, parameters or metrics to which a field belongs.
     fn key_value_table(&self, field: &Field) -> Result<&'static str, RunsError> {
         let mut tables = self.table.key_value_tables.iter();
-        let found = tables.find(|(entity, _)| *entity == field.entity);
-        let found = found.map(|(_, table)| *table);
+        let found = tables
+            .find(|(entity, _)| *entity == field.entity)
+            .map(|(_, table)| *table);
         found.ok_or_else(|| {
             let entries = self.table.name.replace('_', " ");
             let entity = format!("{:?}", field.entity).to_lowercase();
@@ -141,7 +146,8 @@ impl Query {
         })
     }
 
-    /// The end of a query, from `FROM` on, that finds the value of a field as `o.value`. `dataset` only applies to metrics of models.
+    /// The end of a query, from `FROM` on, that finds the value of a field as `o.value`. `dataset`
+    /// only applies to metrics of models.
     fn value_source(
         &mut self,
         field: &Field,
@@ -183,9 +189,11 @@ impl Query {
             operator,
             value,
         } = clause;
+
         if field.entity == Entity::Dataset && self.table.name == RUNS.name {
             return self.dataset(&field.key, &operator, value);
         }
+
         if field.entity == Entity::Attribute {
             let (column, is_number) = self.attribute(&field.key)?;
             let name = field.key.to_lowercase();
@@ -201,6 +209,7 @@ impl Query {
             self.conditions.push(comparison);
             return Ok(());
         }
+
         // Clients use this filter to leave out prompts. Models do not have the tag.
         if field.key == IS_PROMPT && operator == "!=" {
             let equal = Clause {
@@ -213,6 +222,7 @@ impl Query {
             self.conditions.push(format!("NOT {equal}"));
             return Ok(());
         }
+
         let is_number = field.entity == Entity::Metric;
         let mut subquery = format!("SELECT 1 {}", self.value_source(&field, None)?);
         let negates = match (&value, operator.as_str()) {
@@ -376,6 +386,7 @@ impl Query {
                 "max_results is {limit}; it must be from 1 to {RESULTS_MAX}"
             )));
         }
+
         let from = match search.page.as_str() {
             "" => 0,
             page => page
@@ -384,6 +395,7 @@ impl Query {
                 .filter(|from| *from >= 0)
                 .ok_or_else(|| invalid(format!("{page:?} is not a page_token")))?,
         };
+
         self.filter(&search.filter)?;
         let order = self.order(search)?;
         let id = self.table.id;
@@ -394,16 +406,19 @@ impl Query {
         );
         let mut statement = connection.prepare_cached(&sql)?;
         let parameters = rusqlite::params_from_iter(self.parameters);
-        let found = statement.query_map(parameters, |row| row.get(0))?;
-        let mut found: Vec<SqlValue> = found.collect::<Result<_, _>>()?;
+        let mut found: Vec<SqlValue> = statement
+            .query_map(parameters, |row| row.get(0))?
+            .collect::<Result<_, _>>()?;
         let next = (found.len() > limit).then(|| (from + limit as i64).to_string());
+
         found.truncate(limit);
         let entries = found.into_iter().map(&mut read).collect::<Result<_, _>>()?;
         Ok(Page { entries, next })
     }
 }
 
-/// A condition for values of logged models, `o`, on one of these datasets. Without datasets, it is always true.
+/// A condition for values of logged models, `o`, on one of these datasets. Without datasets, it is
+/// always true.
 fn on_datasets<'a>(
     datasets: impl IntoIterator<Item = &'a DatasetFilter>,
     parameters: &mut Vec<SqlValue>,

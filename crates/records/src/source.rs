@@ -1,6 +1,8 @@
-//! Sources of datasets, so that they can be updated, and what is known about their imported versions.
+//! Sources of datasets, so that they can be updated, and what is known about their imported
+//! versions.
 //!
-//! A source is JSON. Its `states` are the imported versions, newest last, with the results of their checks.
+//! A source is JSON. Its `states` are the imported versions, newest last, with the results of their
+//! checks.
 
 use rusqlite::{Connection, OptionalExtension};
 use serde::{Deserialize, Serialize};
@@ -35,7 +37,8 @@ pub fn source(connection: &Connection, dataset: &str) -> Result<Value, RunsError
     })
 }
 
-/// The source of a dataset, if it was stored before users had to accept sources, and has read the same ever since.
+/// The source of a dataset, if it was stored before users had to accept sources, and has read the
+/// same ever since.
 ///
 /// # Errors
 /// Errors of the database.
@@ -87,7 +90,8 @@ pub fn sources(connection: &Connection) -> Result<serde_json::Map<String, Value>
     Ok(found)
 }
 
-/// The dataset, the check and the number of rows that failed it, for all checks of the newest versions.
+/// The dataset, the check and the number of rows that failed it, for all checks of the newest
+/// versions.
 ///
 /// # Errors
 /// Errors of the database.

@@ -1,4 +1,5 @@
-//! Copies trials into runs, so that MLflow's clients can read them. The originals belong to the sweeps.
+//! Copies trials into runs, so that MLflow's clients can read them. The originals belong to the
+//! sweeps.
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,7 @@ pub(crate) fn put(
     let mut tags = connection.prepare_cached(sql)?;
     let sql = "INSERT OR REPLACE INTO parameters VALUES (?1, ?2, ?3)";
     let mut parameters = connection.prepare_cached(sql)?;
+
     let sql = "INSERT OR REPLACE INTO metrics VALUES (?1, ?2, ?3, ?4, ?5)";
     let mut metrics = connection.prepare_cached(sql)?;
     for trial in trials {
@@ -70,6 +72,7 @@ pub(crate) fn put(
             trial.ended,
         );
         let number: i64 = runs.query_row(run, |row| row.get(0))?;
+
         let texts = [
             (SWEEP, &trial.sweep),
             (TRIAL, &trial.trial),
@@ -80,17 +83,21 @@ pub(crate) fn put(
         for (key, value) in texts.into_iter().chain(owner) {
             tags.execute((number, key, value))?;
         }
+
         for Pair { key, value } in &trial.tags {
             tags.execute((number, key, value))?;
         }
+
         for Pair { key, value } in &trial.parameters {
             parameters.execute((number, key, value))?;
         }
+
         for metric in &trial.metrics {
             let value = (!metric.value.is_nan()).then_some(metric.value);
             metrics.execute((number, &metric.key, value, metric.time, metric.step))?;
         }
     }
+
     hide_deleted(connection, sweeps)
 }
 

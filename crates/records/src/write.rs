@@ -129,7 +129,8 @@ pub enum Write {
     RemoveGarbage {
         before: i64,
         sweeps: Vec<String>,
-        /// Also removes what [`crate::unused_model_files`] finds with this time. Earlier versions ignore it.
+        /// Also removes what [`crate::unused_model_files`] finds with this time. Earlier versions
+        /// ignore it.
         #[serde(default)]
         uploaded_before: Option<i64>,
     },
@@ -139,7 +140,8 @@ pub enum Write {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteResult {
     Nothing,
-    /// Number of the new experiment or version, the time of an alert, or the new revision of a deployment.
+    /// Number of the new experiment or version, the time of an alert, or the new revision of a
+    /// deployment.
     Number(i64),
 }
 
@@ -147,13 +149,14 @@ impl Write {
     /// Makes the change in the caller's transaction.
     ///
     /// # Errors
-    /// [`RunsError::Refused`]: the reason; nothing is changed. [`RunsError::Database`]: SQLite may have ended the transaction, and undone
-    /// its earlier changes.
+    /// [`RunsError::Refused`]: the reason; nothing is changed. [`RunsError::Database`]: SQLite may
+    /// have ended the transaction, and undone its earlier changes.
     pub fn apply(self, connection: &Connection) -> Result<WriteResult, RunsError> {
         connection.prepare_cached("SAVEPOINT one")?.execute([])?;
         let result = apply(connection, self);
         if connection.is_autocommit() {
-            return result; // on some errors, such as a full disk, SQLite itself ends the transaction
+            // On some errors, such as a full disk, SQLite itself ends the transaction.
+            return result;
         }
         if result.is_err() {
             connection.prepare_cached("ROLLBACK TO one")?.execute([])?;
@@ -344,6 +347,7 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
             }
         }
     }
+
     Ok(WriteResult::Nothing)
 }
 

@@ -1,4 +1,5 @@
-//! Logged models, the lists of the web interface, the limits of searches, and the removal of what was deleted.
+//! Logged models, the lists of the web interface, the limits of searches, and the removal of what
+//! was deleted.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_records::*;
@@ -71,6 +72,7 @@ fn models_are_found_and_sorted_by_their_latest_value_on_a_dataset() {
     for id in ["a", "b", "c"] {
         base.model(id, 0);
     }
+
     for (model, step, dataset, value) in [
         ("a", 1, "train", 0.99),
         ("a", 2, "test", 0.6),
@@ -82,6 +84,7 @@ fn models_are_found_and_sorted_by_their_latest_value_on_a_dataset() {
                              "model_id": model, "dataset_name": dataset, "dataset_digest": "1" });
         base.log("r", json!([metric]), json!([]));
     }
+
     let metrics = &logged_model(&base.db, "a").unwrap().data["metrics"];
     let expected = json!({ "key": "acc", "value": 0.6, "timestamp": 1, "step": 2, "model_id": "a",
                            "dataset_name": "test", "dataset_digest": "1", "run_id": "r" });
@@ -91,6 +94,7 @@ fn models_are_found_and_sorted_by_their_latest_value_on_a_dataset() {
     assert_eq!(base.models(&sorted), "b a c");
     sorted.order_datasets = vec![Some(dataset("train", None))];
     assert_eq!(base.models(&sorted), "a b c");
+
     for (filter, digest, expected) in [
         ("metrics.acc > 0.9", None, "a"),
         ("", Some("1"), "a b"),
@@ -100,6 +104,7 @@ fn models_are_found_and_sorted_by_their_latest_value_on_a_dataset() {
         search.datasets = vec![dataset("train", digest), dataset("other", None)];
         assert_eq!(base.models(&search), expected, "{filter} {digest:?}");
     }
+
     base.write(json!({ "Logged": { "Delete": { "id": "b", "time": 2 } } }));
     assert_eq!(base.models(&Search::default()), "a c");
     assert!(logged_model(&base.db, "b").is_err());
@@ -145,6 +150,7 @@ fn lists_count_runs_group_children_and_compare_parameters_as_numbers() {
         );
         base.log(id, json!([]), json!([{ "key": "lr", "value": lr }]));
     }
+
     let list = |hides_children, search: &Search| {
         let found = run_list(&base.db, Some(0), hides_children, search).unwrap();
         let row = |row: &RunRow| format!("{}{}", row.run.info.run_id, row.children);
@@ -157,6 +163,7 @@ fn lists_count_runs_group_children_and_compare_parameters_as_numbers() {
     let mut sorted = search("", &["params.lr"]);
     assert_eq!(list(false, &sorted), "5: b0 a2 d0 c0 e0");
     sorted.limit = Some(2);
+
     sorted.page = "2".to_owned();
     assert_eq!(list(false, &sorted), "5: d0 c0");
     assert!(runs(&base.db, &[0], &search("params.lr > 0.01", &[])).is_err());
@@ -183,27 +190,33 @@ fn only_old_garbage_that_nothing_needs_is_removed() {
         base.log(id, json!([metric]), json!([{ "key": "lr" }]));
         base.file(&format!("{experiment}/{id}/artifacts/model/weights"));
     }
+
     base.run(
         "trial",
         0,
         json!([{ "key": "bonfire.sweep", "value": "s" }]),
     );
+
     for (id, experiment) in [("m-old", 0), ("m-used", 0), ("m-inside", 1)] {
         base.model(id, experiment);
         base.file(&format!("{experiment}/models/{id}/artifacts/weights"));
     }
+
     base.write(
         json!({ "Model": { "Create": { "name": "m", "description": "", "tags": [], "time": 1 } } }),
     );
     for source in ["runs:/used/model", "models:/m-used"] {
         base.write(json!({ "Model": { "CreateVersion": { "name": "m", "source": source, "run": "", "description": "", "tags": [], "time": 1 } } }));
     }
+
     for (id, time) in [("old", 5), ("new", 50), ("used", 5), ("trial", 5)] {
         base.write(json!({ "StageRun": { "id": id, "is_deleted": true, "time": time } }));
     }
+
     for id in ["m-old", "m-used"] {
         base.write(json!({ "Logged": { "Delete": { "id": id, "time": 5 } } }));
     }
+
     base.write(json!({ "StageExperiment": { "id": 1, "is_deleted": true, "time": 5 } }));
     let found = garbage(&base.db, 10, &["s".to_owned()]).unwrap();
     let expected = json!({ "runs": ["old", "inside"], "models": ["m-inside", "m-old"], "experiments": ["1"],

@@ -57,8 +57,12 @@ impl Log {
             order: order.iter().map(|text| (*text).to_owned()).collect(),
             ..Search::default()
         };
-        let found = runs(&self.db, &[0], &search).unwrap().entries;
-        let found: Vec<String> = found.into_iter().map(|run| run.info.run_id).collect();
+        let found: Vec<String> = runs(&self.db, &[0], &search)
+            .unwrap()
+            .entries
+            .into_iter()
+            .map(|run| run.info.run_id)
+            .collect();
         assert_eq!(found.join(" "), expected, "{filter} {order:?}");
     }
 }
@@ -308,6 +312,7 @@ fn prompts_are_only_found_if_the_filter_asks_for_them() {
         };
         log.write(Write::Model(version)).unwrap();
     }
+
     for (filter, expected) in [
         ("", "model"),
         ("tags.`mlflow.prompt.is_prompt` != 'true'", "model"),
@@ -342,6 +347,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
             .unwrap_err()
             .contains("there is a registered model")
     );
+
     assert!(model(create("a/b")).is_err());
     let version = |source: &str| ModelWrite::CreateVersion {
         name: "digits".into(),
@@ -353,6 +359,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
     };
     assert_eq!(model(version("x")), Ok(WriteResult::Number(1)));
     assert_eq!(model(version("y")), Ok(WriteResult::Number(2)));
+
     let archive = ModelWrite::StageVersion {
         name: "digits".into(),
         version: 1,
@@ -365,6 +372,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
         .unwrap()
         .latest_versions;
     assert_eq!(newest[0].version, "2");
+
     let resolve = |source: &str| resolve_source(&log.db, source.to_owned()).ok();
     assert_eq!(resolve("models:/digits/2").as_deref(), Some("y"));
     assert_eq!(resolve("models:/digits/3"), None);
@@ -378,6 +386,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
         user: String::new(),
     };
     model(alias("best", Some(1))).unwrap();
+
     model(alias("best", Some(2))).unwrap();
     assert!(model(alias("best", Some(3))).is_err());
     assert!(model(alias("v2", Some(2))).is_err());
@@ -390,6 +399,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
     };
     model(delete).unwrap();
     assert!(Version::by_alias(&log.db, "digits", "best").is_err());
+
     let stale = ModelWrite::Alias {
         name: "digits".into(),
         alias: "best".into(),
@@ -398,6 +408,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
         time: 4,
         user: "ann".into(),
     };
+
     assert!(
         model(stale)
             .unwrap_err()
@@ -411,6 +422,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
             .collect::<Vec<_>>(),
         [Some(2), Some(1)]
     );
+
     // Numbers are never reused.
     assert_eq!(model(version("z")), Ok(WriteResult::Number(3)));
 }

@@ -21,6 +21,7 @@ fn database() -> (tempfile::TempDir, Connection) {
         time: 1,
     };
     change(&db, create).unwrap();
+
     for source in ["x", "y", "z"] {
         let version = ModelWrite::CreateVersion {
             name: "digits".into(),
@@ -32,6 +33,7 @@ fn database() -> (tempfile::TempDir, Connection) {
         };
         change(&db, version).unwrap();
     }
+
     let alias = ModelWrite::Alias {
         name: "digits".into(),
         alias: "live".into(),

@@ -1,4 +1,5 @@
-//! What an executor needs for any kind of trial: orders from its agent, messages to its agent, and the other members of the attempt.
+//! What an executor needs for any kind of trial: orders from its agent, messages to its agent, and
+//! the other members of the attempt.
 //!
 //! The agent must not use this module.
 

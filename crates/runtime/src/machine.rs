@@ -1,4 +1,5 @@
-//! What the agent and the executors ask of this machine: cores, memory, disks, clocks and processes.
+//! What the agent and the executors ask of this machine: cores, memory, disks, clocks and
+//! processes.
 
 pub mod account;
 pub mod address;
@@ -17,7 +18,7 @@ pub mod written;
 
 use std::path::Path;
 
-use bonfire_domain::order::SlotInfo;
+use bonfire_domain::model::worker::SlotInfo;
 use bonfire_domain::placement::CPU;
 use nix::sys::statfs::statfs;
 
@@ -45,12 +46,14 @@ pub fn cores() -> usize {
     limits.into_iter().flatten().fold(of_system, usize::min)
 }
 
-/// Whether other machines may use this folder, too. Locks on network file systems often only hold within one machine.
+/// Whether other machines may use this folder, too. Locks on network file systems often only hold
+/// within one machine.
 pub fn may_be_shared(folder: &Path) -> bool {
     SlurmJob::current().is_some() || is_on(folder, &NETWORK_FILE_SYSTEMS)
 }
 
-/// Whether a folder is on a file system with one of these type numbers, or will be when it is created.
+/// Whether a folder is on a file system with one of these type numbers, or will be when it is
+/// created.
 pub fn is_on(folder: &Path, types: &[u32]) -> bool {
     let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
     let found = folder.ancestors().find_map(|path| statfs(path).ok());
@@ -65,8 +68,8 @@ pub fn random() -> std::io::Result<u64> {
     getrandom::u64().map_err(|e| std::io::Error::other(e.to_string()))
 }
 
-/// Number of threads for an attempt: its share of the cores. Slots with and without a GPU share the cores separately, so all attempts
-/// together may have twice as many threads as there are cores.
+/// Number of threads for an attempt: its share of the cores. Slots with and without a GPU share the
+/// cores separately, so all attempts together may have twice as many threads as there are cores.
 ///
 /// `used`: the slots of the attempt; `all`: those of the worker.
 pub fn threads(cores: usize, all: &[SlotInfo], used: &[SlotInfo]) -> usize {
@@ -83,7 +86,8 @@ pub fn host_name() -> Option<String> {
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// Memory for this worker in bytes: that of the machine, its container, its job or its pod; 0 if it is unknown.
+/// Memory for this worker in bytes: that of the machine, its container, its job or its pod; 0 if it
+/// is unknown.
 pub fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));

@@ -1,6 +1,8 @@
-//! What the agent and its executors share: the messages on their pipes, and the files of an attempt.
+//! What the agent and its executors share: the messages on their pipes, and the files of an
+//! attempt.
 //!
-//! Both are always the same binary, so nothing but `attach` has to stay compatible with other versions.
+//! Both are always the same binary, so nothing but `attach` has to stay compatible with other
+//! versions.
 
 pub mod attach;
 pub mod container;

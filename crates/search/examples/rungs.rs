@@ -1,8 +1,10 @@
-//! Compares samplers and schedulers with rungs on synthetic learning curves, with eight workers in virtual time.
+//! Compares samplers and schedulers with rungs on synthetic learning curves, with eight workers in
+//! virtual time.
 //!
-//! `cargo run --release -p bonfire-search --example rungs [SEEDS [FILTER]]` prints, for each scheduler and sampler, the regret of the best
-//! trial on the last rung after as many epochs as 8, 16, 32 and 64 full trainings take, relative to the median configuration. `FILTER` is a
-//! part of the printed names, such as `asha Tpe`.
+//! `cargo run --release -p bonfire-search --example rungs [SEEDS [FILTER]]` prints, for each
+//! scheduler and sampler, the regret of the best trial on the last rung after as many epochs as 8,
+//! 16, 32 and 64 full trainings take, relative to the median configuration. `FILTER` is a part of
+//! the printed names, such as `asha Tpe`.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods)]
 
 use std::cmp::Reverse;
@@ -32,7 +34,8 @@ struct Task {
     space: Space,
     /// The value after the last epoch.
     value: fn(&Assignment) -> f64,
-    /// How slowly a configuration learns, from 0 to 1. Each task relates this to its values in another way.
+    /// How slowly a configuration learns, from 0 to 1. Each task relates this to its values in
+    /// another way.
     slowness: fn(&Assignment) -> f64,
     noise: f64,
 }
@@ -55,7 +58,8 @@ fn hartmann(point: &Assignment) -> f64 {
     test_functions::hartmann(&x) - test_functions::HARTMANN_MIN
 }
 
-/// The error of a network: a valley of learning rates that moves with the optimiser and the width, with a cliff above it.
+/// The error of a network: a valley of learning rates that moves with the optimiser and the width,
+/// with a cliff above it.
 fn network(point: &Assignment) -> f64 {
     let lr = log_share(point, "lr", 1e-5, 1.0);
     let decay = log_share(point, "decay", 1e-6, 1e-1);
@@ -100,6 +104,7 @@ fn tasks() -> Vec<Task> {
         ])
         .unwrap()
     };
+
     let cube = Space::new(unit).unwrap();
     let net = || {
         Space::new(vec![
@@ -112,6 +117,7 @@ fn tasks() -> Vec<Task> {
         ])
         .unwrap()
     };
+
     vec![
         Task {
             name: "branin, curves at random",
@@ -149,7 +155,8 @@ fn tasks() -> Vec<Task> {
             noise: 0.02,
         },
         Task {
-            // Small rates and wide networks learn slowly, so the best configurations look bad at first.
+            // Small rates and wide networks learn slowly, so the best configurations look bad at
+            // first.
             name: "network, small rates learn slowly",
             space: net(),
             value: network,
@@ -176,7 +183,8 @@ fn median(task: &Task) -> f64 {
     values[values.len() / 2]
 }
 
-/// The value after an epoch: starts at the median's value and reaches the configuration's own at the last epoch, apart from noise.
+/// The value after an epoch: starts at the median's value and reaches the configuration's own at
+/// the last epoch, apart from noise.
 fn curve(task: &Task, median: f64, point: &Assignment, epoch: u64, seed: u64) -> f64 {
     let final_value = (task.value)(point);
     let share = epoch as f64 / MAX as f64;
@@ -207,6 +215,7 @@ fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
         _ => SchedulerKind::None,
     };
     let mut scheduler = Scheduler::new(kind, Goal::Minimize, MAX).unwrap();
+
     let sampler = Sampler::new(setting.sampler, task.space.clone(), Goal::Minimize, seed).unwrap();
     let mut sampler = sampler.with_scheduler(&scheduler).unwrap();
     let mut points: BTreeMap<u32, (Assignment, u64)> = BTreeMap::new();
@@ -216,6 +225,7 @@ fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
     let mut best = f64::INFINITY;
     let mut best_observed = f64::INFINITY;
     let mut regrets = Vec::new();
+
     loop {
         while running.len() < WORKERS {
             let (number, until) = if let Some(promotion) = scheduler.promotable() {
@@ -237,6 +247,7 @@ fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
             let ticks = (until - done) * (90 + u64::from(number * 7 % 21));
             running.push(Reverse((clock + ticks, number, until)));
         }
+
         let Reverse((time, number, until)) = running.pop().unwrap();
         clock = time;
         let (point, done) = points.get_mut(&number).unwrap();
@@ -257,11 +268,13 @@ fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
                 scheduler.observe(&event);
             }
         }
+
         used += until - *done;
         *done = until;
         while regrets.len() < BUDGETS.len() && used >= BUDGETS[regrets.len()] * MAX {
             regrets.push((best.min(median) / median).max(0.0));
         }
+
         if regrets.len() == BUDGETS.len() {
             return regrets;
         }
@@ -279,6 +292,7 @@ fn main() {
             }
         }
     }
+
     let tasks = tasks();
     for setting in &settings {
         let text = format!("{} {:?}", setting.scheduler, setting.sampler);
@@ -303,14 +317,14 @@ fn main() {
 
 /// The mean over seeds, by task and budget.
 fn regrets(tasks: &[Task], setting: &Setting, seeds: u64) -> Vec<Vec<f64>> {
-    let jobs = tasks
+    let jobs: Vec<(&Task, u64)> = tasks
         .iter()
-        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)));
-    let jobs: Vec<(&Task, u64)> = jobs.collect();
-    let runs = jobs
+        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)))
+        .collect();
+    let runs: Vec<Vec<f64>> = jobs
         .into_par_iter()
-        .map(|(task, seed)| run(task, setting, seed));
-    let runs: Vec<Vec<f64>> = runs.collect();
+        .map(|(task, seed)| run(task, setting, seed))
+        .collect();
     let means = runs.chunks(seeds as usize).map(|runs| {
         let mean = |budget: usize| runs.iter().map(|run| run[budget]).sum::<f64>() / seeds as f64;
         (0..BUDGETS.len()).map(mean).collect()

@@ -1,4 +1,5 @@
-//! The learning curves of a sweep's trials, reduced to what a forecast needs: two values for each rung that a trial has reached.
+//! The learning curves of a sweep's trials, reduced to what a forecast needs: two values for each
+//! rung that a trial has reached.
 //!
 //! Values are stored as ranks ([`Goal::rank`]), so that equal histories give equal states.
 
@@ -8,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Event, Goal};
 
-/// The number of trials on a rung that are used: those with the highest numbers, so that the order of their results does not matter.
-/// This limits the cost of a forecast.
+/// The number of trials on a rung that are used: those with the highest numbers, so that the order
+/// of their results does not matter. This limits the cost of a forecast.
 const RECENT_MAX: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +29,8 @@ struct Curve {
     last: u64,
     /// The rank of the best value.
     best: u64,
-    /// The rank of the best value up to half of each rung's units, for the rungs whose half the trial has passed.
+    /// The rank of the best value up to half of each rung's units, for the rungs whose half the
+    /// trial has passed.
     halfway: Vec<u64>,
     /// The rank of the best value up to each rung that the trial has reached.
     at_rungs: Vec<u64>,
@@ -58,9 +60,11 @@ impl Curves {
         &self.targets
     }
 
-    /// Adds the value of an event, if it has one that is newer than the trial's last. Infinite values count as NaN.
+    /// Adds the value of an event, if it has one that is newer than the trial's last. Infinite
+    /// values count as NaN.
     ///
-    /// Returns the highest rung that the trial has reached with this value, if it has reached a new one.
+    /// Returns the highest rung that the trial has reached with this value, if it has reached a new
+    /// one.
     pub(crate) fn observe(&mut self, event: &Event) -> Option<usize> {
         let number = event.number();
         let (at, rank) = event.rank(self.goal)?;
@@ -106,7 +110,8 @@ impl Curves {
         self.trials.get(&number)?.at_rungs.get(rung).copied()
     }
 
-    /// `None` if the trial has not reached the rung, or has no finite value that meets the requirements up to there.
+    /// `None` if the trial has not reached the rung, or has no finite value that meets the
+    /// requirements up to there.
     pub(crate) fn progress(&self, number: u32, rung: usize) -> Option<Progress> {
         let loss_of = |rank: &u64| Some(Goal::Minimize.value(*rank)).filter(|v| v.is_finite());
         let curve = self.trials.get(&number)?;

@@ -18,12 +18,14 @@ pub enum Ending {
     Cancelled,
 }
 
-/// An event in the history of a sweep, in log order. `number` is the trial's number in its sweep, from 0.
+/// An event in the history of a sweep, in log order. `number` is the trial's number in its sweep,
+/// from 0.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// A trial was created. Trials are created in the order of their numbers.
     Created { number: u32, parameters: Assignment },
-    /// The objective after `at` units of training. A unit is an epoch or a step, depending on the sweep.
+    /// The objective after `at` units of training. A unit is an epoch or a step, depending on the
+    /// sweep.
     Observed { number: u32, at: u64, value: f64 },
     /// The trial has ended. No more events of it follow.
     Ended { number: u32, ending: Ending },
@@ -34,10 +36,12 @@ pub enum Event {
         value: f64,
         /// The sum of all violations: above 0, and not NaN.
         violation: f64,
-        /// Whether the trial's earlier evaluations count as violations too, because their metrics were missing and could not be checked.
+        /// Whether the trial's earlier evaluations count as violations too, because their metrics
+        /// were missing and could not be checked.
         before: bool,
     },
-    /// Same as `Observed`, for a search with several objectives: the values of all objectives, in order.
+    /// Same as `Observed`, for a search with several objectives: the values of all objectives, in
+    /// order.
     ObservedAll {
         number: u32,
         at: u64,
@@ -57,8 +61,9 @@ impl Event {
         }
     }
 
-    /// The units of training at an evaluation, and the rank of its value: smaller is better. Violations come after all valid results and
-    /// are ordered by size. With several objectives, the value of the first one is ranked. `None` for events that are not evaluations.
+    /// The units of training at an evaluation, and the rank of its value: smaller is better.
+    /// Violations come after all valid results and are ordered by size. With several objectives,
+    /// the value of the first one is ranked. `None` for events that are not evaluations.
     pub(crate) fn rank(&self, goal: Goal) -> Option<(u64, u64)> {
         match self {
             Event::Observed { at, value, .. } => Some((*at, goal.rank(*value))),

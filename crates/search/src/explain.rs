@@ -10,10 +10,12 @@ pub struct Explanation {
     pub number: u32,
     pub parameters: Assignment,
     pub method: Method,
-    /// The prediction of a Gaussian process, whichever sampler made the suggestion. `None` if fewer than ten trials have a value, if all
-    /// values are the same, or if there are several objectives.
+    /// The prediction of a Gaussian process, whichever sampler made the suggestion. `None` if fewer
+    /// than ten trials have a value, if all values are the same, or if there are several
+    /// objectives.
     pub expected: Option<Expected>,
-    /// The trials with a value that are most similar under the Gaussian process, the most similar first.
+    /// The trials with a value that are most similar under the Gaussian process, the most similar
+    /// first.
     pub neighbours: Vec<Neighbour>,
 }
 
@@ -41,12 +43,15 @@ pub enum Method {
 pub struct Expected {
     /// The median, if the trial does not fail.
     pub value: f64,
-    /// If the trial does not fail, its result lies between `low` and `high` in about 90 % of all cases.
+    /// If the trial does not fail, its result lies between `low` and `high` in about 90 % of all
+    /// cases.
     pub low: f64,
     pub high: f64,
-    /// The probability, from 0 to 1, that the trial does not fail and is better than the best value so far.
+    /// The probability, from 0 to 1, that the trial does not fail and is better than the best value
+    /// so far.
     pub chance: f64,
-    /// The mean improvement. A trial that fails or is not better counts as 0 (Jones, Schonlau and Welch 1998).
+    /// The mean improvement. A trial that fails or is not better counts as 0 (Jones, Schonlau and
+    /// Welch 1998).
     pub improvement: f64,
 }
 

@@ -1,8 +1,11 @@
-//! Forecasts the loss that a trial would have after a full training, from its learning curve up to a rung.
+//! Forecasts the loss that a trial would have after a full training, from its learning curve up to
+//! a rung.
 //!
-//! For each rung, a linear regression predicts how much a trial will still gain, from its loss and from its recent gain. It learns from the
-//! trials that went on to the next rung, and their forecasts there are its targets. So the rungs are fitted from the highest to the lowest,
-//! and no full training is needed to start. The errors of the regressions say how far early results can be trusted.
+//! For each rung, a linear regression predicts how much a trial will still gain, from its loss and
+//! from its recent gain. It learns from the trials that went on to the next rung, and their
+//! forecasts there are its targets. So the rungs are fitted from the highest to the lowest, and no
+//! full training is needed to start. The errors of the regressions say how far early results can be
+//! trusted.
 //!
 //! docs/contributing/decisions/0029 explains how the scheduler `auto` and the samplers use this.
 
@@ -10,13 +13,16 @@ use crate::curves::{Curves, Progress};
 
 /// Without evidence, a trial is expected to gain this share of its recent gain again.
 const GAIN_REPEATED: f64 = 0.5;
-/// The ridge penalties of the two slopes, in units of the squared spread of a rung: the distance from its best loss to its median one.
+/// The ridge penalties of the two slopes, in units of the squared spread of a rung: the distance
+/// from its best loss to its median one.
 const PENALTY_OF_LOSS: f64 = 0.25;
 const PENALTY_OF_GAIN: f64 = 0.025;
-/// An error of this many spreads is added to those of a regression, so that a fit to few trials does not count as exact.
+/// An error of this many spreads is added to those of a regression, so that a fit to few trials
+/// does not count as exact.
 const PRIOR_ERROR: f64 = 0.5;
-/// Differences of losses are limited to this multiple of the distance from the median loss on the first rung to the best loss of all.
-/// Otherwise a single diverging trial would determine a regression.
+/// Differences of losses are limited to this multiple of the distance from the median loss on the
+/// first rung to the best loss of all. Otherwise a single diverging trial would determine a
+/// regression.
 const DIFFERENCE_MAX: f64 = 3.0;
 
 #[derive(Clone, Debug)]
@@ -35,7 +41,8 @@ struct Regression {
     mean: Sample,
     by_loss: f64,
     by_gain: f64,
-    /// The sum of the mean squared errors on this rung and all higher ones, without and with [`PRIOR_ERROR`].
+    /// The sum of the mean squared errors on this rung and all higher ones, without and with
+    /// [`PRIOR_ERROR`].
     measured_variance: f64,
     variance: f64,
 }
@@ -53,8 +60,10 @@ impl Forecast {
     pub(crate) fn fit(curves: &Curves) -> Forecast {
         let count = curves.targets().len();
         let losses: Vec<Vec<f64>> = (0..count).map(|rung| sorted_losses(curves, rung)).collect();
-        let best = losses.iter().filter_map(|losses| losses.first().copied());
-        let best = best.fold(f64::INFINITY, f64::min);
+        let best = losses
+            .iter()
+            .filter_map(|losses| losses.first().copied())
+            .fold(f64::INFINITY, f64::min);
         let first = losses.iter().find_map(|losses| median(losses));
         let gain_max = first.map_or(0.0, |median| DIFFERENCE_MAX * (median - best));
         let mut forecast = Forecast {
@@ -70,15 +79,18 @@ impl Forecast {
                 variance: above.variance,
                 ..Regression::default()
             };
-            let samples = curves.recent(rung + 1).filter_map(|number| {
-                let end = forecast.loss(rung + 1, curves.progress(number, rung + 1)?);
-                Some(regression.sample(curves.progress(number, rung)?, end))
-            });
-            let samples: Vec<Sample> = samples.collect();
+            let samples: Vec<Sample> = curves
+                .recent(rung + 1)
+                .filter_map(|number| {
+                    let end = forecast.loss(rung + 1, curves.progress(number, rung + 1)?);
+                    Some(regression.sample(curves.progress(number, rung)?, end))
+                })
+                .collect();
             let spread = median(&losses[rung]).map_or(0.0, |median| median - best);
             regression.fit(&samples, spread);
             forecast.rungs[rung] = regression;
         }
+
         forecast
     }
 
@@ -94,7 +106,8 @@ impl Forecast {
         finite_or(libm::sqrt(variance), 0.0)
     }
 
-    /// The standard deviation of a forecast from a rung. It is larger than [`Forecast::measured_error`] while few trials have gone on.
+    /// The standard deviation of a forecast from a rung. It is larger than
+    /// [`Forecast::measured_error`] while few trials have gone on.
     pub(crate) fn deviation(&self, rung: usize) -> f64 {
         let variance = self.rungs.get(rung).map_or(0.0, |r| r.variance);
         finite_or(libm::sqrt(variance), 0.0)
@@ -112,11 +125,13 @@ impl Regression {
         }
     }
 
-    /// Fits the line by ridge regression, and adds its errors to the variances. Without samples nothing changes.
+    /// Fits the line by ridge regression, and adds its errors to the variances. Without samples
+    /// nothing changes.
     fn fit(&mut self, samples: &[Sample], spread: f64) {
         if samples.is_empty() {
             return;
         }
+
         let count = samples.len() as f64;
         let sum = |of: &dyn Fn(&Sample) -> f64| samples.iter().map(of).sum::<f64>();
         let mean = Sample {
@@ -127,17 +142,20 @@ impl Regression {
         let loss = |s: &Sample| s.loss - mean.loss;
         let gain = |s: &Sample| s.gain - mean.gain;
         let further = |s: &Sample| s.further - mean.further;
+
         // The normal equations: [[a, b], [b, c]] (by_loss, by_gain) = (p, q).
         let a = sum(&|s| loss(s) * loss(s)) + PENALTY_OF_LOSS * spread * spread;
         let b = sum(&|s| loss(s) * gain(s));
         let c = sum(&|s| gain(s) * gain(s)) + PENALTY_OF_GAIN * spread * spread;
         let p = sum(&|s| loss(s) * further(s));
         let q = sum(&|s| gain(s) * further(s));
-        // A worse loss may be made up entirely, but never counts as an advantage. A recent gain never counts against a trial.
+        // A worse loss may be made up entirely, but never counts as an advantage. A recent gain
+        // never counts against a trial.
         let by_loss = finite_or((c * p - b * q) / (a * c - b * b), 0.0).clamp(0.0, 1.0);
         let by_gain = finite_or((q - b * by_loss) / c, 0.0).max(-GAIN_REPEATED);
         let error = |s: &Sample| further(s) - by_loss * loss(s) - by_gain * gain(s);
         let squares = sum(&|s| error(s) * error(s));
+
         let prior = PRIOR_ERROR * spread;
         self.mean = mean;
         self.by_loss = by_loss;
@@ -187,7 +205,8 @@ mod tests {
         Forecast::fit(&curves)
     }
 
-    /// 36 trials with the losses 10 to 15 and the gains 0 to 5 on the first rung, and the loss `end(loss, gain)` on the last.
+    /// 36 trials with the losses 10 to 15 and the gains 0 to 5 on the first rung, and the loss
+    /// `end(loss, gain)` on the last.
     fn trials(end: impl Fn(f64, f64) -> f64) -> impl Iterator<Item = [f64; 3]> {
         (0..36).map(move |i| {
             let loss = f64::from(10 + i % 6);

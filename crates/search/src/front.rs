@@ -10,20 +10,25 @@ use crate::volume::losses;
 /// Maximum number of objectives of a search.
 pub const OBJECTIVES_MAX: usize = 3;
 
-/// The losses of a point as integers with the same order, see [`Goal::rank`]. Smaller is better. Unused objectives have the same rank in
-/// all points.
+/// The losses of a point as integers with the same order, see [`Goal::rank`]. Smaller is better.
+/// Unused objectives have the same rank in all points.
 pub(crate) type Ranks = [u64; OBJECTIVES_MAX];
 
-/// The indices of the points that no other point dominates, ascending. Equal points are all included. Takes O(n log n).
+/// The indices of the points that no other point dominates, ascending. Equal points are all
+/// included. Takes O(n log n).
 ///
 /// - `goals`: at most [`OBJECTIVES_MAX`].
-/// - `values[i]`: one value per goal. Points with a NaN or with the wrong number of values are left out.
+/// - `values[i]`: one value per goal. Points with a NaN or with the wrong number of values are left
+///   out.
 ///
-/// Source: Kung, Luccio and Preparata 1975, On finding the maxima of a set of vectors, section 3, <https://doi.org/10.1145/321906.321910>.
+/// Source: Kung, Luccio and Preparata 1975, On finding the maxima of a set of vectors, section 3,
+/// <https://doi.org/10.1145/321906.321910>.
 pub fn front(goals: &[Goal], values: &[&[f64]]) -> Vec<usize> {
-    let points = values.iter().enumerate();
-    let points = points.filter_map(|(i, values)| Some((ranks(goals, values)?, i)));
-    let mut points: Vec<(Ranks, usize)> = points.collect();
+    let mut points: Vec<(Ranks, usize)> = values
+        .iter()
+        .enumerate()
+        .filter_map(|(i, values)| Some((ranks(goals, values)?, i)))
+        .collect();
     points.sort_unstable();
     let mut scan = FrontScan::default();
     points.retain(|(ranks, _)| scan.add(*ranks));
@@ -38,11 +43,12 @@ fn ranks(goals: &[Goal], values: &[f64]) -> Option<Ranks> {
     (!has_nan).then(|| losses.map(|loss| Goal::Minimize.rank(loss)))
 }
 
-/// Decides which points are on the front. It gets them in ascending order, so that only earlier points can dominate a point.
+/// Decides which points are on the front. It gets them in ascending order, so that only earlier
+/// points can dominate a point.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FrontScan {
-    /// Maps a second rank to the smallest third rank of the earlier points whose second rank is not larger. There are only entries at which
-    /// the third rank decreases.
+    /// Maps a second rank to the smallest third rank of the earlier points whose second rank is not
+    /// larger. There are only entries at which the third rank decreases.
     stairs: BTreeMap<u64, u64>,
     /// The last point, and whether it is on the front.
     last: Option<(Ranks, bool)>,
@@ -86,11 +92,13 @@ mod tests {
             .map(|point| point.iter().map(|value| -value).collect())
             .collect();
         let negated: Vec<&[f64]> = negated.iter().map(|point| &point[..]).collect();
-        let opposite = goals.iter().map(|goal| match goal {
-            Minimize => Maximize,
-            Maximize => Minimize,
-        });
-        let opposite: Vec<Goal> = opposite.collect();
+        let opposite: Vec<Goal> = goals
+            .iter()
+            .map(|goal| match goal {
+                Minimize => Maximize,
+                Maximize => Minimize,
+            })
+            .collect();
         assert_eq!(front(&opposite, &negated), expected, "{points:?} negated");
     }
 

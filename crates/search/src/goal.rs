@@ -30,8 +30,8 @@ impl Goal {
         }
     }
 
-    /// An integer that sorts like the loss, made from its bits: better values have smaller ranks. Every NaN becomes `u64::MAX`, so ranks
-    /// can be compared for equality in replicated state.
+    /// An integer that sorts like the loss, made from its bits: better values have smaller ranks.
+    /// Every NaN becomes `u64::MAX`, so ranks can be compared for equality in replicated state.
     pub(crate) fn rank(self, value: f64) -> u64 {
         if value.is_nan() {
             return u64::MAX;
@@ -44,7 +44,8 @@ impl Goal {
         }
     }
 
-    /// The inverse of [`Goal::rank`]. `u64::MAX` gives NaN, and the rank of zero gives the positive zero.
+    /// The inverse of [`Goal::rank`]. `u64::MAX` gives NaN, and the rank of zero gives the positive
+    /// zero.
     pub(crate) fn value(self, rank: u64) -> f64 {
         let loss = match rank >> 63 {
             _ if rank == u64::MAX => f64::NAN,
@@ -55,7 +56,8 @@ impl Goal {
     }
 }
 
-/// The rank of a value that does not meet a requirement: after all values that do, before NaN, and ordered by `violation`, which is above
+/// The rank of a value that does not meet a requirement: after all values that do, before NaN, and
+/// ordered by `violation`, which is above
 /// 0. Of the violation's mantissa, only the first 40 bits are compared.
 ///
 /// Source: Deb 2000, An efficient constraint handling method for genetic algorithms, section 3,

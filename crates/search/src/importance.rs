@@ -1,14 +1,17 @@
 //! Parameter importance: functional analysis of variance with a forest of regression trees.
 //!
-//! The forest is a function over the whole space that is constant in boxes. So its mean over all other parameters can be computed exactly,
-//! for one parameter and for a pair. The variance of that mean is what the parameter explains alone. What a pair explains beyond that is
-//! its interaction. Each of the two parameters gets half of it. All importances add up to 1.
+//! The forest is a function over the whole space that is constant in boxes. So its mean over all
+//! other parameters can be computed exactly, for one parameter and for a pair. The variance of that
+//! mean is what the parameter explains alone. What a pair explains beyond that is its interaction.
+//! Each of the two parameters gets half of it. All importances add up to 1.
 //!
-//! If a parameter is not active in a trial, each tree draws a random value for it. So it explains nothing in such trials.
+//! If a parameter is not active in a trial, each tree draws a random value for it. So it explains
+//! nothing in such trials.
 //!
-//! Sources: Hutter, Hoos and Leyton-Brown 2014, An efficient approach for assessing hyperparameter importance,
-//! <https://proceedings.mlr.press/v32/hutter14.html>, Algorithms 1 and 2; halves of interactions as in Owen 2014, Sobol' indices and
-//! Shapley value, <https://doi.org/10.1137/130936233>, which is exact if there are no interactions of three.
+//! Sources: Hutter, Hoos and Leyton-Brown 2014, An efficient approach for assessing hyperparameter
+//! importance, <https://proceedings.mlr.press/v32/hutter14.html>, Algorithms 1 and 2; halves of
+//! interactions as in Owen 2014, Sobol' indices and Shapley value,
+//! <https://doi.org/10.1137/130936233>, which is exact if there are no interactions of three.
 
 mod forest;
 mod representative;
@@ -21,11 +24,14 @@ use forest::{Dimension, Forest};
 
 /// With fewer trials the result would not be reliable.
 pub const IMPORTANCE_TRIALS_MIN: usize = 16;
-/// Maximum number of trials that are used. If there are more, they are taken at equal intervals in the given order.
+/// Maximum number of trials that are used. If there are more, they are taken at equal intervals in
+/// the given order.
 const TRIALS_MAX: usize = 2_000;
-/// Maximum number of parameters whose interactions are computed: those whose splits reduce the trees' error most.
+/// Maximum number of parameters whose interactions are computed: those whose splits reduce the
+/// trees' error most.
 const INTERACTING_MAX: usize = 16;
-/// Losses are capped at `median + CAP * (median - best)`, because it does not matter for a search how bad the bad trials are.
+/// Losses are capped at `median + CAP * (median - best)`, because it does not matter for a search
+/// how bad the bad trials are.
 const CAP: f64 = 5.0;
 
 /// The importance of a parameter.
@@ -69,9 +75,11 @@ pub enum ImportanceError {
     Unexplained { trials: usize },
 }
 
-/// The importance of each parameter for the values of completed trials. Trials without a finite value, or outside the space, are left out.
+/// The importance of each parameter for the values of completed trials. Trials without a finite
+/// value, or outside the space, are left out.
 ///
-/// The result depends only on the arguments and their order. It takes about a second for 2,000 trials with ten parameters.
+/// The result depends only on the arguments and their order. It takes about a second for 2,000
+/// trials with ten parameters.
 ///
 /// # Errors
 /// See [`ImportanceError`].
@@ -113,8 +121,8 @@ pub fn importance(
 
 /// Scales losses to [0, 1], after capping them (see [`CAP`]). `None` if all are the same.
 ///
-/// - `representative`: trials that represent the whole space. A search runs most trials near the best value, so the median of all would be
-///   too close to it.
+/// - `representative`: trials that represent the whole space. A search runs most trials near the
+///   best value, so the median of all would be too close to it.
 fn scaled(mut losses: Vec<f64>, representative: &[usize]) -> Option<Vec<f64>> {
     let largest = losses.iter().fold(0.0, |a, b| f64::max(a, b.abs()));
     if largest > 0.0 {
@@ -148,7 +156,8 @@ fn dimension(range: &Range) -> Dimension {
     }
 }
 
-/// For each parameter its position in [0, 1] or the index of its category. `None` if it is not active.
+/// For each parameter its position in [0, 1] or the index of its category. `None` if it is not
+/// active.
 fn row(space: &Space, point: &Assignment) -> Vec<Option<f64>> {
     let coordinate = |parameter: &Parameter| {
         let value = point.get(&parameter.name)?;
@@ -169,21 +178,25 @@ fn importances(space: &Space, forest: &Forest) -> Option<Importances> {
     candidates.truncate(INTERACTING_MAX);
     candidates.sort_unstable();
     let mut interactions = Vec::new();
+
     for (at, &i) in candidates.iter().enumerate() {
         for &j in &candidates[at + 1..] {
             let interaction = variance::of_two(forest, i, j) - alone[i] - alone[j];
             interactions.push((i, j, interaction.max(0.0)));
         }
     }
+
     let total = alone.iter().sum::<f64>() + interactions.iter().map(|(.., v)| v).sum::<f64>();
     if total <= 1e-12 {
         return None;
     }
+
     let mut variances = alone;
     for (i, j, interaction) in &interactions {
         variances[*i] += interaction / 2.0;
         variances[*j] += interaction / 2.0;
     }
+
     let name = |i: usize| space.parameters()[i].name.clone();
     let mut parameters: Vec<Importance> = variances
         .iter()
@@ -193,7 +206,8 @@ fn importances(space: &Space, forest: &Forest) -> Option<Importances> {
             importance: variance / total,
         })
         .collect();
-    parameters.sort_by(|a, b| b.importance.total_cmp(&a.importance)); // stable: ties in the space's order
+    // stable: ties in the space's order.
+    parameters.sort_by(|a, b| b.importance.total_cmp(&a.importance));
     let mut pairs: Vec<PairImportance> = interactions
         .iter()
         .filter(|(.., interaction)| *interaction > 0.0)

@@ -1,14 +1,17 @@
-//! Samplers, which choose the parameters of the next trials, and schedulers, which stop trials early.
+//! Samplers, which choose the parameters of the next trials, and schedulers, which stop trials
+//! early.
 //!
-//! Everything here is synchronous and depends only on its arguments: random numbers come from a seed, and history is a list of [`Event`]s.
-//! The same events give the same answer on every machine. So this crate uses no clock, file, thread or `HashMap`, depends on no other crate
-//! of bonfire, and calls `libm` instead of the C library.
+//! Everything here is synchronous and depends only on its arguments: random numbers come from a
+//! seed, and history is a list of [`Event`]s. The same events give the same answer on every
+//! machine. So this crate uses no clock, file, thread or `HashMap`, depends on no other crate of
+//! bonfire, and calls `libm` instead of the C library.
 //!
 //! - A [`Space`] defines which points may be tried. A [`Sampler`] selects points from it.
-//! - A [`Scheduler`] sees the values of running trials and decides which continue, pause, stop or are promoted.
+//! - A [`Scheduler`] sees the values of running trials and decides which continue, pause, stop or
+//!   are promoted.
 //!
-//! To add a sampler, add a variant of [`SamplerKind`], a file in `sampler/`, and an arm to each `match` on the variants. Schedulers are
-//! added in the same way, with [`SchedulerKind`].
+//! To add a sampler, add a variant of [`SamplerKind`], a file in `sampler/`, and an arm to each
+//! `match` on the variants. Schedulers are added in the same way, with [`SchedulerKind`].
 
 mod curves;
 mod event;

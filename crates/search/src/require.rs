@@ -1,12 +1,16 @@
-//! Requirements of a search: expressions over parameters and metrics, one per entry of `search.require`.
+//! Requirements of a search: expressions over parameters and metrics, one per entry of
+//! `search.require`.
 //!
-//! Examples are `a >= b`, `metrics.latency_ms <= 20` and `optimizer.kind == 'sgd' or optimizer.lr < 0.1`. An expression consists of
-//! numbers, texts in quotes, `true` and `false`, names of parameters, `metrics.` with the name of a metric, `+ - * / %`, comparisons,
-//! `and`, `or`, `not` and parentheses. A parameter whose name contains other characters than letters, digits, `_`, `.` and an index such as
-//! `[0]` must be in backquotes. All calculations use floats.
+//! Examples are `a >= b`, `metrics.latency_ms <= 20` and
+//! `optimizer.kind == 'sgd' or optimizer.lr < 0.1`. An expression consists of numbers, texts in
+//! quotes, `true` and `false`, names of parameters, `metrics.` with the name of a metric,
+//! `+ - * / %`, comparisons, `and`, `or`, `not` and parentheses. A parameter whose name contains
+//! other characters than letters, digits, `_`, `.` and an index such as `[0]` must be in
+//! backquotes. All calculations use floats.
 //!
-//! A comparison with an inactive parameter or an unreported metric is unknown, neither true nor false (Kleene's strong logic). A
-//! requirement refuses a trial only if it would be false for every result of the unknown comparisons.
+//! A comparison with an inactive parameter or an unreported metric is unknown, neither true nor
+//! false (Kleene's strong logic). A requirement refuses a trial only if it would be false for every
+//! result of the unknown comparisons.
 
 mod check;
 mod eval;
@@ -70,7 +74,8 @@ impl Requirement {
         &self.text
     }
 
-    /// The metrics in the expression, each with the position of its first use, in characters from 1.
+    /// The metrics in the expression, each with the position of its first use, in characters
+    /// from 1.
     pub fn metrics(&self) -> BTreeMap<&str, usize> {
         let mut found = BTreeMap::new();
         self.root.visit(&mut |node| {
@@ -106,8 +111,8 @@ impl Requirements {
         self.0.is_empty()
     }
 
-    /// Whether a trial with these parameters may be tried: they alone make no requirement false. Comparisons with missing parameters are
-    /// unknown.
+    /// Whether a trial with these parameters may be tried: they alone make no requirement false.
+    /// Comparisons with missing parameters are unknown.
     pub fn allow(&self, parameters: &Assignment) -> bool {
         self.first_violated(parameters).is_none()
     }
@@ -136,8 +141,8 @@ impl Requirements {
             .collect()
     }
 
-    /// Whether a trial meets the requirements that contain metrics. Violations are added up, as in Deb et al. 2002 (NSGA-II, section VI),
-    /// <https://doi.org/10.1109/4235.996017>.
+    /// Whether a trial meets the requirements that contain metrics. Violations are added up, as in
+    /// Deb et al. 2002 (NSGA-II, section VI), <https://doi.org/10.1109/4235.996017>.
     pub fn feasibility(
         &self,
         parameters: &Assignment,

@@ -1,7 +1,8 @@
 //! Samplers choose the parameters of the next trial.
 //!
-//! The state of a sampler depends only on the observed events: `observe` adds one, and `suggest` changes nothing. A suggestion depends only
-//! on (seed, events, number), so asking again gives the same one.
+//! The state of a sampler depends only on the observed events: `observe` adds one, and `suggest`
+//! changes nothing. A suggestion depends only on (seed, events, number), so asking again gives the
+//! same one.
 
 mod allowed;
 mod auto;
@@ -56,7 +57,8 @@ use point_hash::PointHash;
 use prior::Prior;
 use tried::TriedPoints;
 
-/// The search algorithm. `Auto` starts with Sobol points and combines a Gaussian process with TPE, see docs/contributing/decisions/0022.
+/// The search algorithm. `Auto` starts with Sobol points and combines a Gaussian process with TPE,
+/// see docs/contributing/decisions/0022.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SamplerKind {
     Auto,
@@ -77,10 +79,12 @@ pub struct Sampler {
     space: Space,
     goal: Goal,
     seed: u64,
-    /// The indices of the points that were tried or that requirements refuse, if the points have an index.
+    /// The indices of the points that were tried or that requirements refuse, if the points have an
+    /// index.
     tried: TriedPoints,
     allowed: Allowed,
-    /// Hashes of the tried points if not all points have an index. Only for samplers that use results.
+    /// Hashes of the tried points if not all points have an index. Only for samplers that use
+    /// results.
     hashes: BTreeSet<PointHash>,
     /// The points to try first, and how many of them have been tried.
     start: Vec<Assignment>,
@@ -135,6 +139,7 @@ impl Sampler {
             }
             _ => {}
         }
+
         Ok(Sampler {
             kind,
             axes: Arc::new(Axes::of(&space)),
@@ -158,19 +163,23 @@ impl Sampler {
         })
     }
 
-    /// Adapts the search to a scheduler that stops trials at rungs: models then compare trials on one rung, the highest that enough trials
-    /// have reached. With BOHB a third of the suggestions is random, and `Auto` becomes `Tpe`. With population based training `Auto`
-    /// becomes `Sobol`, or `Random` if there are too many parameters, because the population only has to cover the space. With the
-    /// scheduler `Auto`, TPE and the Gaussian process learn from forecasts of the final values of all trials instead.
+    /// Adapts the search to a scheduler that stops trials at rungs: models then compare trials on
+    /// one rung, the highest that enough trials have reached. With BOHB a third of the suggestions
+    /// is random, and `Auto` becomes `Tpe`. With population based training `Auto` becomes `Sobol`,
+    /// or `Random` if there are too many parameters, because the population only has to cover the
+    /// space. With the scheduler `Auto`, TPE and the Gaussian process learn from forecasts of the
+    /// final values of all trials instead.
     ///
     /// Must be called before any event is observed.
     ///
     /// # Errors
-    /// [`SamplerError::NotForBohb`] with BOHB, [`SamplerError::NotForPbt`] with population based training.
+    /// [`SamplerError::NotForBohb`] with BOHB, [`SamplerError::NotForPbt`] with population based
+    /// training.
     pub fn with_scheduler(self, scheduler: &Scheduler) -> Result<Sampler, SamplerError> {
         if matches!(scheduler.kind(), SchedulerKind::Pbt { .. }) {
             return self.with_population();
         }
+
         let has_model = matches!(
             self.kind,
             SamplerKind::Auto | SamplerKind::Tpe | SamplerKind::Gp
@@ -183,6 +192,7 @@ impl Sampler {
                 ..self
             });
         }
+
         let history = History::with_rungs(&scheduler.rungs());
         if !matches!(scheduler.kind(), SchedulerKind::Bohb { .. }) {
             let evolution = match self.kind {
@@ -195,6 +205,7 @@ impl Sampler {
                 ..self
             });
         }
+
         match self.kind {
             SamplerKind::Auto | SamplerKind::Tpe => Ok(Sampler {
                 kind: SamplerKind::Tpe,
@@ -223,14 +234,16 @@ impl Sampler {
         })
     }
 
-    /// Adapts the search to several objectives: it searches for the Pareto front. `goals[0]` must be the goal with which the sampler was
-    /// created. The result of a trial is its evaluation with the best first objective, or the earlier one if there is a tie. With one goal
-    /// nothing changes.
+    /// Adapts the search to several objectives: it searches for the Pareto front. `goals[0]` must
+    /// be the goal with which the sampler was created. The result of a trial is its evaluation with
+    /// the best first objective, or the earlier one if there is a tie. With one goal nothing
+    /// changes.
     ///
     /// Must be called before any event is observed.
     ///
     /// # Errors
-    /// [`SamplerError::NeedsSeveralObjectives`], [`SamplerError::SingleObjectiveOnly`] and [`SamplerError::TooManyObjectives`].
+    /// [`SamplerError::NeedsSeveralObjectives`], [`SamplerError::SingleObjectiveOnly`] and
+    /// [`SamplerError::TooManyObjectives`].
     pub fn with_objectives(self, goals: &[Goal]) -> Result<Sampler, SamplerError> {
         let objectives = goals.len();
         let max = OBJECTIVES_MAX;
@@ -253,11 +266,12 @@ impl Sampler {
 
     /// Adds requirements to the search. Must be called before any event is observed.
     ///
-    /// If the space has at most 2^18 points, all are checked here, so that the allowed ones can be counted.
+    /// If the space has at most 2^18 points, all are checked here, so that the allowed ones can be
+    /// counted.
     ///
     /// # Errors
-    /// [`SamplerError::NoAllowedPoint`] and [`SamplerError::NoAllowedPointFound`] if no allowed point was found, and
-    /// [`SamplerError::ConstrainedGridTooLarge`].
+    /// [`SamplerError::NoAllowedPoint`] and [`SamplerError::NoAllowedPointFound`] if no allowed
+    /// point was found, and [`SamplerError::ConstrainedGridTooLarge`].
     pub fn requiring(mut self, require: Requirements) -> Result<Sampler, SamplerError> {
         let kind = self.kind;
         let seed = self.seed;
@@ -265,22 +279,23 @@ impl Sampler {
         Ok(self)
     }
 
-    /// Adds points to try first, in this order. Each must be an allowed point of the space; [`complete_start`] returns such points. Must be
-    /// called before any event is observed.
+    /// Adds points to try first, in this order. Each must be an allowed point of the space;
+    /// [`complete_start`] returns such points. Must be called before any event is observed.
     pub fn starting(mut self, start: Vec<Assignment>) -> Sampler {
         self.start = start;
         self
     }
 
-    /// Adds results of other searches. TPE uses them for its first suggestions instead of evenly spread points, and takes them into account
-    /// while the search itself has few results. Samplers that do not use results ignore them. Must be called before any event is observed.
+    /// Adds results of other searches. TPE uses them for its first suggestions instead of evenly
+    /// spread points, and takes them into account while the search itself has few results. Samplers
+    /// that do not use results ignore them. Must be called before any event is observed.
     pub fn learning_from(mut self, searches: &[Vec<PriorTrial>]) -> Sampler {
         self.prior = Prior::new(&self.space, &self.axes, searches);
         self
     }
 
-    /// Updates the state with an event: with a new trial and, for samplers that use results, with results. Events of trials that were never
-    /// created are ignored.
+    /// Updates the state with an event: with a new trial and, for samplers that use results, with
+    /// results. Events of trials that were never created are ignored.
     pub fn observe(&mut self, event: &Event) {
         if let Event::Created { parameters, .. } = event {
             if let Some(index) = self.space.index_of(parameters) {
@@ -307,6 +322,7 @@ impl Sampler {
         {
             curves.observe(event);
         }
+
         let goal = self.goal;
         let uses_cmaes = self.uses_cmaes();
         let (number, has_value) = match event {
@@ -338,6 +354,7 @@ impl Sampler {
                 return;
             }
         };
+
         if uses_cmaes {
             self.evolution.report(number, has_value);
         }
@@ -400,31 +417,34 @@ impl Sampler {
         point.is_some_and(|point| start::is_same(point, parameters))
     }
 
-    /// The point for the trial `number`. The `Created` events of all smaller numbers must have been observed.
+    /// The point for the trial `number`. The `Created` events of all smaller numbers must have been
+    /// observed.
     ///
     /// - Start points come first, one after the other.
     /// - Grid: the first untried point in the order of the space.
     /// - Random and Sobol: a position in the unit cube that depends on (seed, number).
     /// - TPE, the Gaussian process, CMA-ES, NSGA-II and auto: depends on (seed, number, events).
     ///
-    /// If the point was tried before, another one is used. A point is repeated only if no new one is found, or if a continuous parameter is
-    /// active and the sampler does not use results. If requirements refuse the point, others are drawn. The search ends with `Exhausted` if
-    /// a finite space has no more points, or if none of 10,000 random points is allowed.
+    /// If the point was tried before, another one is used. A point is repeated only if no new one
+    /// is found, or if a continuous parameter is active and the sampler does not use results. If
+    /// requirements refuse the point, others are drawn. The search ends with `Exhausted` if a
+    /// finite space has no more points, or if none of 10,000 random points is allowed.
     ///
-    /// Trials are created in the order of their numbers, and the order of results between two creations does not matter. So nothing here
-    /// depends on the number of workers.
+    /// Trials are created in the order of their numbers, and the order of results between two
+    /// creations does not matter. So nothing here depends on the number of workers.
     pub fn suggest(&self, number: u32) -> Suggestion {
         Batch::new(self, &self.results()).suggest(number)
     }
 
-    /// Same as [`Sampler::suggest`] for `count` numbers from `first` on, as if each trial was created before the next suggestion. Fewer are
-    /// returned only if the last one is `Exhausted` or if numbers run out.
+    /// Same as [`Sampler::suggest`] for `count` numbers from `first` on, as if each trial was
+    /// created before the next suggestion. Fewer are returned only if the last one is `Exhausted`
+    /// or if numbers run out.
     pub fn suggest_many(&self, first: u32, count: u32) -> Vec<Suggestion> {
         batch::suggest(self, first, count)
     }
 
-    /// Same as [`Sampler::suggest_many`], with the origin of each suggestion and the prediction of a Gaussian process. If there are fewer
-    /// than requested, also returns the reason.
+    /// Same as [`Sampler::suggest_many`], with the origin of each suggestion and the prediction of
+    /// a Gaussian process. If there are fewer than requested, also returns the reason.
     ///
     /// - `model`: a sampler that uses results, with the same space and events.
     pub fn explain(
@@ -436,7 +456,8 @@ impl Sampler {
         batch::explain(self, model, first, count)
     }
 
-    /// Whether suggestions depend on reported values. If not, they can be made before results arrive.
+    /// Whether suggestions depend on reported values. If not, they can be made before results
+    /// arrive.
     pub fn uses_results(&self) -> bool {
         match self.kind {
             SamplerKind::Grid | SamplerKind::Random | SamplerKind::Sobol => false,
@@ -464,7 +485,8 @@ impl Sampler {
         grid.requiring(self.allowed.require.clone()).ok()
     }
 
-    /// The number of allowed points in a finite space. If the space is too large to check all points, the number of all points.
+    /// The number of allowed points in a finite space. If the space is too large to check all
+    /// points, the number of all points.
     pub fn points(&self) -> Option<u128> {
         let size = self.space.size()?;
         Some(size - self.allowed.refused())

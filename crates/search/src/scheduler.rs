@@ -1,7 +1,8 @@
 //! Schedulers decide how long each trial trains.
 //!
-//! The state of a scheduler is replicated and follows from events: the same events give the same bytes and the same decisions on all nodes.
-//! NaN is stored as `None` or as the worst rank, because NaN never equals itself, so that equal states would differ.
+//! The state of a scheduler is replicated and follows from events: the same events give the same
+//! bytes and the same decisions on all nodes. NaN is stored as `None` or as the worst rank, because
+//! NaN never equals itself, so that equal states would differ.
 
 mod asha;
 mod auto;
@@ -63,8 +64,8 @@ pub struct Promotion {
     pub target: u64,
 }
 
-/// The replacement of a member of a population by a fork of a better one: a new trial that continues from the checkpoint of `parent` after
-/// `at` units.
+/// The replacement of a member of a population by a fork of a better one: a new trial that
+/// continues from the checkpoint of `parent` after `at` units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exploit {
     /// The trial to be replaced, which is waiting or has failed.
@@ -152,6 +153,7 @@ impl Scheduler {
                 State::AutoStopping(AutoStopping::new(goal, min, max))
             }
         };
+
         Ok(Scheduler {
             kind,
             goal,
@@ -160,7 +162,8 @@ impl Scheduler {
         })
     }
 
-    /// The first target of a new trial, in units of training. With Hyperband it depends on the bracket, and so on the number.
+    /// The first target of a new trial, in units of training. With Hyperband it depends on the
+    /// bracket, and so on the number.
     pub fn first_target(&self, number: u32) -> u64 {
         match &self.state {
             State::Pbt(pbt) => pbt.interval_end(0),
@@ -170,15 +173,17 @@ impl Scheduler {
         }
     }
 
-    /// The rungs at which trials are compared and paused, ascending. For Hyperband, those of all brackets. The last one is `max`. Empty for
-    /// schedulers without rungs; a population compares its members after any amount of training.
+    /// The rungs at which trials are compared and paused, ascending. For Hyperband, those of all
+    /// brackets. The last one is `max`. Empty for schedulers without rungs; a population compares
+    /// its members after any amount of training.
     pub fn rungs(&self) -> Vec<u64> {
         // The first bracket has the rungs of all brackets.
         let first = self.brackets().0.first();
         first.map_or(Vec::new(), |asha| asha.targets().to_vec())
     }
 
-    /// Like [`Scheduler::rungs`], but also for a scheduler that stops trials at rungs instead of pausing them.
+    /// Like [`Scheduler::rungs`], but also for a scheduler that stops trials at rungs instead of
+    /// pausing them.
     pub fn all_rungs(&self) -> Vec<u64> {
         match &self.state {
             State::Stopping(_) => self.plan(0).iter().map(|rung| rung.target).collect(),
@@ -187,14 +192,17 @@ impl Scheduler {
         }
     }
 
-    /// Updates the state with an event, and returns what its trial does next (`Continue` for events without a value).
+    /// Updates the state with an event, and returns what its trial does next (`Continue` for events
+    /// without a value).
     ///
-    /// A value that is not newer than the trial's last one is a repetition: it changes nothing and gets the same answer as before, unless
-    /// the trial has been promoted since and continues to its new target. Values after the end of a trial, or for a target at which the
-    /// trial already waits, change nothing either.
+    /// A value that is not newer than the trial's last one is a repetition: it changes nothing and
+    /// gets the same answer as before, unless the trial has been promoted since and continues to
+    /// its new target. Values after the end of a trial, or for a target at which the trial already
+    /// waits, change nothing either.
     ///
-    /// On a rung, trials that do not meet a requirement come after all others, ordered by their violation. Schedulers without rungs treat
-    /// such a value as NaN. With several objectives, all schedulers use the first.
+    /// On a rung, trials that do not meet a requirement come after all others, ordered by their
+    /// violation. Schedulers without rungs treat such a value as NaN. With several objectives, all
+    /// schedulers use the first.
     pub fn observe(&mut self, event: &Event) -> Verdict {
         let replacement = match (event, &self.state) {
             (
@@ -228,21 +236,24 @@ impl Scheduler {
         }
     }
 
-    /// Must be called when the sweep has created its last trial. `Auto` then no longer waits for more trials to compare with, so that at
-    /// least one trains to the end. Other schedulers do not change.
+    /// Must be called when the sweep has created its last trial. `Auto` then no longer waits for
+    /// more trials to compare with, so that at least one trains to the end. Other schedulers do not
+    /// change.
     pub fn expect_no_more_trials(&mut self) {
         if let State::Auto(auto) = &mut self.state {
             auto.expect_no_more_trials();
         }
     }
 
-    /// The paused trial to promote next: from the highest rung first, then the best, then the one with the lowest number. Candidates are
-    /// the best floor(n / eta) of the n trials on a rung, except for those that were already promoted, have ended, or have the value NaN.
+    /// The paused trial to promote next: from the highest rung first, then the best, then the one
+    /// with the lowest number. Candidates are the best floor(n / eta) of the n trials on a rung,
+    /// except for those that were already promoted, have ended, or have the value NaN.
     ///
-    /// Source: Li et al. 2020, A system for massively parallel hyperparameter tuning, Algorithm 2 (`get_job`),
-    /// <https://arxiv.org/abs/1810.05934>.
+    /// Source: Li et al. 2020, A system for massively parallel hyperparameter tuning, Algorithm 2
+    /// (`get_job`), <https://arxiv.org/abs/1810.05934>.
     ///
-    /// `Auto` chooses its candidates by forecasts. `None` for a population, which uses [`Scheduler::slot_action`].
+    /// `Auto` chooses its candidates by forecasts. `None` for a population, which uses
+    /// [`Scheduler::slot_action`].
     pub fn promotable(&self) -> Option<Promotion> {
         if let State::Auto(auto) = &self.state {
             return auto.candidates().next();
@@ -258,7 +269,8 @@ impl Scheduler {
         })
     }
 
-    /// Promotes a trial and returns its new target. If it cannot be promoted, returns `None` and changes nothing.
+    /// Promotes a trial and returns its new target. If it cannot be promoted, returns `None` and
+    /// changes nothing.
     pub fn promote(&mut self, number: u32) -> Option<u64> {
         match &mut self.state {
             State::Pbt(pbt) => return pbt.promote(number),
@@ -269,17 +281,19 @@ impl Scheduler {
         self.bracket_mut(number)?.promote(open, number)
     }
 
-    /// Paused trials that an idle slot may continue speculatively, before their promotion is certain. Those with the highest new target
-    /// come first, then the best. No other trial can be promoted before them unless a new one starts, or PASHA opens a rung. Only
-    /// schedulers with rungs return any, except for `Auto`, whose ranking changes with each result.
+    /// Paused trials that an idle slot may continue speculatively, before their promotion is
+    /// certain. Those with the highest new target come first, then the best. No other trial can be
+    /// promoted before them unless a new one starts, or PASHA opens a rung. Only schedulers with
+    /// rungs return any, except for `Auto`, whose ranking changes with each result.
     ///
-    /// - `coming`: trials that are still training. It is assumed that they reach their next rungs with worse values.
+    /// - `coming`: trials that are still training. It is assumed that they reach their next rungs
+    ///   with worse values.
     pub fn likely_promotions(&self, coming: &[u32]) -> Vec<Promotion> {
         let (brackets, open) = self.brackets();
-        let found = brackets
+        let mut found: Vec<Promotion> = brackets
             .iter()
-            .flat_map(|asha| asha.likely_promotions(open, coming));
-        let mut found: Vec<Promotion> = found.collect();
+            .flat_map(|asha| asha.likely_promotions(open, coming))
+            .collect();
         found.sort_by_key(|promotion| Reverse(promotion.target)); // stable
         found
     }
@@ -300,7 +314,8 @@ impl Scheduler {
             .is_some_and(|asha| asha.is_waiting(number))
     }
 
-    /// For tests of whole searches: trials that are among the best of a rung of ASHA, Hyperband or `Auto`, but were never promoted.
+    /// For tests of whole searches: trials that are among the best of a rung of ASHA, Hyperband or
+    /// `Auto`, but were never promoted.
     pub fn unpromoted(&self) -> Vec<u32> {
         match &self.state {
             State::Pasha(_) => Vec::new(),
@@ -312,13 +327,16 @@ impl Scheduler {
         }
     }
 
-    /// What the next free slot does for an existing trial. With rungs this is the promotion of [`Scheduler::promotable`]. In a population,
-    /// the member with the least training continues, or a fork replaces a member.
+    /// What the next free slot does for an existing trial. With rungs this is the promotion of
+    /// [`Scheduler::promotable`]. In a population, the member with the least training continues, or
+    /// a fork replaces a member.
     ///
-    /// The result depends only on observed events and on the arguments. `seed` and `next`, the number that a new trial would get, select at
-    /// random which of the best members is copied. If `may_fork` is false, no trial may be added.
+    /// The result depends only on observed events and on the arguments. `seed` and `next`, the
+    /// number that a new trial would get, select at random which of the best members is copied. If
+    /// `may_fork` is false, no trial may be added.
     ///
-    /// Source: Jaderberg et al. 2017, Algorithm 1 (exploit by truncation selection, section 4.1.1), <https://arxiv.org/abs/1711.09846>.
+    /// Source: Jaderberg et al. 2017, Algorithm 1 (exploit by truncation selection, section 4.1.1),
+    /// <https://arxiv.org/abs/1711.09846>.
     pub fn slot_action(&self, seed: u64, next: u32, may_fork: bool) -> Option<SlotAction> {
         match &self.state {
             State::Pbt(pbt) => pbt.slot_action(seed, next, may_fork),
@@ -326,8 +344,8 @@ impl Scheduler {
         }
     }
 
-    /// Must be called when a trial has saved a checkpoint at a target that is not its last one. In a population, its value there is
-    /// compared with those of other members from now on.
+    /// Must be called when a trial has saved a checkpoint at a target that is not its last one. In
+    /// a population, its value there is compared with those of other members from now on.
     pub fn checkpoint_saved(&mut self, number: u32) {
         if let State::Pbt(pbt) = &mut self.state {
             pbt.checkpoint_saved(number);
@@ -342,8 +360,9 @@ impl Scheduler {
         }
     }
 
-    /// Replaces the member `number` by trial `next`, which starts from a checkpoint after `at` units. Returns the target of `next`. If
-    /// [`Scheduler::can_be_replaced`] is false, returns `None` and changes nothing.
+    /// Replaces the member `number` by trial `next`, which starts from a checkpoint after `at`
+    /// units. Returns the target of `next`. If [`Scheduler::can_be_replaced`] is false, returns
+    /// `None` and changes nothing.
     pub fn replace(&mut self, number: u32, next: u32, at: u64) -> Option<u64> {
         match &mut self.state {
             State::Pbt(pbt) => pbt.replace(number, next, at),
@@ -359,8 +378,8 @@ impl Scheduler {
         }
     }
 
-    /// The current target of a trial that has not ended. With [`SchedulerKind::None`] no trials are tracked, and the answer is always the
-    /// budget.
+    /// The current target of a trial that has not ended. With [`SchedulerKind::None`] no trials are
+    /// tracked, and the answer is always the budget.
     pub fn target(&self, number: u32) -> Option<u64> {
         match &self.state {
             State::None => Some(self.budget),
@@ -376,9 +395,10 @@ impl Scheduler {
         }
     }
 
-    /// The expected number of trials on each rung, for this number of configurations. ASHA may promote a few more, because it decides
-    /// before all values are known. For PASHA, these are upper limits. All trials of a population train to the end. Savings of the median,
-    /// Wilcoxon and plateau rules cannot be predicted.
+    /// The expected number of trials on each rung, for this number of configurations. ASHA may
+    /// promote a few more, because it decides before all values are known. For PASHA, these are
+    /// upper limits. All trials of a population train to the end. Savings of the median, Wilcoxon
+    /// and plateau rules cannot be predicted.
     pub fn plan(&self, trials: u32) -> Vec<RungPlan> {
         let target = self.budget;
         match &self.state {
@@ -392,8 +412,9 @@ impl Scheduler {
         }
     }
 
-    /// The brackets of successive halving, and how many of their lowest rungs promote trials. ASHA and PASHA have one bracket, Hyperband
-    /// has several, and other schedulers have none. `Auto` has one, but chooses the promotions itself.
+    /// The brackets of successive halving, and how many of their lowest rungs promote trials. ASHA
+    /// and PASHA have one bracket, Hyperband has several, and other schedulers have none. `Auto`
+    /// has one, but chooses the promotions itself.
     fn brackets(&self) -> (&[Asha], usize) {
         match &self.state {
             State::Asha(asha) => (slice::from_ref(asha), usize::MAX),

@@ -18,13 +18,14 @@ use points::Points;
 
 /// Maximum number of parameters of a space.
 pub const PARAMETERS_MAX: usize = 1024;
-/// Maximum number of values of a choice with distances. Each pair of values has a distance, so there are quadratically many distances.
+/// Maximum number of values of a choice with distances. Each pair of values has a distance, so
+/// there are quadratically many distances.
 pub const DISTANCE_VALUES_MAX: usize = 64;
 /// Maximum number of values of a choice or of a condition.
 pub const VALUES_MAX: usize = 4096;
 
-/// An entry of `when:`. It is true if the named parameter, which is called the parent, is active and has one of these values. Numbers are
-/// compared by value, so 1 equals 1.0.
+/// An entry of `when:`. It is true if the named parameter, which is called the parent, is active
+/// and has one of these values. Numbers are compared by value, so 1 equals 1.0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Condition {
     pub parameter: String,
@@ -46,20 +47,23 @@ pub struct Parameter {
     pub when: Vec<Condition>,
 }
 
-/// A validated set of parameters. Only the parameters are saved; the rest is computed again when loaded.
+/// A validated set of parameters. Only the parameters are saved; the rest is computed again when
+/// loaded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Parameter>", into = "Vec<Parameter>")]
 pub struct Space {
     parameters: Vec<Parameter>,
-    /// Gives an index to each point without an active continuous parameter. `None` if the conditions are too complex to count these points.
+    /// Gives an index to each point without an active continuous parameter. `None` if the
+    /// conditions are too complex to count these points.
     points: Option<Points>,
     /// Whether no parameter is continuous, so that every point has an index.
     finite: bool,
 }
 
 impl Space {
-    /// Checks the parameters and sorts them: parents first, otherwise by name. A space without parameters is valid and has one point, the
-    /// empty assignment. A range with `min == max` is valid too.
+    /// Checks the parameters and sorts them: parents first, otherwise by name. A space without
+    /// parameters is valid and has one point, the empty assignment. A range with `min == max` is
+    /// valid too.
     ///
     /// # Errors
     /// All problems in the order of `parameters`. Cycles of conditions come last.
@@ -87,7 +91,8 @@ impl Space {
         &self.parameters
     }
 
-    /// Whether all conditions of `p` are true in `a`. An inactive parent is absent from `a`, so conditions on it are false.
+    /// Whether all conditions of `p` are true in `a`. An inactive parent is absent from `a`, so
+    /// conditions on it are false.
     pub fn active(&self, a: &Assignment, p: &Parameter) -> bool {
         p.when.iter().all(|condition| {
             let value = a.get(&condition.parameter);
@@ -95,8 +100,8 @@ impl Space {
         })
     }
 
-    /// Whether `a` has exactly the active parameters, each with a value in its range. Numbers are compared by value: a real range accepts
-    /// the integer 1, and an integer range accepts 1.0.
+    /// Whether `a` has exactly the active parameters, each with a value in its range. Numbers are
+    /// compared by value: a real range accepts the integer 1, and an integer range accepts 1.0.
     pub fn contains(&self, a: &Assignment) -> bool {
         let mut present = 0;
         for parameter in &self.parameters {
@@ -109,14 +114,15 @@ impl Space {
         present == a.len()
     }
 
-    /// The exact number of different assignments, taking conditions into account. `None` if any parameter is continuous, active or not.
-    /// `u128::MAX` means that many or more.
+    /// The exact number of different assignments, taking conditions into account. `None` if any
+    /// parameter is continuous, active or not. `u128::MAX` means that many or more.
     pub fn size(&self) -> Option<u128> {
         self.indexed_points().filter(|_| self.finite)
     }
 
-    /// The number of points that have an index: those without an active continuous parameter, which are all points of a finite space.
-    /// `None` if the conditions are too complex to count them. `u128::MAX` means that many or more; then no point has an index.
+    /// The number of points that have an index: those without an active continuous parameter, which
+    /// are all points of a finite space. `None` if the conditions are too complex to count them.
+    /// `u128::MAX` means that many or more; then no point has an index.
     pub(crate) fn indexed_points(&self) -> Option<u128> {
         self.points.as_ref().map(Points::size)
     }
@@ -126,8 +132,8 @@ impl Space {
         self.size().is_some_and(|size| size < u128::MAX)
     }
 
-    /// The index of a point, below [`Space::indexed_points`]. `None` if `a` is not in the space or has no index (a continuous parameter is
-    /// active, or there are too many points).
+    /// The index of a point, below [`Space::indexed_points`]. `None` if `a` is not in the space or
+    /// has no index (a continuous parameter is active, or there are too many points).
     pub(crate) fn index_of(&self, a: &Assignment) -> Option<u128> {
         let points = self.points.as_ref()?;
         // Even if there are no points, parts of the space may be too large to count.
@@ -137,8 +143,9 @@ impl Space {
         points.index_of(&self.parameters, a)
     }
 
-    /// The point with an index. The order is that of nested loops in which the last parameter changes fastest, but parameters connected by
-    /// conditions are kept together. `None` beyond the last point, or if points have no index.
+    /// The point with an index. The order is that of nested loops in which the last parameter
+    /// changes fastest, but parameters connected by conditions are kept together. `None` beyond the
+    /// last point, or if points have no index.
     pub(crate) fn point(&self, index: u128) -> Option<Assignment> {
         let points = self.points.as_ref()?;
         if points.size() == u128::MAX || index >= points.size() {
@@ -147,8 +154,9 @@ impl Space {
         Some(points.point(&self.parameters, index))
     }
 
-    /// The point at a position in the unit cube. `fraction(i)` is the coordinate of parameter i as a multiple of 2^-64. It is called once
-    /// for each parameter in order, active or not. Active parameters that are in `given` get their value from there instead.
+    /// The point at a position in the unit cube. `fraction(i)` is the coordinate of parameter i as
+    /// a multiple of 2^-64. It is called once for each parameter in order, active or not. Active
+    /// parameters that are in `given` get their value from there instead.
     pub(crate) fn point_at(
         &self,
         given: &Assignment,

@@ -6,7 +6,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The value of a parameter. `==` compares kind and value. [`Value::total_cmp`] compares numbers by value.
+/// The value of a parameter. `==` compares kind and value. [`Value::total_cmp`] compares numbers by
+/// value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     Bool(bool),
@@ -23,8 +24,9 @@ pub enum Value {
 pub type Assignment = BTreeMap<String, Value>;
 
 impl Value {
-    /// A total order: booleans, numbers, texts, null, lists. Numbers are compared exactly by value, whatever their kind (1 equals 1.0, and
-    /// both zeros are equal). NaN comes after all other numbers. Lists are compared like words: the first different entry decides.
+    /// A total order: booleans, numbers, texts, null, lists. Numbers are compared exactly by value,
+    /// whatever their kind (1 equals 1.0, and both zeros are equal). NaN comes after all other
+    /// numbers. Lists are compared like words: the first different entry decides.
     pub fn total_cmp(&self, other: &Value) -> Ordering {
         match (self, other) {
             (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
@@ -87,8 +89,8 @@ impl Value {
     }
 }
 
-/// Writes numbers in the shortest form that gives the same bits when read (reals keep a point or an exponent), texts without quotes, and
-/// lists as `[64, 32]`.
+/// Writes numbers in the shortest form that gives the same bits when read (reals keep a point or an
+/// exponent), texts without quotes, and lists as `[64, 32]`.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -7,15 +7,16 @@ use crate::{Goal, OBJECTIVES_MAX};
 /// The losses of the objectives of a point: smaller is better. Unused objectives are 0.
 pub(crate) type Losses = [f64; OBJECTIVES_MAX];
 
-/// The volume that points dominate up to a reference point, in the product of the objectives' units. Exact except for rounding.
+/// The volume that points dominate up to a reference point, in the product of the objectives'
+/// units. Exact except for rounding.
 ///
 /// - `goals`: 1 to [`OBJECTIVES_MAX`].
-/// - `values[i]`: one value per goal. A point is ignored if it is not better than the reference in every objective, if a value is not
-///   finite, or if the number of values is wrong.
+/// - `values[i]`: one value per goal. A point is ignored if it is not better than the reference in
+///   every objective, if a value is not finite, or if the number of values is wrong.
 /// - `reference`: one value per goal. If their number is wrong, the volume is 0.
 ///
-/// Source: Beume et al. 2009, On the complexity of computing the hypervolume indicator, section 3 (a sweep over a staircase),
-/// <https://doi.org/10.1109/TEVC.2009.2015575>.
+/// Source: Beume et al. 2009, On the complexity of computing the hypervolume indicator, section 3
+/// (a sweep over a staircase), <https://doi.org/10.1109/TEVC.2009.2015575>.
 pub fn hypervolume(goals: &[Goal], values: &[&[f64]], reference: &[f64]) -> f64 {
     if goals.is_empty() {
         return 0.0;
@@ -23,16 +24,16 @@ pub fn hypervolume(goals: &[Goal], values: &[&[f64]], reference: &[f64]) -> f64 
     let Some(reference) = losses(goals, reference, 1.0) else {
         return 0.0;
     };
-    let points = values
+    let points: Vec<Losses> = values
         .iter()
-        .filter_map(|values| losses(goals, values, 0.0));
-    let points: Vec<Losses> = points
+        .filter_map(|values| losses(goals, values, 0.0))
         .filter(|point| point.iter().all(|x| x.is_finite()))
         .collect();
     volume(&points, &reference)
 }
 
-/// The losses of a point, with the value `unused` for unused objectives. `None` if the number of values is wrong.
+/// The losses of a point, with the value `unused` for unused objectives. `None` if the number of
+/// values is wrong.
 pub(crate) fn losses(goals: &[Goal], values: &[f64], unused: f64) -> Option<Losses> {
     if values.len() != goals.len() || goals.len() > OBJECTIVES_MAX {
         return None;
@@ -44,7 +45,8 @@ pub(crate) fn losses(goals: &[Goal], values: &[f64], unused: f64) -> Option<Loss
     Some(losses)
 }
 
-/// The volume that finite points dominate up to a reference point, which is 1 for unused objectives.
+/// The volume that finite points dominate up to a reference point, which is 1 for unused
+/// objectives.
 pub(crate) fn volume(points: &[Losses], reference: &Losses) -> f64 {
     let is_inside = |point: &&Losses| point.iter().zip(reference).all(|(x, end)| x < end);
     let mut inside: Vec<Losses> = points.iter().filter(is_inside).copied().collect();
@@ -54,7 +56,8 @@ pub(crate) fn volume(points: &[Losses], reference: &Losses) -> f64 {
         right: reference[0],
         top: reference[1],
     };
-    // The volume is cut into slices at the last objective of each point. `area` is that of the current slice, which begins at `from`.
+    // The volume is cut into slices at the last objective of each point. `area` is that of the
+    // current slice, which begins at `from`.
     let mut sum = 0.0;
     let mut area = 0.0;
     let mut from = reference[2];
@@ -151,6 +154,7 @@ mod tests {
             &[0.0, 3.0],
             3.0,
         );
+
         let all = [Minimize; 3];
         check(&all, &[&[0.0, 0.0, 0.0]], &[2.0, 3.0, 4.0], 24.0);
         // Each point dominates a volume of 2. The volume that all three dominate is 1.

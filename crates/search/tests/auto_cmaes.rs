@@ -1,4 +1,5 @@
-//! The sampler `auto` with many trials and only continuous parameters: CMA-ES continues from the best trials.
+//! The sampler `auto` with many trials and only continuous parameters: CMA-ES continues from the
+//! best trials.
 // A test fails with a panic, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
@@ -43,7 +44,8 @@ fn results(number: u32, value: f64) -> [Event; 2] {
     ]
 }
 
-/// The events of the first trials. They are suggested by TPE, because it is fast. Other samplers can learn from them, too.
+/// The events of the first trials. They are suggested by TPE, because it is fast. Other samplers
+/// can learn from them, too.
 fn tpe_trials(seed: u64) -> Vec<Event> {
     let mut sampler = Sampler::new(SamplerKind::Tpe, space(), Goal::Minimize, seed).unwrap();
     let mut events = Vec::new();
@@ -67,7 +69,8 @@ fn after(kind: SamplerKind, seed: u64, events: &[Event]) -> Sampler {
     sampler
 }
 
-/// The best value of the trials that this sampler suggests after the first ones, up to trial `until`.
+/// The best value of the trials that this sampler suggests after the first ones, up to trial
+/// `until`.
 fn best(kind: SamplerKind, seed: u64, until: u32) -> f64 {
     let mut sampler = after(kind, seed, &tpe_trials(seed));
     let mut best = f64::INFINITY;
@@ -98,8 +101,8 @@ fn it_finds_better_values_than_tpe() {
     assert!(auto < 0.1 * tpe, "{auto} and {tpe}");
 }
 
-/// Up to ten trials run at a time, and three results arrive between two creations. The suggestions do not depend on the order of these
-/// results, nor on whether the state was saved and loaded.
+/// Up to ten trials run at a time, and three results arrive between two creations. The suggestions
+/// do not depend on the order of these results, nor on whether the state was saved and loaded.
 #[test]
 fn the_order_of_results_and_a_restart_change_nothing() {
     let first = tpe_trials(3);
@@ -107,6 +110,7 @@ fn the_order_of_results_and_a_restart_change_nothing() {
     let mut reversed = sampler.clone();
     let mut history = first.clone();
     let mut running: Vec<(u32, f64)> = Vec::new();
+
     for number in TPE_TRIALS..TPE_TRIALS + 400 {
         let suggestion = sampler.suggest(number);
         assert_eq!(reversed.suggest(number), suggestion, "{number}");
@@ -121,14 +125,17 @@ fn the_order_of_results_and_a_restart_change_nothing() {
             let replayed = after(SamplerKind::Auto, 3, &history);
             assert_eq!(replayed, sampler, "replayed at {number}");
         }
+
         let Suggestion::Trial(parameters) = suggestion else {
             panic!("a continuous space does not end");
         };
+
         running.push((number, rosenbrock(&parameters)));
         let created = Event::Created { number, parameters };
         sampler.observe(&created);
         reversed.observe(&created);
         history.push(created);
+
         if running.len() == 10 {
             let done: Vec<(u32, f64)> = running.drain(..3).collect();
             for (number, value) in &done {
@@ -144,5 +151,6 @@ fn the_order_of_results_and_a_restart_change_nothing() {
             }
         }
     }
+
     assert_eq!(reversed, sampler);
 }

@@ -1,8 +1,9 @@
 //! BOHB on the counting-ones function from its paper.
 //!
-//! Source: Falkner, Klein and Hutter 2018, BOHB: robust and efficient hyperparameter optimization at scale, section 5.1,
-//! <https://arxiv.org/abs/1807.01774>. The goal is as many ones as possible. Half of the parameters are categories. The others are
-//! probabilities, and the budget is the number of coins tossed with them.
+//! Source: Falkner, Klein and Hutter 2018, BOHB: robust and efficient hyperparameter optimization
+//! at scale, section 5.1, <https://arxiv.org/abs/1807.01774>. The goal is as many ones as possible.
+//! Half of the parameters are categories. The others are probabilities, and the budget is the
+//! number of coins tossed with them.
 // A test fails with a panic, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
@@ -56,8 +57,8 @@ fn ones(point: &Assignment, coins: u64, seed: u64) -> f64 {
     point.iter().map(part).sum()
 }
 
-/// The share of ones that is missing, without noise, in the trial that looked best at the full budget, after as many coins as some number
-/// of full trainings take.
+/// The share of ones that is missing, without noise, in the trial that looked best at the full
+/// budget, after as many coins as some number of full trainings take.
 fn regret(kind: SchedulerKind, sampler: SamplerKind, seed: u64, trainings: u64) -> f64 {
     let mut scheduler = Scheduler::new(kind, Goal::Maximize, MAX).unwrap();
     let sampler = Sampler::new(sampler, space(), Goal::Maximize, seed).unwrap();
@@ -65,6 +66,7 @@ fn regret(kind: SchedulerKind, sampler: SamplerKind, seed: u64, trainings: u64) 
     let mut points: Vec<(Assignment, u64)> = Vec::new();
     let mut spent = 0;
     let mut best = (f64::NEG_INFINITY, 0.0);
+
     while spent < trainings * MAX {
         let (number, until) = if let Some(promotion) = scheduler.promotable() {
             scheduler.promote(promotion.number).unwrap();
@@ -80,6 +82,7 @@ fn regret(kind: SchedulerKind, sampler: SamplerKind, seed: u64, trainings: u64) 
             scheduler.observe(&event);
             (number, scheduler.first_target(number))
         };
+
         let (point, done) = &mut points[number as usize];
         let salt = seed << 48 ^ u64::from(number) << 16 ^ until;
         let value = ones(point, until, salt.wrapping_mul(0xd6e8_feb8_6659_fd93));
@@ -89,18 +92,22 @@ fn regret(kind: SchedulerKind, sampler: SamplerKind, seed: u64, trainings: u64) 
             value,
         };
         sampler.observe(&event);
+
         if scheduler.observe(&event) == Verdict::Continue {
             let ending = Ending::Completed;
             sampler.observe(&Event::Ended { number, ending });
             scheduler.observe(&Event::Ended { number, ending });
         }
+
         if until == MAX && value > best.0 {
             let without_noise: f64 = point.values().filter_map(Value::as_f64).sum();
             best = (value, without_noise);
         }
+
         spent += until - *done;
         *done = until;
     }
+
     1.0 - best.1 / (2 * COUNT) as f64
 }
 
@@ -109,8 +116,8 @@ fn mean(kind: SchedulerKind, sampler: SamplerKind, trainings: u64) -> f64 {
     regrets.sum::<f64>() / 9.0
 }
 
-/// As in figure 2 of the paper: BOHB is soon better than TPE with full trainings only, and than Hyperband. Hyperband is soon better than
-/// random points, but then improves little.
+/// As in figure 2 of the paper: BOHB is soon better than TPE with full trainings only, and than
+/// Hyperband. Hyperband is soon better than random points, but then improves little.
 #[test]
 fn bohb_is_better_than_tpe_and_than_hyperband() {
     let min = MIN;

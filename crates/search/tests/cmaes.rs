@@ -1,5 +1,6 @@
-//! CMA-ES on functions with a known optimum, compared with the trials that another implementation needs: `cmaes` 0.13.1
-//! (<https://github.com/CyberAgentAILab/cmaes>), median of nine runs from random points with the same initial width.
+//! CMA-ES on functions with a known optimum, compared with the trials that another implementation
+//! needs: `cmaes` 0.13.1 (<https://github.com/CyberAgentAILab/cmaes>), median of nine runs from
+//! random points with the same initial width.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
@@ -40,7 +41,8 @@ fn space(ranges: Vec<Range>) -> Space {
 
 type Function = fn(&[f64]) -> f64;
 
-/// The number of trials until the value is 1e-9. `workers` trials run at a time, and results arrive in the order of the trials.
+/// The number of trials until the value is 1e-9. `workers` trials run at a time, and results arrive
+/// in the order of the trials.
 fn trials(
     space: &Space,
     function: Function,
@@ -77,8 +79,8 @@ fn trials(
 #[track_caller]
 fn check(ranges: Vec<Range>, function: Function, workers: usize, trials_max: u32) {
     let space = space(ranges);
-    let found = (1..=9).map(|seed| trials(&space, function, seed, workers, trials_max * 20));
-    let mut found: Vec<u32> = found
+    let mut found: Vec<u32> = (1..=9)
+        .map(|seed| trials(&space, function, seed, workers, trials_max * 20))
         .map(|trials| trials.expect("finds the optimum"))
         .collect();
     found.sort_unstable();
@@ -119,7 +121,8 @@ fn slope(x: &[f64]) -> f64 {
     x.iter().map(|x| x + 5.0).sum()
 }
 
-/// EllipsoidInt and SphereInt from the paper on the margin: the first half of the coordinates are integers.
+/// EllipsoidInt and SphereInt from the paper on the margin: the first half of the coordinates are
+/// integers.
 fn ellipsoid_int(x: &[f64]) -> f64 {
     let half = x.len() / 2;
     let last = (x.len() - 1) as f64;
@@ -158,7 +161,8 @@ fn an_optimum_in_a_corner_is_found_exactly() {
     check(vec![REAL; 20], slope, 1, 600);
 }
 
-/// With rounding alone, an integer can get stuck at the wrong value: figure 3 of the paper on the margin.
+/// With rounding alone, an integer can get stuck at the wrong value: figure 3 of the paper on the
+/// margin.
 #[test]
 fn spaces_with_integers_and_reals_are_solved() {
     let halves = |first: &Range, n: usize| [vec![first.clone(); n / 2], vec![REAL; n / 2]].concat();
@@ -168,7 +172,8 @@ fn spaces_with_integers_and_reals_are_solved() {
     check(halves(&bits(), 20), sphere_one_max, 1, 5_000);
 }
 
-/// With many running trials, none waits for a generation, and trials from an older distribution do no harm.
+/// With many running trials, none waits for a generation, and trials from an older distribution do
+/// no harm.
 #[test]
 fn parallel_workers_find_the_optimum() {
     check(vec![REAL; 5], sphere, 8, 1_600);
@@ -184,7 +189,8 @@ fn more_than_64_dimensions_are_searched_with_a_diagonal_covariance() {
     assert!(found.is_some(), "more than 20,000");
 }
 
-/// A random number that depends on seed and trial. The sum of twelve uniform numbers is nearly normal with a standard deviation of 1.
+/// A random number that depends on seed and trial. The sum of twelve uniform numbers is nearly
+/// normal with a standard deviation of 1.
 fn noise(seed: u64, number: u32) -> f64 {
     let draw = |i: u64| {
         let mut hash = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ u64::from(number) << 8 ^ i;
@@ -197,8 +203,8 @@ fn noise(seed: u64, number: u32) -> f64 {
     (0..12).map(draw).sum::<f64>() - 6.0
 }
 
-/// The values without noise in the last tenth of 2,000 trials, when the reported values have noise with a standard deviation of 3. Returns
-/// the third quartile over 21 seeds.
+/// The values without noise in the last tenth of 2,000 trials, when the reported values have noise
+/// with a standard deviation of 3. Returns the third quartile over 21 seeds.
 fn value_after_noisy_search(function: Function) -> f64 {
     let space = space(vec![REAL; 5]);
     let of = |seed| {
@@ -226,7 +232,8 @@ fn value_after_noisy_search(function: Function) -> f64 {
     found[15]
 }
 
-/// Without learning rates that adapt to noise, a search restarts again and again. The values would be above 800 and above 50.
+/// Without learning rates that adapt to noise, a search restarts again and again. The values would
+/// be above 800 and above 50.
 #[test]
 fn noise_is_averaged_with_adaptive_learning_rates() {
     for function in [rosenbrock as Function, rastrigin] {

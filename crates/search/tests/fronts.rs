@@ -32,7 +32,8 @@ fn zdt1(x: &[f64]) -> [f64; 2] {
     [x[0], g * (1.0 - libm::sqrt(x[0] / g))]
 }
 
-/// The volume that its front dominates up to (1.1, 1.1): the strip above its end, the part above it, and the strip to the right.
+/// The volume that its front dominates up to (1.1, 1.1): the strip above its end, the part above
+/// it, and the strip to the right.
 const ZDT1_VOLUME: f64 = 0.1 + 2.0 / 3.0 + 0.11;
 
 /// Fonseca and Fleming 1995, with three variables.
@@ -86,8 +87,8 @@ fn mean_volume(kind: SamplerKind, space: &Space, functions: Functions, trials: u
     volumes.sum::<f64>() / 3.0
 }
 
-/// ZDT1 with 30 variables, as in the paper. There, the front is on average 0.0335 from the true one after 25,000 evaluations (table II).
-/// Here a fifth of these is enough.
+/// ZDT1 with 30 variables, as in the paper. There, the front is on average 0.0335 from the true one
+/// after 25,000 evaluations (table II). Here a fifth of these is enough.
 #[test]
 fn nsga2_finds_the_front_of_zdt1() {
     let found = values(SamplerKind::Nsga2, &cube(30, 0.0, 1.0), zdt1, 1, 5_000);
@@ -137,14 +138,16 @@ fn tpe_finds_a_better_front_of_zdt1_than_that_of_optuna() {
     assert!(missing < 0.43, "{missing}");
 }
 
-/// Checks the functions of `examples/fronts` against values computed by hand, and their fronts against volumes with a formula.
+/// Checks the functions of `examples/fronts` against values computed by hand, and their fronts
+/// against volumes with a formula.
 #[test]
 fn test_functions_and_their_fronts_match_known_values() {
     let tasks = tasks::tasks();
     let task = |name: &str| tasks.iter().find(|task| task.name == name).unwrap();
     let check = |name: &str, x: &[f64], expected: &[f64]| {
-        let point = x.iter().enumerate();
-        let point = point
+        let point = x
+            .iter()
+            .enumerate()
             .map(|(i, x)| (format!("x{i}"), Value::Real(*x)))
             .collect();
         let values = (task(name).values)(&point);

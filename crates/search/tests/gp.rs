@@ -20,17 +20,20 @@ fn reals(count: usize) -> Space {
     Space::new((0..count).map(parameter).collect()).unwrap()
 }
 
-/// The first trial, in the middle of the space, is the best, and the values of the others contain no information. Checks that after
-/// `trials` trials the next points are in a trust region with this side around it.
+/// The first trial, in the middle of the space, is the best, and the values of the others contain
+/// no information. Checks that after `trials` trials the next points are in a trust region with
+/// this side around it.
 #[track_caller]
 fn check_region(parameters: usize, trials: u32, side: f64) {
     let space = reals(parameters);
     let mut sampler = Sampler::new(SamplerKind::Gp, space.clone(), Goal::Minimize, 3).unwrap();
     let others = Sampler::new(SamplerKind::Random, space.clone(), Goal::Minimize, 3).unwrap();
-    let middle = space.parameters().iter();
-    let middle: Assignment = middle
+    let middle: Assignment = space
+        .parameters()
+        .iter()
         .map(|parameter| (parameter.name.clone(), Value::Real(0.5)))
         .collect();
+
     for number in 0..trials {
         let parameters = match others.suggest(number) {
             Suggestion::Trial(point) if number > 0 => point,
@@ -47,6 +50,7 @@ fn check_region(parameters: usize, trials: u32, side: f64) {
         sampler.observe(&Event::Observed { number, at, value });
         sampler.observe(&Event::Ended { number, ending });
     }
+
     for suggestion in sampler.suggest_many(trials, 8) {
         let Suggestion::Trial(point) = suggestion else {
             panic!("a continuous space does not end");
@@ -70,8 +74,8 @@ fn after_many_trials_few_parameters_are_searched_around_the_best_trial() {
     check_region(2, 10 + 4 * (7 * 7 + 4), 0.8 / 16.0);
 }
 
-/// Searches the minimum of a parabola at 0.3, with one slot and rungs after 1, 3 and 9 units. Returns how many of the later trials are near
-/// the opposite end of the range.
+/// Searches the minimum of a parabola at 0.3, with one slot and rungs after 1, 3 and 9 units.
+/// Returns how many of the later trials are near the opposite end of the range.
 fn at_the_far_end(kind: SamplerKind, seed: u64) -> usize {
     let min = 1;
     let max = 9;
@@ -82,6 +86,7 @@ fn at_the_far_end(kind: SamplerKind, seed: u64) -> usize {
     let mut sampler = sampler.with_scheduler(&scheduler).unwrap();
     let mut positions: Vec<f64> = Vec::new();
     let mut trained: Vec<u64> = Vec::new();
+
     while positions.len() < 100 {
         let (number, until) = match scheduler.promotable() {
             Some(promotion) => {
@@ -101,6 +106,7 @@ fn at_the_far_end(kind: SamplerKind, seed: u64) -> usize {
                 (number, scheduler.first_target(number))
             }
         };
+
         let i = number as usize;
         for at in trained[i] + 1..=until {
             let difference = positions[i] - 0.3;
@@ -114,15 +120,18 @@ fn at_the_far_end(kind: SamplerKind, seed: u64) -> usize {
                 scheduler.observe(&event);
             }
         }
+
         trained[i] = until;
     }
+
     positions[30..]
         .iter()
         .filter(|position| **position > 0.9)
         .count()
 }
 
-/// Trials in a bad region do not reach the higher rungs. The region must not be tried again for lack of values there.
+/// Trials in a bad region do not reach the higher rungs. The region must not be tried again for
+/// lack of values there.
 #[test]
 fn regions_that_do_not_reach_a_rung_are_not_tried_again() {
     for seed in 1..4 {

@@ -1,8 +1,10 @@
 //! Searches of samplers with models on functions with a known optimum.
 //!
-//! Most functions, and the values to be reached on them, come from the tests of TPE's authors: hyperopt, `hyperopt/tests/test_tpe.py`,
-//! class `TestOpt`, with the functions in `test_domains.py` (<https://github.com/hyperopt/hyperopt>) and the thresholds after 50 trials of
-//! its first version. Branin's was added later, with 200 trials. Hyperopt checks one search; here the median of several is checked.
+//! Most functions, and the values to be reached on them, come from the tests of TPE's authors:
+//! hyperopt, `hyperopt/tests/test_tpe.py`, class `TestOpt`, with the functions in `test_domains.py`
+//! (<https://github.com/hyperopt/hyperopt>) and the thresholds after 50 trials of its first
+//! version. Branin's was added later, with 200 trials. Hyperopt checks one search; here the median
+//! of several is checked.
 // A test fails with a panic, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
@@ -63,8 +65,9 @@ fn best_values(kind: SamplerKind, space: &Space, value: Loss, trials: u32, seeds
     best_values
 }
 
-/// Checks that the median of the best values is below hyperopt's threshold, and that its distance from the optimum is at most a third of
-/// that of random points, unless these reach the threshold too.
+/// Checks that the median of the best values is below hyperopt's threshold, and that its distance
+/// from the optimum is at most a third of that of random points, unless these reach the threshold
+/// too.
 #[track_caller]
 fn check(parameters: Vec<Parameter>, value: Loss, trials: u32, threshold: f64, minimum: f64) {
     let space = Space::new(parameters).unwrap();
@@ -91,8 +94,9 @@ fn quadratic() {
     check(vec![real("x", -5.0, 5.0, false)], value, 50, 0.01, 0.0);
 }
 
-/// A spike, and a long slope that leads away from it. Hyperopt notes that its own TPE fails here, and later added special settings. This
-/// TPE finds the spike in 54 of 101 searches, and random points do in 52.
+/// A spike, and a long slope that leads away from it. Hyperopt notes that its own TPE fails here,
+/// and later added special settings. This TPE finds the spike in 54 of 101 searches, and random
+/// points do in 52.
 #[test]
 fn distractor() {
     let value = |p: &Assignment| {
@@ -140,7 +144,8 @@ fn branin() {
     check(plane, value, 50, 0.7, test_functions::BRANIN_MIN);
 }
 
-/// The minima of the functions, as given by Surjanovic and Bingham (<https://www.sfu.ca/~ssurjano/optimization.html>).
+/// The minima of the functions, as given by Surjanovic and Bingham
+/// (<https://www.sfu.ca/~ssurjano/optimization.html>).
 #[test]
 fn known_minima() {
     for (x, y) in [(-PI, 12.275), (PI, 2.275), (9.42478, 2.475)] {
@@ -155,8 +160,8 @@ fn known_minima() {
     );
 }
 
-/// In hyperopt, the range is a lognormal distribution with a standard deviation of 2. Here it covers three standard deviations on both
-/// sides.
+/// In hyperopt, the range is a lognormal distribution with a standard deviation of 2. Here it
+/// covers three standard deviations on both sides.
 #[test]
 fn a_quadratic_over_orders_of_magnitude() {
     let value = |p: &Assignment| {

@@ -1,4 +1,5 @@
-//! A search does not try a point twice as long as new points are easy to find, whatever its space and its results.
+//! A search does not try a point twice as long as new points are easy to find, whatever its space
+//! and its results.
 // A test fails with a panic, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
@@ -44,8 +45,8 @@ fn tell(sampler: &mut Sampler, number: u32, parameters: Assignment, value: f64) 
     sampler.observe(&Event::Ended { number, ending });
 }
 
-/// Runs `random` trials with random points, then `suggested` trials of the sampler, the last four in a batch. Checks that no point is tried
-/// twice.
+/// Runs `random` trials with random points, then `suggested` trials of the sampler, the last four
+/// in a batch. Checks that no point is tried twice.
 #[track_caller]
 fn check(
     kind: SamplerKind,
@@ -86,7 +87,8 @@ fn check(
     assert!(repeats.is_empty(), "{kind:?}, seed {seed}: {repeats:?}");
 }
 
-/// The best values are at an end of the continuous range, so only the integers distinguish the points.
+/// The best values are at an end of the continuous range, so only the integers distinguish the
+/// points.
 #[test]
 fn optimum_at_the_end_of_a_real_range_with_integers() {
     let ranges = [

@@ -1,4 +1,5 @@
-//! Populations from the first trial to the end: the example of the paper, restarts, and results in any order.
+//! Populations from the first trial to the end: the example of the paper, restarts, and results in
+//! any order.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -171,8 +172,8 @@ impl<T: Task> Run<T> {
     }
 }
 
-/// The example of section 4.3 and figure 2: maximise `1.2 - (w0^2 + w1^2)` by gradient steps on `1.2 - (h0 w0^2 + h1 w1^2)`, starting from
-/// `w = (0.9, 0.9)`.
+/// The example of section 4.3 and figure 2: maximise `1.2 - (w0^2 + w1^2)` by gradient steps on
+/// `1.2 - (h0 w0^2 + h1 w1^2)`, starting from `w = (0.9, 0.9)`.
 struct Toy;
 
 /// Units of a training, and the step size.
@@ -190,8 +191,9 @@ impl Task for Toy {
     }
 }
 
-/// Two workers that start near `h = (1, 0)` and `(0, 1)`. (A zero would never change, and two equal members would always tie.) Each alone
-/// learns almost nothing about one of the weights. A population reaches 1.2, as in the paper.
+/// Two workers that start near `h = (1, 0)` and `(0, 1)`. (A zero would never change, and two equal
+/// members would always tie.) Each alone learns almost nothing about one of the weights. A
+/// population reaches 1.2, as in the paper.
 #[test]
 fn two_members_solve_what_a_grid_search_does_not() {
     let corners = [[1.0, 0.01], [0.01, 0.9]];
@@ -212,7 +214,8 @@ fn two_members_solve_what_a_grid_search_does_not() {
     assert!(solved >= 19, "{solved}: {best:?}");
 }
 
-/// With one slot, and with more slots than members: all train to the end, and members that take turns stay at similar units.
+/// With one slot, and with more slots than members: all train to the end, and members that take
+/// turns stay at similar units.
 #[test]
 fn members_take_turns_on_fewer_slots() {
     let first: Vec<[f64; 2]> = (0..10).map(|i| [0.1 * f64::from(i), 0.5]).collect();

@@ -11,7 +11,8 @@ use bonfire_search::{
 const PREDICTED_FROM: u32 = 10;
 const TRIALS: u32 = 40;
 
-/// A search over real parameters in [0, 1]. The first `with_ten_values` of them have ten values, and the next one is a category with four.
+/// A search over real parameters in [0, 1]. The first `with_ten_values` of them have ten values,
+/// and the next one is a category with four.
 struct Task {
     name: &'static str,
     parameters: usize,

@@ -1,5 +1,6 @@
-//! Checks the suggestions of each sampler bit for bit. The recorded ones have been released, and a resumed sweep must continue with the
-//! same trials. So a difference is a bug. Never update the files.
+//! Checks the suggestions of each sampler bit for bit. The recorded ones have been released, and a
+//! resumed sweep must continue with the same trials. So a difference is a bug. Never update the
+//! files.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
@@ -146,8 +147,8 @@ fn loss(point: &Assignment) -> f64 {
     lr * lr * 1e4 + depth * depth + batch * batch * 1e-4 + momentum * momentum + f64::from(adamw)
 }
 
-/// Same as `check`, with the result of each trial known before the next suggestion. Each seventh trial fails, each fifth is pruned, and the
-/// last three are a batch.
+/// Same as `check`, with the result of each trial known before the next suggestion. Each seventh
+/// trial fails, each fifth is pruned, and the last three are a batch.
 #[track_caller]
 fn check_with_results(kind: SamplerKind, parameters: Vec<Parameter>, count: u32, expected: &str) {
     let space = Space::new(parameters).unwrap();
@@ -172,6 +173,7 @@ fn check_with_results(kind: SamplerKind, parameters: Vec<Parameter>, count: u32,
         };
         sampler.observe(&Event::Ended { number, ending });
     }
+
     for (number, suggestion) in (count..).zip(sampler.suggest_many(count, 3)) {
         match suggestion {
             Suggestion::Trial(parameters) => {
@@ -180,14 +182,15 @@ fn check_with_results(kind: SamplerKind, parameters: Vec<Parameter>, count: u32,
             Suggestion::Exhausted { reason } => writeln!(found, "{number} end: {reason}").unwrap(),
         }
     }
+
     assert!(
         found == expected,
         "suggestions of {kind:?} differ, now they are:\n{found}"
     );
 }
 
-/// Same as `check_with_results`, with a scheduler with rungs at 1, 3 and 9. Values decrease towards the loss, so an early value cannot be compared
-/// with that of a trial that has trained longer.
+/// Same as `check_with_results`, with a scheduler with rungs at 1, 3 and 9. Values decrease towards
+/// the loss, so an early value cannot be compared with that of a trial that has trained longer.
 #[track_caller]
 fn check_on_rungs(kind: SamplerKind, scheduler: SchedulerKind, count: u32, expected: &str) {
     let space = Space::new(mixed()).unwrap();
@@ -196,6 +199,7 @@ fn check_on_rungs(kind: SamplerKind, scheduler: SchedulerKind, count: u32, expec
     let mut sampler = sampler.with_scheduler(&scheduler).unwrap();
     let mut losses = Vec::new();
     let mut found = String::new();
+
     for number in 0..count {
         let Suggestion::Trial(parameters) = sampler.suggest(number) else {
             break;
@@ -220,6 +224,7 @@ fn check_on_rungs(kind: SamplerKind, scheduler: SchedulerKind, count: u32, expec
             });
         }
     }
+
     assert!(
         found == expected,
         "suggestions of {kind:?} with {:?} differ, now they are:\n{found}",
@@ -266,7 +271,8 @@ fn bohb() {
     );
 }
 
-/// Same as `check_with_results`, with several objectives: a small loss, few parameters and, with three objectives, a large batch.
+/// Same as `check_with_results`, with several objectives: a small loss, few parameters and, with
+/// three objectives, a large batch.
 #[track_caller]
 fn check_objectives(kind: SamplerKind, objectives: usize, count: u32, expected: &str) {
     let space = Space::new(mixed()).unwrap();
@@ -274,16 +280,19 @@ fn check_objectives(kind: SamplerKind, objectives: usize, count: u32, expected: 
     let sampler = Sampler::new(kind, space, Goal::Minimize, 17).unwrap();
     let mut sampler = sampler.with_objectives(&goals[..objectives]).unwrap();
     let mut found = String::new();
+
     for number in 0..count {
         let Suggestion::Trial(parameters) = sampler.suggest(number) else {
             break;
         };
+
         let size = |name: &str| parameters[name].as_f64().unwrap();
         let cost = size("model.hidden[0]") * size("model.depth");
         let mut values = vec![loss(&parameters), cost, size("data.batch")];
         values.truncate(objectives);
         writeln!(found, "{number} {} -> {values:?}", line(&parameters)).unwrap();
         sampler.observe(&Event::Created { number, parameters });
+
         if number % 11 == 10 {
             let at = 1;
             let value = values[0];
@@ -300,6 +309,7 @@ fn check_objectives(kind: SamplerKind, objectives: usize, count: u32, expected: 
             let at = 1;
             sampler.observe(&Event::ObservedAll { number, at, values });
         }
+
         let ending = match number {
             n if n % 7 == 6 => Ending::Failed,
             n if n % 5 == 4 => Ending::Cancelled,
@@ -307,6 +317,7 @@ fn check_objectives(kind: SamplerKind, objectives: usize, count: u32, expected: 
         };
         sampler.observe(&Event::Ended { number, ending });
     }
+
     assert!(
         found == expected,
         "suggestions of {kind:?} with {objectives} objectives differ, now they are:\n{found}"

@@ -6,7 +6,8 @@ use crate::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 
 /// The port of the server in an image.
 pub const PORT: u16 = 8000;
-/// A server has this many copies of the weights while it loads them: with 531 MiB of weights, it was measured to need 2,658 MiB.
+/// A server has this many copies of the weights while it loads them: with 531 MiB of weights, it
+/// was measured to need 2,658 MiB.
 const COPIES_AT_START: u64 = 5;
 /// What a server needs besides the weights.
 const BASE_MIB: u64 = 256;
@@ -19,7 +20,8 @@ const FARGATE_SIZES: [(u32, u64, u64); 6] = [
     (8_192, 60, 4),
     (16_384, 120, 8),
 ];
-/// Kubernetes removes a pod from its service and stops it at the same time. This pause before SIGTERM lets the routes change first.
+/// Kubernetes removes a pod from its service and stops it at the same time. This pause before
+/// SIGTERM lets the routes change first.
 const PRE_STOP_SECONDS: u64 = 5;
 /// Time from SIGTERM until the server may be killed.
 const STOP_SECONDS: u64 = DRAIN_TIME.as_secs() + FINISH_TIMEOUT.as_secs() + 5;
@@ -36,7 +38,8 @@ pub struct Service<'a> {
 /// Kubernetes allows 63 characters. This leaves room for `model-` in front and `-token` at the end.
 const LABEL_MAX: usize = 50;
 
-/// Turns a text into a name that Kubernetes allows for services: a letter, followed by lower-case letters, digits and dashes.
+/// Turns a text into a name that Kubernetes allows for services: a letter, followed by lower-case
+/// letters, digits and dashes.
 pub fn dns_label(text: &str) -> String {
     let convert = |c: char| {
         if c.is_ascii_alphanumeric() {
@@ -53,7 +56,8 @@ pub fn dns_label(text: &str) -> String {
     }
 }
 
-/// The account and the region of an image in Amazon's registry: `ACCOUNT.dkr.ecr.REGION.amazonaws.com/NAME`.
+/// The account and the region of an image in Amazon's registry:
+/// `ACCOUNT.dkr.ecr.REGION.amazonaws.com/NAME`.
 fn account_and_region(image: &str) -> Option<(&str, &str)> {
     let host: Vec<&str> = image.split('/').next()?.split('.').collect();
     match host[..] {
@@ -73,7 +77,8 @@ impl Service<'_> {
         (self.start_mib() + BASE_MIB).div_ceil(1_024)
     }
 
-    /// The smallest task with enough memory, or the largest one: its CPU units, and its memory in MiB.
+    /// The smallest task with enough memory, or the largest one: its CPU units, and its memory in
+    /// MiB.
     fn fargate_size(&self) -> (u32, u64) {
         let gib = self.limit_gib();
         let [.., largest] = FARGATE_SIZES;
@@ -92,6 +97,7 @@ impl Service<'_> {
         let metadata = json!({ "name": name, "labels": labels });
         let probe = |path: &str| json!({ "httpGet": { "path": path, "port": "http" } });
         let token = json!({ "name": format!("{name}-token"), "key": "token" });
+
         let container = json!({
             "name": "model",
             "image": self.image,
@@ -115,6 +121,7 @@ impl Service<'_> {
                 "seccompProfile": { "type": "RuntimeDefault" },
             },
         });
+
         let selector = json!({ "matchLabels": labels });
         let documents = [
             json!({
@@ -122,7 +129,8 @@ impl Service<'_> {
                 "kind": "Deployment",
                 "metadata": metadata,
                 "spec": {
-                    // Without `replicas`: each `kubectl apply` would undo what the autoscaler has decided.
+                    // Without `replicas`: each `kubectl apply` would undo what the autoscaler has
+                    // decided.
                     "strategy": { "rollingUpdate": { "maxUnavailable": 0, "maxSurge": "25%" } },
                     "selector": selector,
                     "template": {
@@ -172,6 +180,7 @@ impl Service<'_> {
             // The values are created above and can always be written.
             serde_saphyr::to_string(&document).unwrap_or_default()
         });
+
         let instructions = format!(
             "# First create the token that clients send, or the pods cannot start:\n\
              # kubectl create secret generic {name}-token --from-literal=token=...\n"
@@ -193,6 +202,7 @@ impl Service<'_> {
             "arm64" => "ARM64",
             _ => "X86_64",
         };
+
         let address = format!("127.0.0.1:{PORT}");
         let container = json!({
             "name": "model",
@@ -220,6 +230,7 @@ impl Service<'_> {
                 },
             },
         });
+
         let (cpu, memory) = self.fargate_size();
         let task = json!({
             "family": name,
@@ -231,6 +242,7 @@ impl Service<'_> {
             "executionRoleArn": format!("arn:{partition}:iam::{account}:role/ecsTaskExecutionRole"),
             "containerDefinitions": [container],
         });
+
         let service = json!({
             "serviceName": name,
             "taskDefinition": name,

@@ -69,7 +69,8 @@ struct Server {
     /// Name of the model for clients.
     name: Arc<str>,
     access: Access,
-    /// The fleet of the model, for features that requests lack. `None`: the model is not registered.
+    /// The fleet of the model, for features that requests lack. `None`: the model is not
+    /// registered.
     fleet: Option<watch::Receiver<Api>>,
     /// Whether the server was told to end. It is then no longer ready, but still answers.
     is_stopping: Arc<AtomicBool>,
@@ -300,8 +301,8 @@ async fn infer(
         .get(JSON_LENGTH)
         .and_then(|v| v.to_str().ok()?.parse().ok());
     let current = &versions.current.model;
-    let request = tensors::read::read(&body, length, &current.columns);
-    let request = request.map_err(Problem::bad_request)?;
+    let request =
+        tensors::read::read(&body, length, &current.columns).map_err(Problem::bad_request)?;
     let rows = request.rows(current).map_err(Problem::bad_request)?;
     let prediction = versions.predict(rows).await?;
     if let Some(id) = request.id.as_ref().filter(|id| !id.is_empty()) {

@@ -1,11 +1,12 @@
-//! A coordinator without a log or a network: the real cluster, leader and samplers, where a command is applied as soon as it is proposed.
+//! A coordinator without a log or a network: the real cluster, leader and samplers, where a command
+//! is applied as soon as it is proposed.
 
 use std::collections::VecDeque;
 
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::order::Order;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::messages::order::Order;
 use bonfire_domain::{Cluster, Leader, LeaderConfig, LogIndex, Suggester, WorkerId};
 
 pub struct Coordinator {
@@ -29,7 +30,8 @@ impl Coordinator {
         }
     }
 
-    /// Lets the leader work until it has an order for a worker. `None`: it has handled all inputs, also those that follow from them.
+    /// Lets the leader work until it has an order for a worker. `None`: it has handled all inputs,
+    /// also those that follow from them.
     pub fn next_order(&mut self, time: Time) -> Option<(WorkerId, Order)> {
         loop {
             let Some(action) = self.actions.pop_front() else {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{StartOrder, WorkerEvent};
+use bonfire_domain::messages::order::{StartOrder, WorkerEvent};
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::spec::{ModelSpec, Period, Spec};
 use bonfire_domain::{AttemptId, Digest, TrialId, WallMs};
 
@@ -52,7 +52,8 @@ pub fn objective(x: f64, epoch: u64) -> f64 {
     (x - 0.3) * (x - 0.3) + 1.0 / epoch as f64
 }
 
-/// The blobs of a checkpoint: one shared with all sweeps, one shared with every third checkpoint of the sweep, and one of its own.
+/// The blobs of a checkpoint: one shared with all sweeps, one shared with every third checkpoint of
+/// the sweep, and one of its own.
 fn chunks(trial: TrialId, epoch: u64) -> Vec<BlobRef> {
     let common = format!("epoch {epoch}");
     let shared = format!("{} at {}", trial.sweep.0, epoch % 3);
@@ -87,6 +88,7 @@ impl RunningAttempt {
                 _ => return None,
             },
         };
+
         let checkpoint_every = script.map_or(spec.checkpoint.every, |_| Period::Epochs(1));
         Some(RunningAttempt {
             id: order.id,
@@ -111,7 +113,8 @@ impl RunningAttempt {
         Some((step, objective(self.x, step)))
     }
 
-    /// Completes the current epoch. Returns the executor's events, and whether the attempt has ended.
+    /// Completes the current epoch. Returns the executor's events, and whether the attempt has
+    /// ended.
     pub fn finish_epoch(&mut self, wall: WallMs) -> (Vec<WorkerEvent>, bool) {
         let id = self.id;
         let end = |end| WorkerEvent::Ended { id, end };
@@ -121,10 +124,12 @@ impl RunningAttempt {
         if self.epoch >= self.target_epoch {
             return (vec![end(AttemptEnd::Reached)], true);
         }
+
         self.epoch += 1;
         if id.attempt.member() != 0 {
             return self.step_other_member();
         }
+
         let value = objective(self.x, self.epoch);
         let mut metrics: BTreeMap<String, f64> = [("valid.loss".to_owned(), value)].into();
         metrics.retain(|name, _| self.reported_metrics.contains(name));
@@ -149,18 +154,22 @@ impl RunningAttempt {
                 }),
             });
         }
+
         if self.epoch >= self.target_epoch {
             events.push(end(AttemptEnd::Reached));
             return (events, true);
         }
+
         if self.stop == Stop::AfterCheckpoint {
             events.push(end(AttemptEnd::Yielded));
             return (events, true);
         }
+
         (events, false)
     }
 
-    /// An epoch of a member other than the first. Such a member reports no metrics and no checkpoints, only the end of the attempt.
+    /// An epoch of a member other than the first. Such a member reports no metrics and no
+    /// checkpoints, only the end of the attempt.
     fn step_other_member(&self) -> (Vec<WorkerEvent>, bool) {
         let end = if self.stop == Stop::AfterCheckpoint {
             AttemptEnd::Yielded

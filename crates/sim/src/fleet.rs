@@ -1,9 +1,12 @@
-//! A simulated fleet whose trials take their results from a table: the real cluster, leader, samplers and sessions in virtual time.
+//! A simulated fleet whose trials take their results from a table: the real cluster, leader,
+//! samplers and sessions in virtual time.
 //!
-//! Unlike [`crate::run`], which looks for bugs, this simulation has no faults in the network or the log: messages and log entries take no
-//! time, and the clock jumps from event to event, so that thousands of trials take seconds. Virtual time passes only while trials train,
-//! for [`START_MS`] before each attempt, and while failed workers are away. Not simulated: limits of an attempt other than `limits.time`,
-//! clients (workers train external trials), and trials on several workers (each uses a single one).
+//! Unlike [`crate::run`], which looks for bugs, this simulation has no faults in the network or the
+//! log: messages and log entries take no time, and the clock jumps from event to event, so that
+//! thousands of trials take seconds. Virtual time passes only while trials train, for [`START_MS`]
+//! before each attempt, and while failed workers are away. Not simulated: limits of an attempt
+//! other than `limits.time`, clients (workers train external trials), and trials on several workers
+//! (each uses a single one).
 
 mod document;
 mod sessions;
@@ -14,10 +17,10 @@ mod worker;
 use std::collections::{BTreeMap, VecDeque};
 
 use bonfire_domain::cluster::{TrialMetrics, TrialState};
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::order::Order;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::messages::order::Order;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{
@@ -46,7 +49,8 @@ pub struct FleetSetting {
     pub workers: u32,
     /// Seed of the faults. The seed of the sampler is in the spec.
     pub seed: u64,
-    /// Mean time between failures of a worker in milliseconds, exponentially distributed. `None`: no failures.
+    /// Mean time between failures of a worker in milliseconds, exponentially distributed. `None`:
+    /// no failures.
     pub mtbf_ms: Option<u64>,
 }
 
@@ -134,8 +138,7 @@ impl TableFleet {
         names: &Columns,
         setting: FleetSetting,
     ) -> Result<TableFleet, Vec<TableProblem>> {
-        let sampler = spec.sampler();
-        let sampler = sampler.ok_or_else(|| vec![TableProblem::NoSearch])?;
+        let sampler = spec.sampler().ok_or_else(|| vec![TableProblem::NoSearch])?;
         let search = spec.search.as_ref();
         if search.is_some_and(|search| search.scheduler.population().is_some()) {
             return Err(vec![TableProblem::Population]);
@@ -143,17 +146,22 @@ impl TableFleet {
         if spec.is_mean_over_instances() && names.curve.is_none() {
             return Err(vec![TableProblem::NoInstances]);
         }
+
         let metrics = spec.secondary_metrics().into_iter();
-        let required = metrics.filter(|name| *name != spec.objective.metric);
-        let required: Vec<String> = required.map(str::to_owned).collect();
+        let required: Vec<String> = metrics
+            .filter(|name| *name != spec.objective.metric)
+            .map(str::to_owned)
+            .collect();
         let table = Table::new(columns, names, &required, &sampler)?;
         let trainer = Trainer::new(spec, table, setting.mtbf_ms.is_some());
+
         let config = LeaderConfig {
             // Heartbeats are not simulated: a worker is alive as long as its stream is open.
-            timeouts: bonfire_domain::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
+            timeouts: bonfire_domain::model::worker_timeouts::WorkerTimeouts::WITHOUT_HEARTBEATS,
             blames_machines: false,
             ..LeaderConfig::default()
         };
+
         let cluster = Cluster::new();
         let (leader, _) = Leader::new(Time::default(), config, &cluster);
         let mut fleet = TableFleet {
@@ -181,11 +189,13 @@ impl TableFleet {
             best_over_trials: Vec::new(),
             best_over_time: Vec::new(),
         };
+
         for index in 0..setting.workers.clamp(1, WORKERS_MAX) as usize {
             fleet.workers.push(TableWorker::new(setting.seed, index));
             fleet.join(index);
             fleet.deliver_all();
         }
+
         fleet.submit();
         Ok(fleet)
     }

@@ -1,17 +1,20 @@
-//! A lab whose users share machines with GPUs: the real leader decides, and programs only take time.
+//! A lab whose users share machines with GPUs: the real leader decides, and programs only take
+//! time.
 //!
-//! The clock jumps from one submission, save or end to the next. Messages take no time, and nothing fails.
+//! The clock jumps from one submission, save or end to the next. Messages take no time, and nothing
+//! fails.
 
 mod trace;
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::command::Command;
-use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::leader::{Input, Time};
-use bonfire_domain::order::{Order, SlotInfo, StartOrder, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, LeaderConfig, Now, WallMs, WorkerId};
@@ -32,7 +35,8 @@ pub struct LabJob {
     pub spec: Spec,
     /// The work of a trial that is not stopped early.
     pub duration_s: u64,
-    /// It saves after each such piece of work, which is also an epoch; 0 if it never does. It does not save when it is told to stop.
+    /// It saves after each such piece of work, which is also an epoch; 0 if it never does. It does
+    /// not save when it is told to stop.
     pub save_every_s: u64,
     /// What each start but the first costs.
     pub restart_s: u64,
@@ -71,7 +75,8 @@ struct Lab<'a> {
     runs: Vec<LabRun>,
 }
 
-/// Runs the jobs until nothing more happens, or until `end_s`. Returns the attempts in the order of their starts.
+/// Runs the jobs until nothing more happens, or until `end_s`. Returns the attempts in the order of
+/// their starts.
 pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> Vec<LabRun> {
     let config = LeaderConfig {
         interrupts,
@@ -79,6 +84,7 @@ pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> 
     };
     let mut coordinator = Coordinator::new(config);
     coordinator.inbox.extend((0..machines).map(connect));
+
     let mut lab = Lab {
         jobs,
         queue: Queue::new(),
@@ -89,10 +95,12 @@ pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> 
         runs: Vec::new(),
     };
     lab.settle();
+
     for (index, job) in jobs.iter().enumerate() {
         let at_ms = job.submit_s.saturating_mul(1_000);
         lab.queue.at(at_ms, LabEvent::Submit(index));
     }
+
     while let Some(event) = lab.queue.pop().filter(|_| lab.now_s() <= end_s) {
         match event {
             LabEvent::Submit(index) => lab.submit(index),
@@ -100,9 +108,11 @@ pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> 
         }
         lab.settle();
     }
+
     for (index, _) in lab.running.values() {
         lab.runs[*index].end_s = end_s;
     }
+
     lab.runs
 }
 
@@ -120,7 +130,7 @@ fn connect(machine: u64) -> Input {
             version: "simulated".to_owned(),
             numerics: "simulated".to_owned(),
         },
-        abilities: Abilities::ALL,
+        capabilities: Capabilities::ALL,
         status: WorkerStatus {
             first_unacknowledged: 1,
             ..WorkerStatus::default()
@@ -178,8 +188,12 @@ impl Lab<'_> {
                 .duration_s
                 .min(order.target_epoch.saturating_mul(every_s)),
         };
-        let places = self.coordinator.cluster.places_of(id).into_iter();
-        let places = places.map(|on| (on.worker.0, on.slots.iter().map(|slot| slot.0).collect()));
+        let places = self
+            .coordinator
+            .cluster
+            .places_of(id)
+            .into_iter()
+            .map(|on| (on.worker.0, on.slots.iter().map(|slot| slot.0).collect()));
         self.running.insert(id, (self.runs.len(), target_s));
         self.runs.push(LabRun {
             job: index,

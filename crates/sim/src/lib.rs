@@ -1,9 +1,11 @@
-//! Simulated fleets: the real consensus host, cluster, leader, samplers and worker sessions in one thread and in virtual time.
+//! Simulated fleets: the real consensus host, cluster, leader, samplers and worker sessions in one
+//! thread and in virtual time.
 //!
-//! There are three simulations. [`run`] looks for bugs: it delays, loses and repeats messages, cuts links and crashes processes, on one
-//! or three nodes with their logs. A run depends only on its [`Scenario`], so a failing seed can become a test.
-//! [`TableFleet`] is fast and has no such faults: trials take their results from a table, to see how a search would perform.
-//! [`run_lab`] shows how users share GPUs.
+//! There are three simulations. [`run`] looks for bugs: it delays, loses and repeats messages, cuts
+//! links and crashes processes, on one or three nodes with their logs. A run depends only on its
+//! [`Scenario`], so a failing seed can become a test.
+//! [`TableFleet`] is fast and has no such faults: trials take their results from a table, to see
+//! how a search would perform. [`run_lab`] shows how users share GPUs.
 //!
 //! This crate must not use a real clock, thread, socket or file.
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bonfire_consensus::{RestoreError, StateMachine};
-use bonfire_domain::command;
-use bonfire_domain::effect::Effect;
+use bonfire_domain::messages::command;
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Cluster, LogIndex};
 
 /// [`Cluster`] as a state machine of the log.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bonfire_consensus::{
     Batch, Host, HostConfig, Input as LogInput, LogStore, MemoryLog, Output, Role,
 };
-use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::{Cluster, Digest, Leader, LeaderConfig, LogIndex, Suggester, command};
+use bonfire_domain::messages::command;
+use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::{Cluster, Digest, Leader, LeaderConfig, LogIndex, Suggester};
 
 use crate::machine::ClusterMachine;
 
@@ -35,7 +36,7 @@ pub enum NodeRequest {
         tag: u64,
     },
     /// Blobs were marked for deletion by the command at this log index.
-    Condemned {
+    MarkedForDeletion {
         index: u64,
         chunks: Vec<Digest>,
     },
@@ -260,13 +261,16 @@ impl Node {
                 Effect::SamplerEvent { sweep, event } => {
                     self.suggester.learn(*sweep, LogIndex(index), event);
                 }
-                Effect::Condemned { chunks } => follow_ups.requests.push(NodeRequest::Condemned {
-                    index,
-                    chunks: chunks.clone(),
-                }),
+                Effect::MarkedForDeletion { chunks } => {
+                    follow_ups.requests.push(NodeRequest::MarkedForDeletion {
+                        index,
+                        chunks: chunks.clone(),
+                    })
+                }
                 _ => {}
             }
         }
+
         let leader_tag = tag.filter(|t| t & CLIENT_TAG == 0);
         if let Some(tag) = tag.filter(|t| t & CLIENT_TAG != 0) {
             follow_ups.requests.push(NodeRequest::Answered {
@@ -275,6 +279,7 @@ impl Node {
                 effects: effects.clone(),
             });
         }
+
         self.step_leader(
             time,
             Input::Applied {
@@ -286,7 +291,8 @@ impl Node {
     }
 }
 
-/// What follows from the inputs of one call: further inputs for the host, and requests to the world.
+/// What follows from the inputs of one call: further inputs for the host, and requests to the
+/// world.
 #[derive(Default)]
 struct FollowUps {
     inputs: Vec<LogInput>,

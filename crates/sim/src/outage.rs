@@ -34,7 +34,8 @@ pub enum IncidentKind {
 }
 
 impl Scenario {
-    /// Built-in models, scripts and jobs in place, one of them on two workers. The seed chooses the incident and the speed of uploads.
+    /// Built-in models, scripts and jobs in place, one of them on two workers. The seed chooses the
+    /// incident and the speed of uploads.
     pub fn outage(seed: u64) -> Scenario {
         let mut rng = ChaCha8Rng::seed_from_u64(!seed);
         let mut draw = |below: u64| rng.next_u64() % below;
@@ -52,6 +53,7 @@ impl Scenario {
             16..19 => 540_000 + draw(120_000),
             _ => 3_600_000,
         };
+
         // The trials outlast the incident.
         let epoch_ms = (ms / 5).max(4_000);
         let count = if is_cut {
@@ -60,6 +62,7 @@ impl Scenario {
             1
         };
         let first = draw(WORKERS as u64) as usize;
+
         let incident = Incident {
             kind,
             at_ms: 20_000 + draw(3 * epoch_ms),
@@ -69,6 +72,7 @@ impl Scenario {
                 .collect(),
             crashes_leader: is_cut && draw(4) == 0,
         };
+
         // Each trial has another pace, so that one drops a shared blob while another uploads it.
         let mut pace = || epoch_ms + draw(epoch_ms / 2);
         let mut specs = vec![
@@ -84,6 +88,7 @@ impl Scenario {
             index => specs[index].clone() + "resources: { workers: 2, slots: 3 }\n",
         };
         specs.insert(0, group);
+
         specs.push(model_spec(DELETED, 1, 1));
         let nodes = if ms < 200_000 && draw(4) == 0 { 3 } else { 1 };
         Scenario {

@@ -1,4 +1,5 @@
-//! Events ordered by virtual time, and by the order in which they were scheduled if the time is the same.
+//! Events ordered by virtual time, and by the order in which they were scheduled if the time is the
+//! same.
 
 use std::collections::BTreeMap;
 

@@ -2,15 +2,16 @@
 
 use crate::outage::Incident;
 
-/// Bugs that the simulation must find. They are planted in the code around the state machines, only to test the tests.
+/// Bugs that the simulation must find. They are planted in the code around the state machines, only
+/// to test the tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlantedBug {
     /// The log reports data as synced before it is.
     AcknowledgesUnsynced,
     /// Events of workers are acknowledged when they arrive instead of when they are applied.
     AcknowledgesEventsEarly,
-    /// Blobs are deleted as soon as they are unreferenced, without `Condemn`.
-    DeletesWithoutCondemning,
+    /// Blobs are deleted as soon as they are unreferenced, without `MarkForDeletion`.
+    DeletesWithoutMarking,
     /// A checkpoint is accepted without checking that its blobs exist.
     AcceptsMissingBlobs,
     /// The sampler gets a new seed at each restart.
@@ -52,7 +53,7 @@ impl PlantedBug {
     pub const OF_ONE_NODE: [PlantedBug; 6] = [
         PlantedBug::AcknowledgesUnsynced,
         PlantedBug::AcknowledgesEventsEarly,
-        PlantedBug::DeletesWithoutCondemning,
+        PlantedBug::DeletesWithoutMarking,
         PlantedBug::AcceptsMissingBlobs,
         PlantedBug::ReseedsSampler,
         PlantedBug::ForgetsLog,
@@ -70,8 +71,8 @@ impl PlantedBug {
 
 /// How often faults happen.
 ///
-/// The rates of lost and doubled messages are per thousand messages, all other rates per thousand seconds of virtual time. Crashes and
-/// kills have this rate for each node or worker.
+/// The rates of lost and doubled messages are per thousand messages, all other rates per thousand
+/// seconds of virtual time. Crashes and kills have this rate for each node or worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Faults {
     pub lost_permille: u32,
@@ -149,8 +150,9 @@ pub struct Scenario {
     pub specs: Vec<String>,
     /// Time between two submissions.
     pub submit_every_ms: u64,
-    /// The files of a deployment, each with the time at which it is applied; null deletes it. The models `hangs` and `fails` never become
-    /// ready. When the faults are over and the last file is reached, the deployment is deleted.
+    /// The files of a deployment, each with the time at which it is applied; null deletes it. The
+    /// models `hangs` and `fails` never become ready. When the faults are over and the last file is
+    /// reached, the deployment is deleted.
     pub deployment: Vec<(u64, serde_json::Value)>,
     /// From when alerts ask for each retraining. They search with the first of `specs`.
     pub retrainings: Vec<u64>,
@@ -164,14 +166,16 @@ pub struct Scenario {
     pub bug: Option<PlantedBug>,
     /// Size of the log in bytes after which a snapshot is taken.
     pub snapshot_log_bytes: u64,
-    /// When a worker sends an event again. Even without faults that is frequent, because checkpoints share blobs that are being deleted.
+    /// When a worker sends an event again. Even without faults that is frequent, because
+    /// checkpoints share blobs that are being deleted.
     pub resend_ms: u64,
     /// The run fails if it has not ended by this time.
     pub horizon_ms: u64,
 }
 
 impl Scenario {
-    /// Three workers with two slots each, an ASHA sweep and one without a scheduler, and frequent faults.
+    /// Three workers with two slots each, an ASHA sweep and one without a scheduler, and frequent
+    /// faults.
     pub fn rough(seed: u64) -> Scenario {
         Scenario {
             seed,
@@ -202,7 +206,8 @@ impl Scenario {
         }
     }
 
-    /// Three coordinators with frequent faults, and workers without any. No trial may need a second attempt.
+    /// Three coordinators with frequent faults, and workers without any. No trial may need a second
+    /// attempt.
     pub fn takeovers(seed: u64) -> Scenario {
         Scenario {
             specs: vec![plain_spec(12)],
@@ -233,7 +238,8 @@ pub fn asha_spec(trials: u32) -> String {
     )
 }
 
-/// No-op trials with another scheduler, such as `hyperband, min: 1, max: 9`. BOHB brings its own sampler.
+/// No-op trials with another scheduler, such as `hyperband, min: 1, max: 9`. BOHB brings its own
+/// sampler.
 ///
 /// - `trials`: the limit, which with population based training includes the forks.
 pub fn scheduled_spec(scheduler: &str, trials: u32) -> String {

@@ -1,11 +1,13 @@
-//! Hyperband as published, which is synchronous: no trial continues before all trials of its bracket have reached the rung.
+//! Hyperband as published, which is synchronous: no trial continues before all trials of its
+//! bracket have reached the rung.
 //!
-//! A baseline for benchmarks: asynchronous schedulers are compared with it, on the same table and the same curves. A trial that diverges is
-//! charged until its rung.
+//! A baseline for benchmarks: asynchronous schedulers are compared with it, on the same table and
+//! the same curves. A trial that diverges is charged until its rung.
 //!
-//! Sources: Li et al. 2018, Hyperband, JMLR 18(185), Algorithm 1, <https://jmlr.org/papers/v18/16-558.html>; with several workers as in
-//! Falkner et al. 2018, BOHB, section 4.2, <https://arxiv.org/abs/1807.01774>: a worker for which no started bracket has a trial starts the
-//! next one.
+//! Sources: Li et al. 2018, Hyperband, JMLR 18(185), Algorithm 1,
+//! <https://jmlr.org/papers/v18/16-558.html>; with several workers as in Falkner et al. 2018, BOHB,
+//! section 4.2, <https://arxiv.org/abs/1807.01774>: a worker for which no started bracket has a
+//! trial starts the next one.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,7 +20,8 @@ use crate::queue::Queue;
 use crate::table::curve::exponent;
 use crate::table::{Column, Columns, Row, Table, TableProblem};
 
-/// The rungs at which trials are compared: `max / eta^s` units, but at least `min`. `max` is the whole budget of a configuration.
+/// The rungs at which trials are compared: `max / eta^s` units, but at least `min`. `max` is the
+/// whole budget of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rungs {
     /// From 1 to `max`.
@@ -48,9 +51,11 @@ struct Trial<'a> {
     exponent: f64,
 }
 
-/// Repeats the brackets until the sweep has its limit of trials or the space is exhausted. Returns each new best value.
+/// Repeats the brackets until the sweep has its limit of trials or the space is exhausted. Returns
+/// each new best value.
 ///
-/// The spec's sampler suggests the configurations and should ignore results. `workers` trials train at once.
+/// The spec's sampler suggests the configurations and should ignore results. `workers` trials train
+/// at once.
 ///
 /// # Errors
 /// Everything in the table that does not fit the space.
@@ -74,12 +79,14 @@ pub fn sync_hyperband(
             }),
             Suggestion::Exhausted { .. } => None,
         });
+
     let goal = spec.objective.goal;
     let round = brackets(rungs.min, rungs.max, rungs.eta);
     let mut started: Vec<Started<'_>> = Vec::new();
     let mut queue: Queue<(usize, Trial<'_>)> = Queue::new();
     let mut free_workers = workers;
     let mut bests: Vec<BestAt> = Vec::new();
+
     loop {
         while free_workers > 0 {
             let mut brackets = started.iter_mut().enumerate();
@@ -105,9 +112,11 @@ pub fn sync_hyperband(
                 reached: Vec::new(),
             });
         }
+
         let Some((id, trial)) = queue.pop() else {
             return Ok(bests);
         };
+
         free_workers += 1;
         let bracket = &mut started[id];
         let value = table.value(trial.row, trial.exponent, bracket.rungs[0], rungs.max);
@@ -115,6 +124,7 @@ pub fn sync_hyperband(
         if bracket.reached.len() == bracket.trials && bracket.rungs.len() > 1 {
             bracket.promote(goal, rungs.eta);
         }
+
         let is_best = bests
             .last()
             .is_none_or(|best| goal.better(value, best.value));
@@ -148,8 +158,9 @@ mod tests {
 
     use super::*;
 
-    /// `configurations` whose errors are 11, 12, ... less a third of the units trained; the first one may diverge, and the
-    /// last one cost ten times 9 s. The best value at the times at which it changed.
+    /// `configurations` whose errors are 11, 12, ... less a third of the units trained; the first
+    /// one may diverge, and the last one cost ten times 9 s. The best value at the times at which
+    /// it changed.
     fn found(setting: Setting) -> Vec<(f64, f64)> {
         let Setting {
             configurations,
@@ -158,6 +169,7 @@ mod tests {
             slow,
             diverges,
         } = setting;
+
         let text = format!(
             "kind: sweep\nversion: 1\nname: known\ntrials: external\nsearch:\n  objective: {{ metric: error, goal: minimize }}\n  limit: {{ trials: {limit} }}\n  sampler: {{ kind: random, seed: 3 }}\n  parameters:\n    depth: {{ min: 1, max: {configurations} }}\n"
         );
@@ -165,6 +177,7 @@ mod tests {
         let of =
             |cell: &dyn Fn(i64) -> Value| (1..=configurations).map(cell).collect::<Vec<Value>>();
         let real = Value::Real;
+
         let error = |n: i64, unit: i32| {
             if diverges && n == 1 {
                 f64::INFINITY
@@ -172,6 +185,7 @@ mod tests {
                 (n + 10) as f64 - f64::from(unit) / 3.0
             }
         };
+
         let cost = |n| {
             if slow && n == configurations {
                 90.0
@@ -179,6 +193,7 @@ mod tests {
                 9.0
             }
         };
+
         let curve = |n| Value::List((1..=9).map(|unit| real(error(n, unit))).collect());
         let columns = [
             ("depth".to_owned(), of(&Value::Int)),
@@ -191,18 +206,21 @@ mod tests {
             cost: "train_time".to_owned(),
             curve: Some("curve".to_owned()),
         };
+
         let rungs = Rungs {
             min: 1,
             max: 9,
             eta: 3,
         };
         let run = sync_hyperband(&spec, &columns, &names, rungs, workers).unwrap();
+
         // Of values that come at the same time the last one.
         let mut found: Vec<(f64, f64)> = Vec::new();
         for best in run {
             found.retain(|(seconds, _)| *seconds != best.seconds);
             found.push((best.seconds, best.value));
         }
+
         found
     }
 
@@ -255,7 +273,8 @@ mod tests {
         check_run(setting, &[(1.005, first), (3.01, 11.0), (9.015, 9.0)]);
     }
 
-    /// Of fourteen the first bracket has nine, which are looked at after 1, 3 and 9 units, the second five, after 3 and 9.
+    /// Of fourteen the first bracket has nine, which are looked at after 1, 3 and 9 units, the
+    /// second five, after 3 and 9.
     #[test]
     fn free_workers_begin_the_next_bracket() {
         let both = Setting {

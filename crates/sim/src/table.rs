@@ -1,7 +1,7 @@
 //! A table of known results: the value and the cost of each configuration in a space.
 //!
-//! The caller reads the file and passes its columns. [`Table::new`] checks that there is exactly one valid row for each configuration, so
-//! that a simulated trial always finds its row.
+//! The caller reads the file and passes its columns. [`Table::new`] checks that there is exactly
+//! one valid row for each configuration, so that a simulated trial always finds its row.
 
 pub(crate) mod curve;
 mod problem;
@@ -16,8 +16,8 @@ pub use problem::TableProblem;
 /// Ten years, the longest time of a trial.
 const COST_S_MAX: f64 = 10.0 * 366.0 * 86_400.0;
 
-/// The name and the cells of a column. All columns have the same length. A cell may be a list, for example a metric after each epoch or
-/// other unit of the budget.
+/// The name and the cells of a column. All columns have the same length. A cell may be a list, for
+/// example a metric after each epoch or other unit of the budget.
 pub type Column = (String, Vec<Value>);
 
 /// The columns to use.
@@ -47,7 +47,8 @@ pub(crate) struct Row {
 /// A row for each configuration of a space.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
-    /// The name of each parameter, and a code for each of its values. Code 0 means that it is absent.
+    /// The name of each parameter, and a code for each of its values. Code 0 means that it is
+    /// absent.
     codes: Vec<(String, BTreeMap<NumericKey, u32>)>,
     rows: BTreeMap<Box<[u32]>, Row>,
     /// The median of all finite metrics.
@@ -81,13 +82,15 @@ impl PartialEq for NumericKey {
 impl Eq for NumericKey {}
 
 impl Table {
-    /// Matches rows with the configurations that a sampler may try: numbers by value, texts exactly, and null if a conditional parameter is
-    /// absent. Other rows and columns are ignored.
+    /// Matches rows with the configurations that a sampler may try: numbers by value, texts
+    /// exactly, and null if a conditional parameter is absent. Other rows and columns are ignored.
     ///
-    /// - `required`: names of the metrics that requirements and further objectives use. Each has a column with its name.
+    /// - `required`: names of the metrics that requirements and further objectives use. Each has a
+    ///   column with its name.
     ///
     /// # Errors
-    /// All parameters and columns that cannot be used; otherwise the first row that cannot be used; otherwise that rows are missing.
+    /// All parameters and columns that cannot be used; otherwise the first row that cannot be used;
+    /// otherwise that rows are missing.
     pub fn new(
         columns: &[Column],
         names: &Columns,
@@ -107,6 +110,7 @@ impl Table {
             curve_units: 0,
         };
         let keys = table.keys(&selected, sampler);
+
         let mut first_rows: BTreeMap<&[u32], u64> = BTreeMap::new();
         for (index, key) in keys.iter().enumerate() {
             let Some(key) = key else { continue };
@@ -127,6 +131,7 @@ impl Table {
                 .max(results.curve.as_ref().map_or(0, Vec::len));
             table.rows.insert(key.clone(), results);
         }
+
         table.check_complete(sampler)?;
         table.median = curve::median(table.rows.values().map(|row| row.metric));
         Ok(table)
@@ -143,6 +148,7 @@ impl Table {
         let has_conditions = parameters.iter().any(|p| !p.when.is_empty());
         let mut keys: Vec<Option<Vec<u32>>> =
             vec![Some(Vec::with_capacity(parameters.len())); selected.rows()];
+
         for ((parameter, cells), (_, codes)) in parameters
             .iter()
             .zip(&selected.parameters)
@@ -157,6 +163,7 @@ impl Table {
                 }
             }
         }
+
         keys.into_iter()
             .enumerate()
             .map(|(index, key)| {
@@ -187,14 +194,18 @@ impl Table {
         }])
     }
 
-    /// The first configuration without a row, in grid order. `None` if the space is too large for a grid.
+    /// The first configuration without a row, in grid order. `None` if the space is too large for a
+    /// grid.
     fn first_missing(&self, sampler: &Sampler) -> Option<Assignment> {
         let count = u32::try_from(self.rows.len()).ok()?.checked_add(1)?;
-        let points = sampler.as_grid()?.suggest_many(0, count).into_iter();
-        let mut points = points.filter_map(|suggestion| match suggestion {
-            Suggestion::Trial(point) => Some(point),
-            Suggestion::Exhausted { .. } => None,
-        });
+        let mut points = sampler
+            .as_grid()?
+            .suggest_many(0, count)
+            .into_iter()
+            .filter_map(|suggestion| match suggestion {
+                Suggestion::Trial(point) => Some(point),
+                Suggestion::Exhausted { .. } => None,
+            });
         points.find(|point| self.row(point).is_none())
     }
 
@@ -210,8 +221,8 @@ impl Table {
     }
 }
 
-/// The code of a cell: 0 if the parameter is absent, otherwise the code of its value. New values in the range get a new code. `None` for
-/// values outside the range, which are collected in `outside`.
+/// The code of a cell: 0 if the parameter is absent, otherwise the code of its value. New values in
+/// the range get a new code. `None` for values outside the range, which are collected in `outside`.
 fn code_of(
     cell: &Value,
     parameter: &Parameter,
@@ -236,8 +247,9 @@ fn code_of(
     Some(next)
 }
 
-/// The value of a parameter in a cell. Null means that the parameter is absent, or the value null (`none` in specs) if its range has that.
-/// A list may be written as text, as in CSV files: `[64, 32]`.
+/// The value of a parameter in a cell. Null means that the parameter is absent, or the value null
+/// (`none` in specs) if its range has that. A list may be written as text, as in CSV files:
+/// `[64, 32]`.
 fn parse_cell(cell: &Value, parameter: &Parameter) -> Option<Value> {
     let is_in_range = |value: &Value| parameter.range.contains(value);
     match cell {
@@ -281,6 +293,7 @@ impl<'a> SelectedColumns<'a> {
             let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
             names.join(", ")
         };
+
         let mut find = |what: &'static str, name: &str| -> &'a [Value] {
             if let Some((_, cells)) = columns.iter().find(|(n, _)| n == name) {
                 return cells;
@@ -293,6 +306,7 @@ impl<'a> SelectedColumns<'a> {
             });
             &[]
         };
+
         let selected = SelectedColumns {
             parameters: space
                 .parameters()
@@ -312,12 +326,14 @@ impl<'a> SelectedColumns<'a> {
                 })
                 .collect(),
         };
+
         for parameter in space.parameters() {
             if parameter.range.cardinality().is_none() {
                 let parameter = parameter.name.clone();
                 problems.push(TableProblem::Continuous { parameter });
             }
         }
+
         if problems.is_empty() {
             Ok(selected)
         } else {
@@ -345,6 +361,7 @@ impl<'a> SelectedColumns<'a> {
             column: column.to_owned(),
             problem,
         };
+
         let metric = self.metric[index]
             .as_f64()
             .filter(|metric| !metric.is_nan())
@@ -352,6 +369,7 @@ impl<'a> SelectedColumns<'a> {
                 let problem = "is not a number; for a configuration that diverges write inf, and its trial fails";
                 error(&names.metric, problem.to_owned())
             })?;
+
         let cost = self.cost[index]
             .as_f64()
             .filter(|cost| (0.0..=COST_S_MAX).contains(cost))
@@ -359,6 +377,7 @@ impl<'a> SelectedColumns<'a> {
                 let problem = format!("must be a number of seconds from 0 to {COST_S_MAX}");
                 error(&names.cost, problem)
             })?;
+
         let curve = match (self.curve, &names.curve) {
             (Some(cells), Some(name)) => match &cells[index] {
                 Value::List(list) if !list.is_empty() => list.iter().map(Value::as_f64).collect(),
@@ -371,12 +390,16 @@ impl<'a> SelectedColumns<'a> {
             },
             _ => None,
         };
+
         let mut metrics = BTreeMap::new();
         for (name, cells) in &self.required {
-            let value = cells[index].as_f64().filter(|value| !value.is_nan());
-            let value = value.ok_or_else(|| error(name, "is not a number".to_owned()))?;
+            let value = cells[index]
+                .as_f64()
+                .filter(|value| !value.is_nan())
+                .ok_or_else(|| error(name, "is not a number".to_owned()))?;
             metrics.insert(name.clone(), value);
         }
+
         Ok(Row {
             metric,
             cost_ms: (cost * 1e3).round() as u64,

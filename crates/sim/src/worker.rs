@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::checkpoint_uploads::CheckpointUploads;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{SlotInfo, Uploading, WorkerInfo};
+use bonfire_domain::messages::order::Uploading;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::{PROGRAMS, SHARED};
+use bonfire_domain::session::checkpoint_uploads::CheckpointUploads;
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 
@@ -20,7 +21,8 @@ pub struct Worker {
     pub slots: Vec<Executor>,
     /// The open connection to the coordinator.
     pub connection: Option<u64>,
-    /// The smallest cache that a real worker can have: only the blobs of unacknowledged checkpoints.
+    /// The smallest cache that a real worker can have: only the blobs of unacknowledged
+    /// checkpoints.
     pub cache: BTreeSet<Digest>,
 }
 

@@ -25,10 +25,11 @@ use self::event::{Event, FromWorker};
 use self::network::Connection;
 use self::retraining::Retrainings;
 use bonfire_consensus::{Input as LogInput, MemoryLog};
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::cluster::invariants;
 use bonfire_domain::leader::{Input, Time};
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
-use bonfire_domain::{Cluster, Now, WallMs, WorkerId, invariant, spec};
+use bonfire_domain::{Cluster, Now, WallMs, WorkerId, spec};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
@@ -146,6 +147,7 @@ impl<'a> World<'a> {
                 Ok(spec)
             })
             .collect();
+
         let mut world = World {
             scenario,
             queue: Queue::new(),
@@ -167,29 +169,35 @@ impl<'a> World<'a> {
             acknowledged: BTreeSet::new(),
             report: Report::default(),
         };
+
         for node_index in 0..scenario.nodes {
             world.queue.after(0, Event::StartNode { node_index });
         }
+
         if let Some(incident) = &scenario.incident {
             world.queue.at(incident.at_ms, Event::StartIncident);
         } else if scenario.nodes > 1 {
             world.queue.after(100, Event::Read);
         }
+
         for worker_index in 0..scenario.workers as usize {
             let worker = world.new_worker(None);
             world.workers.push(worker);
             world.queue.after(5, Event::StartWorker { worker_index });
         }
+
         for spec_index in 0..scenario.specs.len() {
             let delay_ms = 10 + scenario.submit_every_ms * spec_index as u64;
             world.queue.after(delay_ms, Event::Submit { spec_index });
         }
+
         if scenario.pause {
             let pause = SweepAction::Pause;
             world.queue.after(2_000, Event::Control { action: pause });
             let resume = SweepAction::Resume;
             world.queue.after(6_000, Event::Control { action: resume });
         }
+
         world.queue.after(100, Event::Tick);
         world.queue.after(1_000, Event::InjectFaults);
         world.queue.after(1_000, Event::CheckAll);
@@ -357,6 +365,7 @@ impl<'a> World<'a> {
             Event::Transfer(transfer) => self.transfer(transfer)?,
             _ => {}
         }
+
         Ok(())
     }
 
@@ -367,7 +376,8 @@ impl<'a> World<'a> {
             .filter_map(|machine| machine.node.as_ref())
     }
 
-    /// The index of the leader with the highest term. An older one may not know yet that it was replaced.
+    /// The index of the leader with the highest term. An older one may not know yet that it was
+    /// replaced.
     pub fn leader(&self) -> Option<usize> {
         let term = |index: &usize| {
             let node = self.machines[*index].node.as_ref();
@@ -384,12 +394,13 @@ impl<'a> World<'a> {
         node.map(Node::cluster)
     }
 
-    /// Checks the invariants of the replicated state on each node, and that states at the same log index are equal.
+    /// Checks the invariants of the replicated state on each node, and that states at the same log
+    /// index are equal.
     pub fn check_clusters(&self) -> Result<(), String> {
         let mut by_index: BTreeMap<u64, &Cluster> = BTreeMap::new();
         for node in self.nodes() {
             let cluster = node.cluster();
-            invariant::check_all(cluster).map_err(|b| b.to_string())?;
+            invariants::check_all(cluster).map_err(|b| b.to_string())?;
             let first = by_index.entry(node.index()).or_insert(cluster);
             if *first != cluster {
                 return Err(format!("I2: two nodes differ at index {}", node.index()));

@@ -1,6 +1,7 @@
 //! A deployment whose file changes again and again, while processes crash and messages are lost.
 //!
-//! Checked in each run, apart from the invariants of all fleets: I18, I19, I20, and for its retrainings I21 and I22.
+//! Checked in each run, apart from the invariants of all fleets: I18, I19, I20, and for its
+//! retrainings I21 and I22.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_sim::{Faults, PlantedBug, Scenario, plain_spec, run};
@@ -16,7 +17,8 @@ fn file(model: &str, replicas: u64) -> Value {
     json!({ "model": model, "replicas": replicas })
 }
 
-/// Six changes on a fleet of two to six slots, which the servers often fill. Some models never become ready.
+/// Six changes on a fleet of two to six slots, which the servers often fill. Some models never
+/// become ready.
 fn scenario(seed: u64) -> Scenario {
     let mut state = seed;
     let mut draw = |below: u64| {
@@ -37,6 +39,7 @@ fn scenario(seed: u64) -> Scenario {
             model => (at, file(model, replicas)),
         });
     }
+
     let calm = 1 + draw(5) as u32;
     let rough = Faults::ROUGH;
     Scenario {
@@ -132,7 +135,8 @@ fn a_leader_that_takes_started_servers_for_ready_is_found() {
     assert!(violation.unwrap().what.starts_with("I18"));
 }
 
-/// Changes the file on a worker with four slots, without faults. Returns how many servers were stopped within a minute.
+/// Changes the file on a worker with four slots, without faults. Returns how many servers were
+/// stopped within a minute.
 fn stopped(specs: &[&str], changes: &[(u64, Value)]) -> u32 {
     let scenario = Scenario {
         workers: 1,

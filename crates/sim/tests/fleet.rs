@@ -1,4 +1,5 @@
-//! Runs the real state machines with crashes, delays, repeated and lost messages from a seed, and with a wall clock that jumps.
+//! Runs the real state machines with crashes, delays, repeated and lost messages from a seed, and
+//! with a wall clock that jumps.
 //!
 //! Checked during and after each run: I1, I2, I3, I4, I5, I6, I9, I10, I11, I13, I15, I16, I17.
 #![allow(clippy::unwrap_used)]
@@ -119,7 +120,8 @@ fn groups_survive_frequent_faults() {
     }
 }
 
-/// Urgent sweeps keep coming while long trials fill all slots. Each of them starts soon, and all trials end with the right values.
+/// Urgent sweeps keep coming while long trials fill all slots. Each of them starts soon, and all
+/// trials end with the right values.
 #[test]
 fn no_trial_starves_between_urgent_sweeps() {
     let long = plain_spec(8)
@@ -135,6 +137,7 @@ fn no_trial_starves_between_urgent_sweeps() {
         let workers = 1 + number / 4;
         format!("{spec}resources: {{ priority: {priority}, preempt: true, workers: {workers} }}\n")
     };
+
     let in_order = Faults {
         delay_ms_max: 0,
         ..Faults::NONE
@@ -171,7 +174,8 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// Three coordinators with crashes, partitions, and lost, delayed and repeated messages between them as well.
+/// Three coordinators with crashes, partitions, and lost, delayed and repeated messages between
+/// them as well.
 #[test]
 fn frequent_faults_of_three_nodes_break_no_invariant() {
     let mut reads = 0;
@@ -198,7 +202,7 @@ fn a_new_leader_restarts_no_trial() {
 fn seeds_to_find(bug: PlantedBug) -> impl Iterator<Item = u64> {
     let first = match bug {
         PlantedBug::AnswersEarly => 48,
-        PlantedBug::DeletesWithoutCondemning => 69,
+        PlantedBug::DeletesWithoutMarking => 69,
         PlantedBug::ReadsWithoutQuorum => 70,
         PlantedBug::ReplaysDeletions => 9,
         _ => 0,
@@ -206,12 +210,14 @@ fn seeds_to_find(bug: PlantedBug) -> impl Iterator<Item = u64> {
     (first..300).chain(0..first)
 }
 
-/// Checks that each planted bug is found within a limited number of seeds, by a run that passes without the bug.
+/// Checks that each planted bug is found within a limited number of seeds, by a run that passes
+/// without the bug.
 #[track_caller]
 fn check_finds(bug: PlantedBug) {
     let faults = match bug {
-        // This bug only shows if a checkpoint that was sent twice coincides with the deletion of the first one's blobs.
-        PlantedBug::DeletesWithoutCondemning => Faults {
+        // This bug only shows if a checkpoint that was sent twice coincides with the deletion of
+        // the first one's blobs.
+        PlantedBug::DeletesWithoutMarking => Faults {
             lost_permille: 150,
             delay_ms_max: 200,
             ..Faults::ROUGH

@@ -23,18 +23,20 @@ fn simulate(text: &str) -> SimDocument {
         cost: "seconds".to_owned(),
         curve: None,
     };
+
     let setting = FleetSetting {
         workers: 2,
         seed: 0,
         mtbf_ms: None,
     };
-    let fleet = TableFleet::new(&spec, &columns, &names, setting);
-    let mut fleet = fleet.unwrap_or_else(|problems| panic!("{problems:?}"));
+    let mut fleet = TableFleet::new(&spec, &columns, &names, setting)
+        .unwrap_or_else(|problems| panic!("{problems:?}"));
     let mut is_over = false;
     while !is_over {
         let progress = fleet.advance(100);
         is_over = progress.unwrap_or_else(|error| panic!("{error:?}")).is_over;
     }
+
     fleet
         .document()
         .unwrap_or_else(|| panic!("the sweep is there"))
@@ -86,7 +88,8 @@ fn trials_beyond_the_time_limit_continue_from_their_checkpoint() {
         ("completed", 2),
     ];
     assert_eq!(end_states(&document), expected);
-    // The last trial starts after 200 seconds, is ended 50 seconds after its first epoch, and trains the second one in 200.
+    // The last trial starts after 200 seconds, is ended 50 seconds after its first epoch, and
+    // trains the second one in 200.
     let seconds = document.virtual_seconds;
     assert!((650.0..651.0).contains(&seconds), "{seconds}");
 }

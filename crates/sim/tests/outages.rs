@@ -33,7 +33,8 @@ fn jobs_in_place_are_safe_with_frequent_faults() {
                 in_place("saves", "resources: { workers: 3 }\n"),
             ],
             nodes: if seed % 5 == 0 { 3 } else { 1 },
-            // A stream keeps its order. An order to start that came after the end of its attempt would run the attempt again.
+            // A stream keeps its order. An order to start that came after the end of its attempt
+            // would run the attempt again.
             faults: Faults {
                 delay_ms_max: 0,
                 cut_permille: 50,

@@ -1,4 +1,5 @@
-//! Pipelines with the faults of `fleet.rs`: no step starts early or twice (I28), and every step ends.
+//! Pipelines with the faults of `fleet.rs`: no step starts early or twice (I28), and every step
+//! ends.
 
 use bonfire_sim::{PlantedBug, Scenario, plain_spec, run};
 

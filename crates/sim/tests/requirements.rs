@@ -1,4 +1,5 @@
-//! Searches with requirements in a simulation: configurations that violate them are never tried, and the best trial meets all requirements.
+//! Searches with requirements in a simulation: configurations that violate them are never tried,
+//! and the best trial meets all requirements.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -67,8 +68,9 @@ fn the_best_trial_meets_all_requirements() {
     let all = (0..SIDE).flat_map(|x| (0..SIDE).map(move |y| (x, y)));
     let least = all
         .filter(|(x, y)| is_feasible(*x, *y))
-        .map(|(x, y)| metric(x, y));
-    let least = least.fold(f64::INFINITY, f64::min);
+        .map(|(x, y)| metric(x, y))
+        .fold(f64::INFINITY, f64::min);
+
     for sampler in ["random", "sobol", "tpe", "gp", "cmaes", "auto"] {
         let document = simulate(&search(sampler)).sweep;
         let best = document.best.as_ref().unwrap();
@@ -87,6 +89,7 @@ fn the_best_trial_meets_all_requirements() {
             );
         }
     }
+
     // A grid tries exactly what is allowed.
     let document = simulate(&format!("  sampler: {{ kind: grid }}\n{require}")).sweep;
     assert_eq!(document.trials.len(), 210);

@@ -1,4 +1,5 @@
-//! Sweeps with known results: each trial finishes once, with the value of its row and after the time of its row.
+//! Sweeps with known results: each trial finishes once, with the value of its row and after the
+//! time of its row.
 #![allow(clippy::unwrap_used)]
 
 mod failures;
@@ -130,7 +131,8 @@ fn hyperband_has_brackets_that_start_at_each_rung() {
     assert!(states[&("pruned".to_owned(), 3)] > 5, "{states:?}");
 }
 
-/// The rungs of Hyperband. Suggestions get close to the minimum of the bowl, although all curves start far above it.
+/// The rungs of Hyperband. Suggestions get close to the minimum of the bowl, although all curves
+/// start far above it.
 #[test]
 fn bohb_finds_more_good_configurations_than_hyperband() {
     let count = |search: &str| {
@@ -276,6 +278,7 @@ fn each_unit_is_trained_only_once() {
     let mut seconds = 0.0;
     let mut starts = 0;
     let mut at_rung = BTreeMap::new();
+
     for trial in &document.sweep.trials {
         let (x, y) = coordinates(&trial.parameters);
         seconds += cost_s(x, y) * trial.epochs as f64 / 9.0;
@@ -295,6 +298,7 @@ fn each_unit_is_trained_only_once() {
             assert_eq!(trial.value, Some(metric(x, y)));
         }
     }
+
     assert_eq!(at_rung.keys().copied().collect::<Vec<u64>>(), [1, 3, 9]);
     assert!(at_rung[&9] >= 60 / 9 && at_rung[&9] < 20, "{at_rung:?}");
     let started = (starts * START_MS) as f64 / 1e3;

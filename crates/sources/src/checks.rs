@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Name of the table with the rows.
 const ROWS: &str = "rows";
 
-/// An SQL condition for rows, and what to do if it does not hold. Users may write only the condition.
+/// An SQL condition for rows, and what to do if it does not hold. Users may write only the
+/// condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Written")]
 pub struct Check {
@@ -83,7 +84,8 @@ impl From<Written> for Check {
 pub struct CheckResult {
     pub check: String,
     pub otherwise: Otherwise,
-    /// Number of rows that fail the check. If it is about all rows together, 1 means that they fail.
+    /// Number of rows that fail the check. If it is about all rows together, 1 means that they
+    /// fail.
     pub failed: u64,
     /// Values of the first of these rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -120,8 +122,8 @@ pub enum Scope {
     AllRows,
 }
 
-/// Runs the checks with this scope. Also returns the rows that should go to quarantine. An unknown (NULL) result counts as passed, as in
-/// databases.
+/// Runs the checks with this scope. Also returns the rows that should go to quarantine. An unknown
+/// (NULL) result counts as passed, as in databases.
 ///
 /// - `folder`: for temporary files.
 ///
@@ -139,12 +141,14 @@ pub fn run(
     if checks.is_empty() {
         return Ok((results, quarantine));
     }
+
     let folder = tempfile::tempdir_in(folder).map_err(|e| Error::failed(e.to_string()))?;
     let mut sql = Sql::open(folder.path())?;
     let queries: Vec<&str> = checks.iter().map(|check| check.sql.as_str()).collect();
     sql.declare(ROWS, &rows.columns, &queries.join(" "))?;
     let mut selected = Vec::new();
     let mut uses = Uses::new();
+
     for check in checks {
         let (its_scope, its_uses) = scope_of(&mut sql, check)
             .map_err(|problem| invalid_for(&rows.columns, check, &problem))?;
@@ -155,9 +159,11 @@ pub fn run(
             }
         }
     }
+
     if let Some(columns) = uses.get(ROWS) {
         sql.fill(ROWS, rows, columns, blob)?;
     }
+
     for (check, uses) in selected {
         let (checked, rows) = match scope {
             Scope::EachRow => each_row(&sql, check, &uses)?,
@@ -168,6 +174,7 @@ pub fn run(
             quarantine.extend(rows);
         }
     }
+
     Ok((results, quarantine))
 }
 
@@ -204,8 +211,7 @@ fn scope_of(sql: &mut Sql, check: &Check) -> Result<(Scope, Uses), String> {
 }
 
 fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowIndices), Error> {
-    let columns = uses.get(ROWS).into_iter().flatten();
-    let columns: Vec<&String> = columns.collect();
+    let columns: Vec<&String> = uses.get(ROWS).into_iter().flatten().collect();
     let names: String = columns
         .iter()
         .map(|name| format!(", {}", quoted(name)))
@@ -218,6 +224,7 @@ fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowIn
     let failed = |e: rusqlite::Error| invalid(check, &e);
     let mut statement = sql.connection().prepare(&text).map_err(failed)?;
     let mut found = statement.query([]).map_err(failed)?;
+
     let mut rows = RowIndices::new();
     let mut first = BTreeMap::new();
     while let Some(row) = found.next().map_err(failed)? {
@@ -230,6 +237,7 @@ fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowIn
         let number: i64 = row.get(0).map_err(failed)?;
         rows.extend(u64::try_from(number - 1));
     }
+
     let checked = CheckResult {
         check: check.sql.clone(),
         otherwise: check.otherwise,
@@ -243,8 +251,8 @@ fn all_rows(sql: &Sql, check: &Check) -> Result<CheckResult, Error> {
     let text = format!("SELECT coalesce(({}\n), 1) FROM {ROWS}", check.sql);
     let value = sql
         .connection()
-        .query_row(&text, [], |row| row.get::<_, f64>(0));
-    let value = value.map_err(|e| invalid(check, &e))?;
+        .query_row(&text, [], |row| row.get::<_, f64>(0))
+        .map_err(|e| invalid(check, &e))?;
     Ok(CheckResult {
         check: check.sql.clone(),
         otherwise: check.otherwise,

@@ -1,4 +1,5 @@
-//! Runs the command of a source: the client of an engine such as Spark or Trino, which prints rows or writes files.
+//! Runs the command of a source: the client of an engine such as Spark or Trino, which prints rows
+//! or writes files.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -19,12 +20,14 @@ const LAST_BYTES: u64 = 64 << 10;
 const LINE_WIDTH: usize = 300;
 /// Time between two notes about a program that prints no rows.
 const NOTE_EVERY: Duration = Duration::from_secs(10);
-/// Ends the process or group `$1` when the standard input is closed: with SIGTERM, so that it can cancel its query, and later with SIGKILL.
+/// Ends the process or group `$1` when the standard input is closed: with SIGTERM, so that it can
+/// cancel its query, and later with SIGKILL.
 const WATCHDOG: &str = r#"read -r _; kill -s TERM -- "$1"
 for _ in 1 2 3 4 5; do sleep 1; kill -s 0 -- "$1" || exit; done; kill -s KILL -- "$1""#;
 
 impl DatasetSource {
-    /// Where the command runs: in the folder of its YAML file if this machine has it, and otherwise in the current one.
+    /// Where the command runs: in the folder of its YAML file if this machine has it, and otherwise
+    /// in the current one.
     pub(crate) fn working_folder(&self) -> PathBuf {
         let folder = self.folder.clone().filter(|folder| folder.is_dir());
         folder.unwrap_or_else(|| std::env::current_dir().unwrap_or_else(|_| ".".into()))
@@ -57,9 +60,11 @@ pub async fn fetch(
         let text = format!("{name}: {} has failed ({status})", program.name());
         return Err(program.failure(Error::failed(text).hint("nothing was added")));
     }
+
     if program.output.is_none() {
         return source.remote.fetch(scratch, options).await;
     }
+
     let mut start = Vec::new();
     let read = File::open(&output).and_then(|file| file.take(1_024).read_to_end(&mut start));
     read.map_err(cannot_write(&output))?;
@@ -68,6 +73,7 @@ pub async fn fetch(
         let hint = "if it writes files, set source.url to their folder or bucket";
         return Err(program.failure(Error::invalid(text).hint(hint)));
     }
+
     let is_arrow = bonfire_data::is_arrow(&start);
     let path = output.with_extension(extension(&start));
     if is_arrow {
@@ -85,6 +91,7 @@ pub async fn fetch(
     } else {
         std::fs::rename(&output, &path).map_err(cannot_write(&path))?;
     }
+
     Ok(Fetched {
         path,
         is_all: true,
@@ -123,10 +130,12 @@ impl Program<'_> {
         text::visible(&self.words[0])
     }
 
-    /// Runs it to its end. If this future is dropped or this process is killed, the program is ended.
+    /// Runs it to its end. If this future is dropped or this process is killed, the program is
+    /// ended.
     async fn run(&self) -> Result<ExitStatus, Error> {
         self.reporter.note(&format!("running {}", self.name()));
-        // In the group of a terminal, the program can ask for a password, and Ctrl-C reaches all its processes.
+        // In the group of a terminal, the program can ask for a password, and Ctrl-C reaches all
+        // its processes.
         let has_own_group = File::open("/dev/tty").is_err();
         let mut child = self.spawn(has_own_group)?;
         let watchdog = start_watchdog(&child, has_own_group);
@@ -186,8 +195,9 @@ impl Program<'_> {
     fn note_progress(&self, time: Duration) {
         let has_bytes = |path: &Path| path.metadata().is_ok_and(|file| file.len() > 0);
         if !self.output.is_some_and(has_bytes) {
-            let last = last_lines(self.log).pop();
-            let last = last.map_or_else(String::new, |line| format!(": {line}"));
+            let last = last_lines(self.log)
+                .pop()
+                .map_or_else(String::new, |line| format!(": {line}"));
             let time = text::seconds(time.as_secs_f64());
             self.reporter
                 .note(&format!("{} has run for {time}{last}", self.name()));
@@ -221,7 +231,8 @@ fn start_watchdog(child: &Child, has_own_group: bool) -> io::Result<Child> {
         .spawn()
 }
 
-/// Copies the standard output to a file. A program that wrote the file itself might ignore a full disk.
+/// Copies the standard output to a file. A program that wrote the file itself might ignore a full
+/// disk.
 async fn save_output(
     child: &mut Child,
     path: &Path,
@@ -255,8 +266,10 @@ fn last_lines(path: &Path) -> Vec<String> {
     let end = String::from_utf8_lossy(&end);
     // The frames of a Java stack trace would push out its message.
     let is_shown = |line: &&str| !line.trim().is_empty() && !line.starts_with("\tat ");
-    let lines = end.rsplit(['\n', '\r']).filter(is_shown).take(LAST_LINES);
-    let mut lines: Vec<String> = lines
+    let mut lines: Vec<String> = end
+        .rsplit(['\n', '\r'])
+        .filter(is_shown)
+        .take(LAST_LINES)
         .map(|line| text::log_line(&line.chars().take(LINE_WIDTH).collect::<String>()))
         .collect();
     lines.reverse();

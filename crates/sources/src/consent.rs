@@ -1,7 +1,7 @@
 //! Decides whether a stored source may be read with the files, programs and passwords of this user.
 //!
-//! Any user of a fleet can change a stored source. So it is read only if this user has named it, or has seen and accepted it. Feature views
-//! need no consent: they read only datasets of the fleet.
+//! Any user of a fleet can change a stored source. So it is read only if this user has named it, or
+//! has seen and accepted it. Feature views need no consent: they read only datasets of the fleet.
 
 mod record;
 
@@ -31,20 +31,22 @@ pub struct Update<'a> {
 pub enum Consent {
     Given(Box<DatasetSource>),
     Missing {
-        /// The source, a line for each setting. The user must see all of it, also what looks like a password.
+        /// The source, a line for each setting. The user must see all of it, also what looks like a
+        /// password.
         settings: String,
         remark: Option<String>,
         refusal: Error,
     },
 }
 
-/// The settings of a source that decide what is read or sent. Users see and accept all of them together.
+/// The settings of a source that decide what is read or sent. Users see and accept all of them
+/// together.
 #[derive(PartialEq)]
 struct ConsentSettings(BTreeMap<String, Value>);
 
 impl ConsentSettings {
-    /// Only leaves out what is known to be harmless, so that new settings count. Types do count: images are read from the files that a
-    /// column names.
+    /// Only leaves out what is known to be harmless, so that new settings count. Types do count:
+    /// images are read from the files that a column names.
     fn of(source: &DatasetSource) -> Result<ConsentSettings, Error> {
         let folder = || PathBuf::from(&*source.working_folder().to_string_lossy());
         let read = DatasetSource {
@@ -68,7 +70,8 @@ impl ConsentSettings {
         Digest::of(json!(self.0).to_string().as_bytes()).hex()
     }
 
-    /// A line for each setting, with escapes for all characters that are invisible or change the direction of the text.
+    /// A line for each setting, with escapes for all characters that are invisible or change the
+    /// direction of the text.
     fn lines(&self) -> String {
         let visible = |character: char| match character {
             ' '..='~' => character.to_string(),
@@ -127,6 +130,7 @@ pub async fn check(client: &Client, update: &Update<'_>, stored: Value) -> Resul
     })?;
     let settings = ConsentSettings::of(&source)?;
     let (record, unchanged) = ask_fleet(client, name).await?;
+
     let known = Known {
         digest: settings.digest(),
         has_command: !source.remote.command.is_empty(),
@@ -136,14 +140,17 @@ pub async fn check(client: &Client, update: &Update<'_>, stored: Value) -> Resul
             .is_some_and(|old| ConsentSettings::of(&old).is_ok_and(|s| s == settings)),
         has_run_command: record::has_run_command(name, &source),
     };
+
     if known.is_accepted(update.accept, update.run_command) {
         record.set_used(&known.digest);
         return Ok(Consent::Given(Box::new(source)));
     }
+
     // With a flag, this may be a scheduled job, whose next run must not count as an answer.
     if known.has_command && !update.run_command && update.accept.is_none() {
         record.set_shown(&known.digest);
     }
+
     let folder = source.folder.as_deref();
     let missing = folder.filter(|folder| known.has_command && !folder.is_dir());
     let remark = missing.map(|folder| {
@@ -188,12 +195,14 @@ pub async fn remember(client: &Client, name: &str, source: &DatasetSource) -> Re
     Ok(())
 }
 
-/// The user's record for a dataset of this fleet, and its source if that has not changed since the upgrade.
+/// The user's record for a dataset of this fleet, and its source if that has not changed since the
+/// upgrade.
 async fn ask_fleet(client: &Client, name: &str) -> Result<(Record, Option<DatasetSource>), Error> {
     let path = format!("/v1/sources/{}/consent", api::escape(name));
     let (fleet, unchanged) = match client.api().get::<SourceConsent>(&path).await {
         Ok(found) => (Some(found.fleet), found.unchanged),
-        // An earlier coordinator does not know the path, or forbids it. It cannot say whether a source has changed.
+        // An earlier coordinator does not know the path, or forbids it. It cannot say whether a
+        // source has changed.
         Err(failure) if matches!(failure.kind, ErrorKind::NotFound | ErrorKind::Invalid) => {
             (None, None)
         }

@@ -10,7 +10,8 @@ use bonfire_domain::spec::FileSource;
 
 use crate::tree;
 
-/// Imports folders and prefixes. Returns `data.files` as it is submitted, with a version for each source.
+/// Imports folders and prefixes. Returns `data.files` as it is submitted, with a version for each
+/// source.
 ///
 /// # Errors
 /// A source cannot be found or read, the fleet cannot store it, Ctrl-C.
@@ -19,17 +20,20 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<BTreeMap<String,
     let (registered, others): (Vec<_>, Vec<_>) =
         sources.partition(|source| is_registered(*source, file.folder()));
     let mut versions = BTreeMap::new();
+
     // These come first, because an import may take hours.
     for source in registered {
         let version = find(&client.fleet, file, source).await?;
         versions.insert(source.folder.to_owned(), version);
     }
+
     let is_in_place = file
         .spec
         .program
         .as_ref()
         .is_some_and(|program| program.reads_in_place);
     let name_of = |source: &FileSource<'_>| tree::name_of(source.text, file.folder());
+
     for source in &others {
         // Sources such as train/images and valid/images must not become versions of one dataset.
         let namesakes = others
@@ -52,5 +56,6 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<BTreeMap<String,
         let version = format!("{name}@{}", manifest.version.hex());
         versions.insert(source.folder.to_owned(), version);
     }
+
     Ok(versions)
 }

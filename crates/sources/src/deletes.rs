@@ -37,7 +37,8 @@ impl Ingestion<'_> {
         })
     }
 
-    /// Reads keys in the same way as the columns of a version, so that they can be compared. `None` if none fits these columns.
+    /// Reads keys in the same way as the columns of a version, so that they can be compared. `None`
+    /// if none fits these columns.
     fn import_keys(
         &self,
         rows: &DatasetManifest,

@@ -1,7 +1,8 @@
-//! Creates a dataset version from its source: fetches rows, checks them, and merges them with the previous ones.
+//! Creates a dataset version from its source: fetches rows, checks them, and merges them with the
+//! previous ones.
 //!
-//! The position in the source is stored before the version becomes the newest one. So after an interruption, the next update continues
-//! exactly where the rows of the newest version end.
+//! The position in the source is stored before the version becomes the newest one. So after an
+//! interruption, the next update continues exactly where the rows of the newest version end.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,7 +37,8 @@ pub struct DatasetSource {
     /// The folder in which the command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<PathBuf>,
-    /// Whether the user has named this source in a file or command. Never stored, and never read from a stored source.
+    /// Whether the user has named this source in a file or command. Never stored, and never read
+    /// from a stored source.
     #[serde(skip)]
     pub is_named: bool,
     #[serde(default)]
@@ -117,13 +119,17 @@ impl DatasetSource {
             && self.reading == other.reading
     }
 
-    /// The columns that are categories or text: by the user's choice, or else in the previous version.
+    /// The columns that are categories or text: by the user's choice, or else in the previous
+    /// version.
     fn categories(&self, previous: Option<&DatasetManifest>) -> Vec<String> {
         let given: BTreeMap<&String, &String> = self.types.iter().chain(&self.schema).collect();
-        let columns = previous.iter().flat_map(|previous| &previous.columns);
-        let columns = columns.filter(|column| !given.contains_key(&column.name));
-        let kinds = columns.map(|column| (&column.name, column.kind.name()));
-        let kinds = kinds.chain(given.iter().map(|(name, kind)| (*name, kind.as_str())));
+        let columns = previous
+            .iter()
+            .flat_map(|previous| &previous.columns)
+            .filter(|column| !given.contains_key(&column.name));
+        let kinds = columns
+            .map(|column| (&column.name, column.kind.name()))
+            .chain(given.iter().map(|(name, kind)| (*name, kind.as_str())));
         let wanted = [ColumnKind::Categorical.name(), ColumnKind::Text.name()];
         let categories = kinds.filter(|(_, kind)| wanted.contains(kind));
         categories.map(|(name, _)| name.clone()).collect()
@@ -165,6 +171,7 @@ pub async fn ingest(
         let text = format!("{name} is a feature view, whose definition would be lost");
         return Err(Error::invalid(text).hint("give the dataset another name"));
     }
+
     let mut read_as_in = None;
     if let Some(stored) = stored
         && let Ok(stored) = serde_json::from_value::<DatasetSource>(stored)
@@ -173,6 +180,7 @@ pub async fn ingest(
         source.states = stored.states;
         read_as_in = before.as_ref();
     }
+
     let mut previous = None;
     if let Some(before) = before.as_ref().filter(|_| !all)
         && let Some(state) = source.state(&before.version.hex())
@@ -180,6 +188,7 @@ pub async fn ingest(
     {
         previous = Some((before.clone(), state.clone()));
     }
+
     source
         .check_key()
         .map_err(|failure| failure.context(name))?;
@@ -195,6 +204,7 @@ pub async fn ingest(
         key: source.key.clone(),
         reporter: client.reporter,
     };
+
     let fetch = async {
         if source.remote.command.is_empty() {
             fetch_with_retries(&source.remote, folder, &options).await
@@ -202,6 +212,7 @@ pub async fn ingest(
             command::fetch(name, &source, folder, &options).await
         }
     };
+
     let mut fetched = tokio::select! {
         fetched = fetch => fetched?,
         () = client.stop.cancelled() => return Err(Error::failed("interrupted; nothing was added")),
@@ -212,6 +223,7 @@ pub async fn ingest(
     if !fetched.key.is_empty() {
         source.key.clone_from(&fetched.key);
     }
+
     let has_other_checks = previous
         .as_ref()
         .is_some_and(|(_, state)| !state.is_checked_by(&source.checks));
@@ -223,6 +235,7 @@ pub async fn ingest(
         folder,
         has_other_checks,
     };
+
     let (new_rows, mut left_out) = if fetched.rows == 0 && fetched.position.is_some() {
         (None, Vec::new())
     } else {
@@ -235,6 +248,7 @@ pub async fn ingest(
     let unreadable_before = previous
         .as_ref()
         .and_then(|(_, state)| state.unreadable.clone());
+
     // Deleted messages of a stream cannot be read again.
     if let Some((old, state)) = &previous
         && !source.remote.is_stream()
@@ -248,15 +262,19 @@ pub async fn ingest(
         drop(scratch);
         return Box::pin(ingest(client, name, &source, true)).await;
     }
+
     // Without other rows or checks, the earlier results of the checks are still valid.
     let has_deletes = fetched.is_truncated || !fetched.deleted.is_empty();
     let is_unchanged = new_rows.is_none() && !has_deletes && !has_other_checks;
-    let old_state = previous.as_ref().map(|(_, state)| state.clone());
-    let old_state = old_state.filter(|state| is_unchanged && state.quarantine.is_none());
+    let old_state = previous
+        .as_ref()
+        .map(|(_, state)| state.clone())
+        .filter(|state| is_unchanged && state.quarantine.is_none());
     let merged = ingestion
         .merge_with_previous(&fetched, new_rows, previous)
         .await?;
     let after = merged.rows;
+
     if source.evolve == Some(false)
         && let Some(changes) = before
             .as_ref()
@@ -266,9 +284,11 @@ pub async fn ingest(
         let text = format!("{name}: {changes}, and evolve is false");
         return Err(Error::invalid(text).hint("nothing was added; set evolve to true to allow it"));
     }
+
     if !source.is_named {
         check_still_stored(client, name, &source, fetched.key.is_empty()).await?;
     }
+
     // A source may be an old copy. If its bytes are the same, only settings have changed.
     let is_local = source.remote.command.is_empty() && !is_url(&source.remote.url);
     let path = is_local.then(|| source.remote.url.as_ref());
@@ -290,6 +310,7 @@ pub async fn ingest(
             tables: Vec::new(),
         });
     }
+
     let mut state = State {
         version: after.version.hex(),
         position: fetched.position,
@@ -298,18 +319,21 @@ pub async fn ingest(
         unreadable: unreadable_before,
         checks: old_state.map_or(merged.checks, |state| state.checks),
     };
+
     if let Some(quarantined) = merged.quarantine {
         let quarantine = quarantine_name(name);
         import::register(client, &quarantine, &quarantined, folder).await?;
         note_quarantined(name, &state.checks, client.reporter);
         state.quarantine = Some(quarantined.version.hex());
     }
+
     if let Some(rows) = unreadable {
         let unreadable = import::unreadable_name(name);
         import::register(client, &unreadable, &rows, folder).await?;
         import::note_unreadable(name, &left_out, client.reporter);
         state.unreadable = Some(rows.version.hex());
     }
+
     for (name, current) in [
         (quarantine_name(name), &state.quarantine),
         (import::unreadable_name(name), &state.unreadable),
@@ -318,6 +342,7 @@ pub async fn ingest(
             import::remove_rows(client, &name, folder).await?;
         }
     }
+
     source.states.retain(|older| older.version != state.version);
     // Only the newest version is continued, and an identity may list many partitions.
     let newest = before.as_ref().map(|before| before.version.hex());
@@ -326,6 +351,7 @@ pub async fn ingest(
             older.identity = None;
         }
     }
+
     source.states.push(state);
     let outdated = source.states.len().saturating_sub(STATES_MAX);
     source.states.drain(..outdated);
@@ -333,6 +359,7 @@ pub async fn ingest(
     if source.is_named {
         consent::remember(client, name, &source).await?;
     }
+
     store_source(client, name, &source).await?;
     if before
         .as_ref()
@@ -340,6 +367,7 @@ pub async fn ingest(
     {
         import::register(client, name, &after, folder).await?;
     }
+
     let tables = fetched.tables;
     Ok(Ingested {
         before,
@@ -363,8 +391,9 @@ async fn check_still_stored(
         source.key.retain(|_| has_own_key);
         serde_json::to_value(source).ok()
     };
-    let stored = stored_source(client, name).await?;
-    let stored = stored.and_then(|stored| serde_json::from_value(stored).ok());
+    let stored = stored_source(client, name)
+        .await?
+        .and_then(|stored| serde_json::from_value(stored).ok());
     if stored.and_then(settings) == settings(source.clone()) {
         return Ok(());
     }
@@ -372,7 +401,8 @@ async fn check_still_stored(
     Err(Error::failed(text).hint("nothing was added; run the update again"))
 }
 
-/// Says so if a release that stored no identity may have read keys such as `NA` as missing values. New rows would not replace those rows.
+/// Says so if a release that stored no identity may have read keys such as `NA` as missing values.
+/// New rows would not replace those rows.
 ///
 /// - `texts`: the columns that contain texts.
 fn lost_keys(
@@ -386,7 +416,8 @@ fn lost_keys(
     column.map(|column| format!("the key {} has missing values", column.name))
 }
 
-/// Fetches rows. Tries again for a while if a database or stream cannot be reached, unless a hint says what the user has to change.
+/// Fetches rows. Tries again for a while if a database or stream cannot be reached, unless a hint
+/// says what the user has to change.
 async fn fetch_with_retries(
     remote: &Remote,
     folder: &Path,

@@ -1,4 +1,5 @@
-//! The steps in the creation of a version: reads fetched rows with the types of the previous ones, and gets these for the merge.
+//! The steps in the creation of a version: reads fetched rows with the types of the previous ones,
+//! and gets these for the merge.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -45,7 +46,9 @@ impl Ingestion<'_> {
         let mut types = parse_types(&types)?;
         let is_list = |name: &&String| !types.contains_key(*name);
         let lists: BTreeSet<String> = fetched.lists.iter().filter(is_list).cloned().collect();
-        // Lists that the previous version has as categories stay so, since models and queries may use them.
+
+        // Lists that the previous version has as categories stay so, since models and queries may
+        // use them.
         let has_values = |version: &DatasetManifest, column: &Column| column.nulls < version.rows;
         if let Some(version) = self.read_as_in {
             for column in version.columns.iter().filter(|c| has_values(version, c)) {
@@ -54,14 +57,18 @@ impl Ingestion<'_> {
                 }
             }
         }
-        // New rows use the column types of the previous ones, since a few values could look like another type.
+
+        // New rows use the column types of the previous ones, since a few values could look like
+        // another type.
         let old_columns = previous.iter().flat_map(|(old, _)| &old.columns);
         for column in old_columns.filter(|column| column.kind != ColumnKind::Image) {
-            // Texts do not become numbers. If the previous rows have numbers here, all rows are read again.
+            // Texts do not become numbers. If the previous rows have numbers here, all rows are
+            // read again.
             if column.kind != ColumnKind::Numeric || !fetched.texts.contains(&column.name) {
                 types.entry(column.name.clone()).or_insert(column.kind);
             }
         }
+
         let mut options = ImportOptions {
             types,
             texts: fetched.texts.iter().cloned().collect(),
@@ -75,15 +82,18 @@ impl Ingestion<'_> {
             }),
             ..ImportOptions::default()
         };
+
         if let Some(version) = self.read_as_in {
             options.read_as_in(version);
         }
+
         let import = Import {
             source: &fetched.path,
             display_name: Some(self.source.remote.display_name()),
             options,
             name: self.name,
         };
+
         let imported = match previous {
             Some(_) => import.read_some(self.client, self.folder).await,
             None => {
@@ -91,6 +101,7 @@ impl Ingestion<'_> {
                 imported.map(|(imported, left_out)| (Some(imported), left_out))
             }
         };
+
         let (imported, left_out) = imported.map_err(|failure| {
             if previous.is_some() {
                 failure.hint(format!(
@@ -101,10 +112,12 @@ impl Ingestion<'_> {
                 failure
             }
         })?;
+
         if let Some(imported) = &imported {
             self.check_schema(imported)?;
             self.source.check_columns(self.name, &imported.columns)?;
         }
+
         Ok((imported, left_out))
     }
 
@@ -150,8 +163,8 @@ impl Ingestion<'_> {
         let unexpected = read
             .columns
             .iter()
-            .filter(|c| !schema.contains_key(&c.name));
-        let unexpected = unexpected.map(|column| format!("{} is not in the schema", column.name));
+            .filter(|c| !schema.contains_key(&c.name))
+            .map(|column| format!("{} is not in the schema", column.name));
         let problems: Vec<String> = missing.into_iter().chain(unexpected).collect();
         if schema.is_empty() || problems.is_empty() {
             Ok(())
@@ -165,7 +178,8 @@ impl Ingestion<'_> {
         }
     }
 
-    /// Replaces rows with the same key by new ones, and removes those that were deleted or fail checks.
+    /// Replaces rows with the same key by new ones, and removes those that were deleted or fail
+    /// checks.
     pub async fn merge_with_previous(
         &self,
         fetched: &Fetched,
@@ -185,9 +199,11 @@ impl Ingestion<'_> {
         } else {
             (old, quarantined)
         };
+
         for dataset in old.iter().chain(&quarantined) {
             files::fetch(self.client, dataset, self.folder).await?;
         }
+
         let remaining = |rows: Option<DatasetManifest>| {
             let rows = rows.map(|rows| self.without_deleted(rows, &fetched.deleted));
             rows.transpose()
@@ -202,6 +218,7 @@ impl Ingestion<'_> {
         {
             return self.finish(Some(empty.clone()), None, Vec::new());
         }
+
         let [old, quarantined, new_rows] = parts.map(|part| part.filter(|part| part.rows > 0));
         self.merge(old, quarantined, new_rows)
     }

@@ -1,7 +1,8 @@
-//! Sources of data: files on the web, buckets, databases, streams and commands. Their rows are fetched, checked, and merged into versions of
-//! a dataset. Also the hub of pretrained networks.
+//! Sources of data: files on the web, buckets, databases, streams and commands. Their rows are
+//! fetched, checked, and merged into versions of a dataset. Also the hub of pretrained networks.
 //!
-//! This crate does not print, and knows no exit codes. It tells the reporter of its client what it is doing.
+//! This crate does not print, and knows no exit codes. It tells the reporter of its client what it
+//! is doing.
 
 pub mod checks;
 mod command;

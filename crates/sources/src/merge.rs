@@ -45,6 +45,7 @@ impl Ingestion<'_> {
                 replaced_rows(old, new, key, &blob)
             }
         };
+
         let none = RowIndices::new();
         // A stream has a message for each change of a row. Only the newest counts.
         if let Some(rows) = new_rows.as_ref().filter(|_| self.source.remote.is_stream())
@@ -55,6 +56,7 @@ impl Ingestion<'_> {
                 new_rows = Some(combine(&[(rows, &replaced)], &blob, folder)?);
             }
         }
+
         // Rows in quarantine are checked again, since rows or checks may have been corrected.
         let mut to_check = new_rows;
         // If the checks are new, all other rows are checked again as well.
@@ -68,9 +70,11 @@ impl Ingestion<'_> {
                 None => earlier,
             });
         }
+
         let Some(to_check) = to_check else {
             return self.finish(old, None, Vec::new());
         };
+
         let (checks, failed_rows) = checks::run(
             &self.source.checks,
             Scope::EachRow,
@@ -91,6 +95,7 @@ impl Ingestion<'_> {
             return Err(Error::invalid(text)
                 .hint("nothing was added; correct the checks, or raise quarantine_max"));
         }
+
         let quarantine = if failed_rows.is_empty() {
             None
         } else {
@@ -99,6 +104,7 @@ impl Ingestion<'_> {
                 .collect();
             Some(combine(&[(&to_check, &good)], &blob, folder)?)
         };
+
         let rows = match old {
             Some(old) => {
                 let replaced = find_replaced(&old, &to_check)?;
@@ -211,13 +217,18 @@ pub fn column_changes(old: &DatasetManifest, new: &DatasetManifest) -> Option<St
         let new_column = new.columns.iter().find(|other| other.name == column.name);
         new_column.is_some_and(|other| (other.kind, other.width) != (column.kind, column.width))
     };
-    let changed = old.columns.iter().filter(has_other_kind);
-    let changed: Vec<String> = changed.map(|column| column.name.clone()).collect();
-    let parts = [("gone", gone), ("new", added), ("of another kind", changed)];
-    let parts = parts.into_iter().filter(|(_, names)| !names.is_empty());
-    let parts: Vec<String> = parts
+    let changed: Vec<String> = old
+        .columns
+        .iter()
+        .filter(has_other_kind)
+        .map(|column| column.name.clone())
+        .collect();
+    let parts: Vec<String> = [("gone", gone), ("new", added), ("of another kind", changed)]
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty())
         .map(|(what, names)| format!("{} {what}", text::cut(&names.join(", "), 80)))
         .collect();
+
     let old_names = old.columns.iter().map(|column| &column.name);
     let is_same_order = old_names.eq(new.columns.iter().map(|column| &column.name));
     if !parts.is_empty() {

@@ -31,7 +31,8 @@ pub struct WithNetwork {
 /// Downloads and checks the network of a spec.
 ///
 /// # Errors
-/// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
+/// It cannot be found or is not supported, at the position of its name; or the hub cannot be
+/// reached.
 pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Error> {
     let mut found = file.clone();
     let mut files = Vec::new();
@@ -85,7 +86,8 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<SpecFile, Error>
     Ok(found.file)
 }
 
-/// Sets the network of a model, and adds the revision to its name. Returns the weights and the tokenizer.
+/// Sets the network of a model, and adds the revision to its name. Returns the weights and the
+/// tokenizer.
 ///
 /// - `folder`: to which a path in the name is relative.
 async fn read(
@@ -108,17 +110,20 @@ async fn read(
             return Err(Error::invalid(text).hint("such a name is timm/resnet18.a1_in1k"));
         }
     };
+
     let lacks = |file: &str| Error::invalid(format!("{name} has no {file}"));
     let configs = source.configs().await?;
     if configs.0[CONFIG].is_null() {
         return Err(lacks(CONFIG));
     }
+
     let architecture = configs.architecture().map_err(|why| {
         Error::invalid(format!("{name} is not supported: {why}")).hint(
             "bonfire has timm's resnet18 to resnet152, and transformers' bert, distilbert, roberta, xlm-roberta, vit, dinov2 and resnet; \
              tune other networks as a program, like examples/transformers",
         )
     })?;
+
     let unused = configs.unused_layers();
     if !unused.is_empty() {
         reporter.note(&format!(
@@ -126,6 +131,7 @@ async fn read(
             unused.join(", ")
         ));
     }
+
     let mut files = Vec::new();
     let mut tokenizer = None;
     if let NetworkInput::Text {
@@ -154,6 +160,7 @@ async fn read(
         tokenizer = Some(blob_of(&content));
         files.push(NetworkFile { path, content });
     }
+
     let mut weights = source.weights(&architecture).await?.ok_or_else(|| {
         lacks(source::WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as safetensors")
     })?;
@@ -162,12 +169,14 @@ async fn read(
         // They are uploaded from their file.
         weights.content = Vec::new();
     }
+
     files.push(weights);
     // A model can be used without its card.
     let card = source.read(README).await.ok().flatten();
     if let Source::Hub(snapshot) = &source {
         snapshot.remember();
     }
+
     let (name, address) = match &source {
         Source::Folder(_) => (
             format!("{}@{}", model.short_name(), weights_blob.digest.short()),
@@ -178,6 +187,7 @@ async fn read(
             Some(snapshot.address()),
         ),
     };
+
     model.name = name;
     model.network = Some(Box::new(Network {
         source: address,
@@ -187,6 +197,7 @@ async fn read(
         features_in_bf16: precision == Precision::Bf16 && model.train == TrainedPart::Head,
         architecture,
     }));
+
     Ok(files)
 }
 

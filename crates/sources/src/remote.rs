@@ -1,4 +1,5 @@
-//! Reads rows from remote sources. They are downloaded as files, which are then read like local ones.
+//! Reads rows from remote sources. They are downloaded as files, which are then read like local
+//! ones.
 
 mod address;
 #[cfg(any(feature = "kafka", feature = "nats"))]
@@ -83,7 +84,8 @@ pub enum Position {
 /// The position in a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPosition {
-    /// When the stream was created, or the id of its cluster, since another one may have the same name. Empty if the server does not say.
+    /// When the stream was created, or the id of its cluster, since another one may have the same
+    /// name. Empty if the server does not say.
     pub made: String,
     /// The number of the next message of each partition.
     pub next: Vec<u64>,
@@ -110,7 +112,8 @@ pub struct FetchOptions {
     pub columns: Vec<String>,
     /// Whether rows that cannot be read may be left out.
     pub skip_unreadable: bool,
-    /// The columns that are categories or text, by the user's choice or in the previous version. Their dates and times are not converted.
+    /// The columns that are categories or text, by the user's choice or in the previous version.
+    /// Their dates and times are not converted.
     pub categories: Vec<String>,
     /// The columns that identify a row, if the user has named any.
     pub key: Vec<String>,
@@ -181,7 +184,8 @@ pub fn is_url(text: &str) -> bool {
     text.contains("://") || text.starts_with("sqlite:")
 }
 
-/// Makes the path of a file absolute, so that updates find it from any folder. Other addresses get their password escaped.
+/// Makes the path of a file absolute, so that updates find it from any folder. Other addresses get
+/// their password escaped.
 ///
 /// - `folder`: where a relative path begins.
 pub fn absolute(url: &str, folder: &Path) -> String {
@@ -241,7 +245,8 @@ impl Remote {
         }
     }
 
-    /// How to read the downloaded rows. Those of databases are always written with the column names and separated by commas.
+    /// How to read the downloaded rows. Those of databases are always written with the column names
+    /// and separated by commas.
     pub fn reading(&self, given: &Reading) -> Reading {
         let mut reading = given.clone();
         if self.is_database() {

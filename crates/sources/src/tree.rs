@@ -14,7 +14,8 @@ use bonfire_domain::dataset::DatasetManifest;
 
 use crate::remote::is_url;
 
-/// Whether a text is an address, or an existing folder or file. Otherwise it may be the name of a dataset.
+/// Whether a text is an address, or an existing folder or file. Otherwise it may be the name of a
+/// dataset.
 ///
 /// - `base`: where a relative path begins.
 pub fn is_source(text: &str, base: &Path) -> bool {

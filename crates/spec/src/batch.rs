@@ -5,7 +5,8 @@
 pub struct Batch {
     /// Samples in the batch.
     pub rows: usize,
-    /// Sum of the rows' fingerprints ([`mark`]). The sum over an epoch shows whether each row was used exactly once.
+    /// Sum of the rows' fingerprints ([`mark`]). The sum over an epoch shows whether each row was
+    /// used exactly once.
     pub marks: u64,
     pub input: Input,
     pub target: Target,

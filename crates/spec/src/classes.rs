@@ -11,7 +11,8 @@ use crate::spec::Spec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Positive {
     pub class: usize,
-    /// The class of the ranking metrics. It is the second one for sweeps and models of versions without `data.positive`.
+    /// The class of the ranking metrics. It is the second one for sweeps and models of versions
+    /// without `data.positive`.
     pub ranked: usize,
 }
 
@@ -34,7 +35,8 @@ impl Positive {
         }
     }
 
-    /// The class that a metric such as `f1` or `valid.f1` is about; `None` if it is about all classes.
+    /// The class that a metric such as `f1` or `valid.f1` is about; `None` if it is about all
+    /// classes.
     pub fn class_of(self, metric: &str) -> Option<usize> {
         let metric = Metric::of_key(metric)?;
         if metric.is_ranking() {
@@ -51,7 +53,8 @@ impl Spec {
     }
 }
 
-/// Of two classes such as `no` and `yes`, or 0 and 1, the true one. Of two others, the rarer one. `None` for more classes.
+/// Of two classes such as `no` and `yes`, or 0 and 1, the true one. Of two others, the rarer one.
+/// `None` for more classes.
 pub fn default_positive(names: &[String], counts: &[u64]) -> Option<usize> {
     let [first, second] = names else {
         return None;
@@ -67,7 +70,8 @@ pub fn uses_positive(metric: &str) -> bool {
     Metric::of_key(metric).is_some_and(|metric| metric.needs_positive() || metric.is_ranking())
 }
 
-/// A metric as it is shown to people: `valid.f1 of "fraud"`, or only its name if it is not about this class.
+/// A metric as it is shown to people: `valid.f1 of "fraud"`, or only its name if it is not about
+/// this class.
 pub fn with_class(metric: &str, class: Option<&str>) -> String {
     match class.filter(|_| uses_positive(metric)) {
         Some(class) => format!("{metric} of {:?}", beginning(class)),
@@ -110,7 +114,8 @@ impl ClassCounts {
     }
 }
 
-/// Like [`ClassCounts`], with the sums of the rows' sample weights. A share of no rows is 0, as in scikit-learn.
+/// Like [`ClassCounts`], with the sums of the rows' sample weights. A share of no rows is 0, as in
+/// scikit-learn.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ClassTotals {
     pub correct: f64,

@@ -32,12 +32,14 @@ pub struct BlobRef {
     pub bytes: u64,
 }
 
-/// An immutable dataset version. Its digest depends on column names, kinds and rows, so the same content gives the same version.
+/// An immutable dataset version. Its digest depends on column names, kinds and rows, so the same
+/// content gives the same version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatasetManifest {
     pub version: Digest,
     pub rows: u64,
-    /// Parquet files with a block of rows in each row group, except for the last one. With `tree`, all its blobs, sorted.
+    /// Parquet files with a block of rows in each row group, except for the last one. With `tree`,
+    /// all its blobs, sorted.
     pub files: Vec<DatasetFile>,
     pub columns: Vec<Column>,
     /// The source, as the user gave it.
@@ -50,7 +52,8 @@ pub struct DatasetManifest {
     /// The decimal separator of the numbers in the source, `.` or `,`. `None` if no text shows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decimal: Option<String>,
-    /// Set if the version has unchanged files, and neither rows nor columns. Its digest then depends on their paths and bytes.
+    /// Set if the version has unchanged files, and neither rows nor columns. Its digest then
+    /// depends on their paths and bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree: Option<FileTree>,
 }
@@ -64,7 +67,8 @@ pub struct FileTree {
     pub index: Vec<BlobRef>,
     /// For each part, what only imports and comparisons need.
     pub details: Vec<BlobRef>,
-    /// Set if the fleet has no copy of the files: the folder or the address below which they are read.
+    /// Set if the fleet has no copy of the files: the folder or the address below which they are
+    /// read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<String>,
 }
@@ -96,10 +100,12 @@ pub struct Column {
     pub distinct: Option<u64>,
     /// The most frequent values, at most 32. Equally frequent ones are sorted.
     pub top: Vec<(String, u64)>,
-    /// For numbers that are not all in `top`: some values in ascending order, each with the share of values that are not larger.
+    /// For numbers that are not all in `top`: some values in ascending order, each with the share
+    /// of values that are not larger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub distribution: Vec<(f64, f64)>,
-    /// Total length of all values in bytes. Only for categories, texts and encoded images, and unknown in old versions.
+    /// Total length of all values in bytes. Only for categories, texts and encoded images, and
+    /// unknown in old versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
@@ -128,8 +134,9 @@ pub enum InputShape {
     Features(u32),
     /// f32 pixels: channels, height, width.
     Image([u32; 3]),
-    /// Bytes (0 to 255) and their number. For classification, shorter texts are padded with [`PAD`]. A pretrained model gets
-    /// the tokens of its own vocabulary instead, padded with [`NO_TOKEN`].
+    /// Bytes (0 to 255) and their number. For classification, shorter texts are padded with
+    /// [`PAD`]. A pretrained model gets the tokens of its own vocabulary instead, padded with
+    /// [`NO_TOKEN`].
     Bytes { context: u32 },
 }
 
@@ -165,8 +172,9 @@ impl OutputShape {
         }
     }
 
-    /// Whether predicted values need f64, because f32 would round away their differences or cannot hold them: times in seconds since 1970,
-    /// for example. Other values, and probabilities, are rounded to f32.
+    /// Whether predicted values need f64, because f32 would round away their differences or cannot
+    /// hold them: times in seconds since 1970, for example. Other values, and probabilities, are
+    /// rounded to f32.
     pub fn needs_f64(&self) -> bool {
         let OutputShape::Value { mean, std } = *self else {
             return false;
@@ -175,7 +183,8 @@ impl OutputShape {
     }
 }
 
-/// Settings for preparing data. Together with the version, their digest is the key under which prepared data is shared.
+/// Settings for preparing data. Together with the version, their digest is the key under which
+/// prepared data is shared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preparation {
     pub version: Digest,
@@ -217,14 +226,15 @@ pub struct Preparation {
     /// The columns that become [`Encoding::Embedded`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub embed: BTreeMap<String, Embedding>,
-    /// Whether the rows have the index of each category of an [`Encoding::OneHot`], instead of its inputs.
+    /// Whether the rows have the index of each category of an [`Encoding::OneHot`], instead of its
+    /// inputs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub indexes_categories: bool,
 }
 
 impl Preparation {
-    /// The settings in a spec for a dataset version, with its first fold if there are several. `None` for a spec without data, or if
-    /// `data.valid` is not a dataset version yet.
+    /// The settings in a spec for a dataset version, with its first fold if there are several.
+    /// `None` for a spec without data, or if `data.valid` is not a dataset version yet.
     pub fn of(spec: &Spec, version: Digest) -> Option<Preparation> {
         let data = spec.data.as_ref()?;
         Some(Preparation {
@@ -274,9 +284,10 @@ impl Preparation {
         (0..self.split.models()).map(fold).collect()
     }
 
-    /// Where the rows get their features from: the settings for the dataset, and for the validation dataset if there is one. These have
-    /// neither a label nor a split, so all sweeps on a dataset version share them. Empty if the rows need no features. A table has one
-    /// for each of `embed`, first those of the dataset.
+    /// Where the rows get their features from: the settings for the dataset, and for the validation
+    /// dataset if there is one. These have neither a label nor a split, so all sweeps on a dataset
+    /// version share them. Empty if the rows need no features. A table has one for each of `embed`,
+    /// first those of the dataset.
     pub fn sources_of_features(&self) -> Vec<Preparation> {
         let of_version = |version, head: &Preparation| Preparation {
             version,
@@ -300,9 +311,14 @@ impl Preparation {
             missing: Missing::Fill,
             ..head.clone()
         };
+
         let is_head = self.has_features && !self.computes_features();
-        let heads = self.embed.keys().filter_map(|name| self.head_on(name));
-        let heads: Vec<_> = heads.chain(is_head.then(|| self.clone())).collect();
+        let heads: Vec<_> = self
+            .embed
+            .keys()
+            .filter_map(|name| self.head_on(name))
+            .chain(is_head.then(|| self.clone()))
+            .collect();
         let versions = std::iter::once(self.version).chain(self.valid);
         let sources = versions.flat_map(|version| heads.iter().map(move |head| (version, head)));
         sources
@@ -334,7 +350,8 @@ impl Preparation {
         self.has_features && self.label.is_none()
     }
 
-    /// The encoding of encoded images, or of the texts of a pretrained model. It does not depend on the rows. `None` for other input.
+    /// The encoding of encoded images, or of the texts of a pretrained model. It does not depend on
+    /// the rows. `None` for other input.
     pub fn fixed_encoding(&self) -> Option<Encoding> {
         let network = self.network.as_ref();
         if let Some(image) = self.image.as_ref().filter(|image| image.is_encoded()) {
@@ -371,10 +388,12 @@ pub fn parse_version(text: &str) -> Option<Digest> {
 
 /// Training, validation and test rows in blocks of fixed width, prepared once for all trials.
 ///
-/// A row has `row_bytes` bytes. Features and images: little-endian f32 values, then the target (u32 class or f32 value). Language models:
-/// the `context + 1` bytes of a window. Classified texts: `context` u16 tokens, then the u32 class. Encoded images have one byte for each
-/// value instead of an f32, and the tokens of a pretrained model are i32. With [`Preparation::indexes_categories`], a one-hot column of
-/// several categories is a single u32: its index + 1, or 0 for none. `row_bytes` is then smaller, which tells the two forms apart.
+/// A row has `row_bytes` bytes. Features and images: little-endian f32 values, then the target (u32
+/// class or f32 value). Language models: the `context + 1` bytes of a window. Classified texts:
+/// `context` u16 tokens, then the u32 class. Encoded images have one byte for each value instead of
+/// an f32, and the tokens of a pretrained model are i32. With [`Preparation::indexes_categories`],
+/// a one-hot column of several categories is a single u32: its index + 1, or 0 for none.
+/// `row_bytes` is then smaller, which tells the two forms apart.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreparedManifest {
     pub key: Digest,
@@ -382,7 +401,8 @@ pub struct PreparedManifest {
     pub input: InputShape,
     pub output: OutputShape,
     pub row_bytes: u32,
-    /// Whether each row ends with its sample weight, an f32. The weights of the training rows have a mean of 1.
+    /// Whether each row ends with its sample weight, an f32. The weights of the training rows have
+    /// a mean of 1.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_weights: bool,
     pub train: PreparedPart,
@@ -390,9 +410,11 @@ pub struct PreparedManifest {
     /// Test rows, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<PreparedPart>,
-    /// How columns were converted into features. Based on the training rows only, and stored with the weights.
+    /// How columns were converted into features. Based on the training rows only, and stored with
+    /// the weights.
     pub encodings: Vec<Encoding>,
-    /// Blobs with checksums for reading the files in pieces, by the digest of the file. Small files and those of earlier versions have none.
+    /// Blobs with checksums for reading the files in pieces, by the digest of the file. Small files
+    /// and those of earlier versions have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub checksums: BTreeMap<Digest, BlobRef>,
 }
@@ -417,7 +439,8 @@ impl PreparedManifest {
         files.chain(self.checksums.values().copied())
     }
 
-    /// Digest of the manifest. Each checkpoint contains it. It leaves the checksums out, so it is the same as in earlier versions.
+    /// Digest of the manifest. Each checkpoint contains it. It leaves the checksums out, so it is
+    /// the same as in earlier versions.
     pub fn digest(&self) -> Digest {
         let rows = PreparedManifest {
             checksums: BTreeMap::new(),

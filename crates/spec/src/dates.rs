@@ -46,7 +46,8 @@ pub fn date_order<'a>(texts: impl Iterator<Item = &'a str>) -> Result<DateOrder,
     }
 }
 
-/// Microseconds from 1970 to a date, including its time and UTC offset if there are any; `None` for other texts.
+/// Microseconds from 1970 to a date, including its time and UTC offset if there are any; `None` for
+/// other texts.
 pub fn microseconds(text: &str, order: DateOrder) -> Option<i64> {
     let text = text.trim();
     let (date, rest) = text.split_once(['T', ' ']).unwrap_or((text, ""));
@@ -113,8 +114,7 @@ mod tests {
 
     #[track_caller]
     fn check(texts: &[&str], expected: Result<DateOrder, &str>) {
-        let found = date_order(texts.iter().copied());
-        let found = found.map_err(|error| error.to_string());
+        let found = date_order(texts.iter().copied()).map_err(|error| error.to_string());
         match (&found, expected) {
             (Err(found), Err(part)) => assert!(found.contains(part), "{found}"),
             _ => assert_eq!(found, expected.map_err(str::to_owned), "{texts:?}"),

@@ -1,4 +1,5 @@
-//! The description of a trained model: the contract between training, export and serving. `model.json` is its serialisation.
+//! The description of a trained model: the contract between training, export and serving.
+//! `model.json` is its serialisation.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,15 @@ use crate::drift::BaselineColumn;
 use crate::id::Digest;
 use crate::meaning::Accepted;
 
-/// A key that earlier versions did not write, and whose value may be null. `None`: it is absent, and stays so when it is written again.
+/// A key that earlier versions did not write, and whose value may be null. `None`: it is absent,
+/// and stays so when it is written again.
 pub type Added<T> = Option<Option<T>>;
 
-/// What is needed to use the weights of a model. It contains no times, so that equal checkpoints have equal descriptions.
+/// What is needed to use the weights of a model. It contains no times, so that equal checkpoints
+/// have equal descriptions.
 ///
-/// The fields are in the order of the file. The registry names a model by the digest of these bytes.
+/// The fields are in the order of the file. The registry names a model by the digest of these
+/// bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ModelDescription {
     pub checkpoint: String,
@@ -29,7 +33,8 @@ pub struct ModelDescription {
     pub metrics: Map<String, Value>,
     pub parameters: BTreeMap<String, Value>,
     pub spec_digest: Digest,
-    /// The spec of the trial. That of a program is no valid spec, because its command contains names of parameters.
+    /// The spec of the trial. That of a program is no valid spec, because its command contains
+    /// names of parameters.
     pub spec: Value,
     pub dataset_version: Option<Digest>,
     /// The digest of the files from which the dataset was imported.
@@ -68,7 +73,8 @@ pub struct ModelDescription {
     /// `None` for bonfire's own weights.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<ModelFormat>,
-    /// The digest of the definition of each feature view that the training rows were joined with. Earlier versions recorded none.
+    /// The digest of the definition of each feature view that the training rows were joined with.
+    /// Earlier versions recorded none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub views: BTreeMap<String, String>,
     /// Earlier versions did not record it.
@@ -136,7 +142,8 @@ impl ModelDescription {
         self.statistics().iter().map(of).collect()
     }
 
-    /// The threshold of a model with two classes: the index of a class, and the probability from which it is predicted.
+    /// The threshold of a model with two classes: the index of a class, and the probability from
+    /// which it is predicted.
     pub fn threshold_for(&self, output: &OutputShape) -> Option<(usize, f32)> {
         let names = output.classes();
         let threshold = self.threshold.as_ref().filter(|_| names.len() == 2)?;
@@ -180,7 +187,8 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Ad
     Option::deserialize(from).map(Some)
 }
 
-/// For a part without which the model still predicts. Numbers that were not finite are null in JSON, and cannot be read.
+/// For a part without which the model still predicts. Numbers that were not finite are null in
+/// JSON, and cannot be read.
 fn if_readable<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     from: D,
 ) -> Result<Option<T>, D::Error> {

@@ -1,7 +1,7 @@
 //! Creates the first spec for a table, images or texts (`bonfire init`).
 //!
-//! [`draft`] selects label, task, columns and a small search, and explains its choices in comments. The spec always passes [`check`] and
-//! [`validate`].
+//! [`draft`] selects label, task, columns and a small search, and explains its choices in comments.
+//! The spec always passes [`check`] and [`validate`].
 
 mod choose;
 mod networks;
@@ -66,7 +66,8 @@ pub struct Draft {
 /// Why no spec can be created.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
-    /// There is a label, but nothing to predict it from. `reasons` has a line for each group of columns that are not used.
+    /// There is a label, but nothing to predict it from. `reasons` has a line for each group of
+    /// columns that are not used.
     #[error("no column is left to learn from beside the label {label:?}{reasons}")]
     NoFeatures { label: String, reasons: String },
     #[error("{0}")]
@@ -134,17 +135,23 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             quoted(valid)
         ));
     }
+
     if let Ok(serde_json::Value::Object(settings)) = serde_json::to_value(table.reading) {
         for (key, value) in settings {
             line(format!("  {key}: {value}"));
         }
     }
+
     if !table.types.is_empty() {
-        let types = table.types.iter();
-        let types = types.map(|(name, kind)| format!("{}: {}", quoted(name), kind.name()));
-        let types = types.into_iter().collect::<Vec<_>>().join(", ");
+        let types = table
+            .types
+            .iter()
+            .map(|(name, kind)| format!("{}: {}", quoted(name), kind.name()))
+            .collect::<Vec<_>>()
+            .join(", ");
         line(format!("  types: {{ {types} }}"));
     }
+
     if let Some(label) = choice.label {
         let why = choice.why_label;
         line(format!(
@@ -152,6 +159,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             quoted(&label.name)
         ));
     }
+
     match &choice.input {
         ChosenInput::Table => {}
         ChosenInput::Mixed(columns) => {
@@ -192,6 +200,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             ));
         }
     }
+
     if !choice.dropped.is_empty() {
         line("  drop: # columns that are not used".into());
         for (column, why) in &choice.dropped {
@@ -202,12 +211,14 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             ));
         }
     }
+
     if choice.has_dates(table) {
         line(
             "  dates_version: 2 # the newest rules for the weekday, month and so on of dates"
                 .into(),
         );
     }
+
     line("  # missing: drop # leaves out rows with an empty cell; fill, the default, fills these cells".into());
     let is_table = matches!(choice.input, ChosenInput::Table);
     if table.valid.is_none() {
@@ -217,9 +228,11 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             "  # split: { train: 0.8, valid: 0.2 } # the shares of the rows for training and for validation".into()
         });
     }
+
     if !is_table {
         line(format!("  batch: {batch} # samples in a training step"));
     }
+
     line(format!(
         "\ntask: {} # {}",
         choice.task.name(),
@@ -227,6 +240,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
     ));
     let objective = objective::line(choice, table.rows);
     let epochs = |usual| networks::epochs(usual, table.rows_expected, batch);
+
     let head = |(name, note): (&str, &str)| {
         networks::head(
             &format!("{name} # {note}"),
@@ -235,6 +249,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             &objective,
         )
     };
+
     line(match &choice.input {
         ChosenInput::Table => trees::search(table.rows_expected, choice.task, &objective),
         ChosenInput::Mixed(_) => networks::mixed(&objective),
@@ -253,6 +268,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             networks::from_scratch("model: { kind: transformer }", 3, &objective)
         }
     });
+
     out
 }
 

@@ -9,11 +9,13 @@ use crate::spec::ColumnKind;
 /// Name of the column with a model's predictions.
 pub const PREDICTIONS: &str = "(prediction)";
 
-/// A bin for numbers ends as soon as it has this share of the values. The last one may have less, down to a tenth of it.
+/// A bin for numbers ends as soon as it has this share of the values. The last one may have less,
+/// down to a tenth of it.
 const SHARE_MIN: f64 = 0.1;
 /// Smaller shares are replaced by this one, so that empty bins do not make the PSI infinite.
 const SHARE_FLOOR: f64 = 1e-4;
-/// With fewer values, no drift is computed, because random sampling alone would often cause a large one.
+/// With fewer values, no drift is computed, because random sampling alone would often cause a large
+/// one.
 const VALUES_MIN: u64 = 100;
 /// A lower PSI means that a column is stable.
 const STABLE_PSI_MAX: f64 = 0.1;
@@ -28,7 +30,8 @@ pub enum Bins {
     Values(Vec<String>),
 }
 
-/// The distribution of a column to which later values are compared, usually that of the training data.
+/// The distribution of a column to which later values are compared, usually that of the training
+/// data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BaselineColumn {
     pub name: String,
@@ -60,7 +63,8 @@ pub struct BinCounts {
 pub struct Drift {
     /// The population stability index. Usually, below 0.1 means stable, and above 0.2 changed.
     pub psi: f64,
-    /// From 0 to 1. For numbers, the Kolmogorov-Smirnov statistic at the bounds of the bins; for categories, the Jensen-Shannon distance.
+    /// From 0 to 1. For numbers, the Kolmogorov-Smirnov statistic at the bounds of the bins; for
+    /// categories, the Jensen-Shannon distance.
     pub distance: f64,
 }
 
@@ -113,9 +117,11 @@ impl BaselineColumn {
         }
     }
 
-    /// Compares with later rows; `None` if there are too few. The PSI that random sampling alone would cause is subtracted.
+    /// Compares with later rows; `None` if there are too few. The PSI that random sampling alone
+    /// would cause is subtracted.
     ///
-    /// The share of missing values counts, too. A column of which half of the values are unknown has changed, whatever their bins are.
+    /// The share of missing values counts, too. A column of which half of the values are unknown
+    /// has changed, whatever their bins are.
     pub fn drift(&self, later: &BinCounts) -> Option<Drift> {
         if later.rows < VALUES_MIN {
             return None;
@@ -157,12 +163,14 @@ impl BaselineColumn {
         add_missing(values, share_drift(self.missing, missing, SHARE_FLOOR))
     }
 
-    /// The shares of the same column in another dataset version; `None` if it has no values or no distribution there.
+    /// The shares of the same column in another dataset version; `None` if it has no values or no
+    /// distribution there.
     pub fn shares_of(&self, other: &Column, rows: u64) -> Option<Vec<f64>> {
         let non_null = rows.checked_sub(other.nulls).filter(|rows| *rows > 0)?;
         if !has_distribution(other) {
             return None;
         }
+
         let shares = match (&self.bins, other.kind) {
             (Bins::Ends(ends), ColumnKind::Numeric) => {
                 let points = cumulative_distribution(other, non_null);
@@ -176,7 +184,8 @@ impl BaselineColumn {
             }
             (Bins::Values(values), ColumnKind::Categorical) => {
                 let share_of = |(_, count): &(String, u64)| *count as f64 / non_null as f64;
-                // Categories that are missing in an incomplete list may be as frequent as the rarest one in the list.
+                // Categories that are missing in an incomplete list may be as frequent as the
+                // rarest one in the list.
                 let is_complete = other.distinct == Some(other.top.len() as u64);
                 let rarest = other.top.last().filter(|_| !is_complete);
                 let unlisted_max = rarest.map_or(0.0, share_of);
@@ -230,6 +239,7 @@ impl BaselineColumn {
                 libm::sqrt(divergence.max(0.0))
             }
         };
+
         Drift {
             psi: psi.sum(),
             distance,
@@ -267,7 +277,8 @@ fn share_drift(before: f64, now: f64, share_min: f64) -> Drift {
     }
 }
 
-/// Adds the drift of the share of missing values to that of the values. Without the latter, a column is never called stable.
+/// Adds the drift of the share of missing values to that of the values. Without the latter, a
+/// column is never called stable.
 fn add_missing(values: Option<Drift>, missing: Drift) -> Option<Drift> {
     match values {
         Some(values) => Some(Drift {
@@ -278,7 +289,8 @@ fn add_missing(values: Option<Drift>, missing: Drift) -> Option<Drift> {
     }
 }
 
-/// Old dataset versions and very wide tables have no distributions. If a column has few different values, their counts are enough.
+/// Old dataset versions and very wide tables have no distributions. If a column has few different
+/// values, their counts are enough.
 fn has_distribution(column: &Column) -> bool {
     let is_complete = column.distinct == Some(column.top.len() as u64);
     match column.kind {

@@ -34,7 +34,8 @@ pub fn unmatched<'a>(patterns: &[String], names: impl Iterator<Item = &'a str>) 
     unmatched.map(|(i, _)| i).collect()
 }
 
-/// Whether `name` matches `pattern`: `*` any characters, `?` one, `[abc]` or `[a-z]` one of a set, `[!a]` one that is not in it.
+/// Whether `name` matches `pattern`: `*` any characters, `?` one, `[abc]` or `[a-z]` one of a set,
+/// `[!a]` one that is not in it.
 ///
 /// A `[` without `]` matches itself. A pattern also matches itself. Takes at most quadratic time.
 pub fn matches(pattern: &str, name: &str) -> bool {
@@ -45,7 +46,8 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
     let mut p = 0;
     let mut n = 0;
-    // Where to continue after a mismatch: after the last star, which then matches one more character of the name.
+    // Where to continue after a mismatch: after the last star, which then matches one more
+    // character of the name.
     let mut star: Option<(usize, usize)> = None;
     while n < name.len() {
         if pattern.get(p) == Some(&'*') {

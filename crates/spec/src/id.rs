@@ -23,8 +23,9 @@ pub struct TrialId {
 
 /// Incremented each time a trial is (re)started. Messages with an older attempt are refused.
 ///
-/// If several workers train a trial together, each member has its own id: the number of the attempt in the lower 20 bits, and that of the
-/// member in the upper 12. The first member has number 0, so its id is the number of the attempt.
+/// If several workers train a trial together, each member has its own id: the number of the attempt
+/// in the lower 20 bits, and that of the member in the upper 12. The first member has number 0, so
+/// its id is the number of the attempt.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default,
 )]

@@ -1,4 +1,5 @@
-//! JSON with `NaN` and infinite numbers. It is invalid, but some programs write it, such as Python's `json`.
+//! JSON with `NaN` and infinite numbers. It is invalid, but some programs write it, such as
+//! Python's `json`.
 
 use std::borrow::Cow;
 

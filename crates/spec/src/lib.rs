@@ -1,7 +1,7 @@
 //! Specs with all their checks, datasets, batches and ids.
 //!
-//! This crate knows nothing about coordination, and never uses a clock, threads, files, environment variables, random numbers or a
-//! `HashMap`.
+//! This crate knows nothing about coordination, and never uses a clock, threads, files, environment
+//! variables, random numbers or a `HashMap`.
 
 pub mod batch;
 pub mod classes;

@@ -1,6 +1,8 @@
-//! Decides what a value of a column means, however it is written: `4.0` is `4`, `1` may be `True`, and a date may have any unit.
+//! Decides what a value of a column means, however it is written: `4.0` is `4`, `1` may be `True`,
+//! and a date may have any unit.
 //!
-//! Training, validation rows, predictions, feature lookups, monitoring and ONNX files all ask this module, so that they agree.
+//! Training, validation rows, predictions, feature lookups, monitoring and ONNX files all ask this
+//! module, so that they agree.
 
 mod accepted;
 mod categories;

@@ -1,4 +1,5 @@
-//! Pretrained networks: their files in the fleet, and what they say about their layers and their input.
+//! Pretrained networks: their files in the fleet, and what they say about their layers and their
+//! input.
 
 mod config;
 mod images;
@@ -30,7 +31,8 @@ pub struct Network {
     pub license: Option<String>,
     /// `model.safetensors`, as it was published, or its shards in one file.
     pub weights: BlobRef,
-    /// `tokenizer.json`, for a network that reads texts. It includes [`Architecture::text_preprocessing`].
+    /// `tokenizer.json`, for a network that reads texts. It includes
+    /// [`Architecture::text_preprocessing`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokenizer: Option<BlobRef>,
     /// Whether its stored features are computed in bf16.
@@ -82,14 +84,16 @@ pub struct Resnet {
     pub blocks: [u32; 4],
     /// Channels inside the blocks of each stage.
     pub channels: [u32; 4],
-    /// Whether a block has three convolutions, the last of which has four times the channels. Otherwise it has two.
+    /// Whether a block has three convolutions, the last of which has four times the channels.
+    /// Otherwise it has two.
     pub bottleneck: bool,
     #[serde(flatten)]
     pub preprocessing: ImagePreprocessing,
 }
 
-/// How an encoded image becomes the input of a model: it is resized so that its shorter side is `size / crop`, a square of `size` is cut
-/// from its centre, and its values, from 0 to 1, are standardised.
+/// How an encoded image becomes the input of a model: it is resized so that its shorter side is
+/// `size / crop`, a square of `size` is cut from its centre, and its values, from 0 to 1, are
+/// standardised.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImagePreprocessing {
     pub size: u32,
@@ -112,7 +116,8 @@ pub enum Interpolation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Resizing {
-    /// The image keeps its proportions. The margins that are cut off are rounded to the nearest even number.
+    /// The image keeps its proportions. The margins that are cut off are rounded to the nearest
+    /// even number.
     #[default]
     Timm,
     /// The same, but the margins are rounded down.
@@ -121,7 +126,8 @@ pub enum Resizing {
     Stretched,
 }
 
-/// The [`Encoder`] that earlier versions know: a BERT with mean pooling and no prompt. This form keeps the keys of its stored features.
+/// The [`Encoder`] that earlier versions know: a BERT with mean pooling and no prompt. This form
+/// keeps the keys of its stored features.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bert {
     pub layers: u32,
@@ -182,7 +188,8 @@ pub struct TextEmbeddings {
     pub positions: u32,
     /// 0 if there are no embeddings for them.
     pub token_types: u32,
-    /// RoBERTa's token for padding. Its number is also its position, and the positions of other tokens begin after it.
+    /// RoBERTa's token for padding. Its number is also its position, and the positions of other
+    /// tokens begin after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub padding: Option<u32>,
     pub pooling: Pooling,
@@ -194,7 +201,8 @@ pub struct TextEmbeddings {
     pub lower_case: bool,
 }
 
-/// How the outputs for the tokens of a text become its features. The names are those of sentence-transformers.
+/// How the outputs for the tokens of a text become its features. The names are those of
+/// sentence-transformers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pooling {
@@ -204,7 +212,8 @@ pub enum Pooling {
     Max,
 }
 
-/// An image is divided into square patches, and its features are the outputs for a token that is put before them.
+/// An image is divided into square patches, and its features are the outputs for a token that is
+/// put before them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImageEmbeddings {
     /// The side of a patch, in pixels.

@@ -2,8 +2,8 @@
 
 use crate::spec::{ModelSpec, Precision, Spec};
 
-/// In the name of a class, the layout of the first-level data cache follows these characters. It affects the order in which matrix
-/// operations add numbers.
+/// In the name of a class, the layout of the first-level data cache follows these characters. It
+/// affects the order in which matrix operations add numbers.
 pub const CACHE: &str = " l1d ";
 
 /// In the name of a class, the instruction set of a processor that multiplies bf16.
@@ -14,7 +14,8 @@ pub fn has_bf16(class: &str) -> bool {
     class.split(' ').any(|word| word == BF16)
 }
 
-/// A note if a spec asks for 16 bits on CPUs, and that saves no time in any of these classes. Without a class, nothing is known about bf16.
+/// A note if a spec asks for 16 bits on CPUs, and that saves no time in any of these classes.
+/// Without a class, nothing is known about bf16.
 pub fn precision_note(spec: &Spec, classes: &[&str]) -> Option<String> {
     if spec.resources.gpu > 0.0 {
         return None;
@@ -36,7 +37,8 @@ pub fn precision_note(spec: &Spec, classes: &[&str]) -> Option<String> {
 
 /// Whether results in two classes are bit-identical.
 ///
-/// The first release did not include the cache. Its classes are compared by the rest, since a trial usually continues on the same machine.
+/// The first release did not include the cache. Its classes are compared by the rest, since a trial
+/// usually continues on the same machine.
 pub fn is_same(a: &str, b: &str) -> bool {
     match (a.split_once(CACHE), b.split_once(CACHE)) {
         (Some((rest, _)), None) => rest == b,
@@ -45,12 +47,14 @@ pub fn is_same(a: &str, b: &str) -> bool {
     }
 }
 
-/// The class of training on a GPU. `cpu`: the class of the worker; `gpu`: the GPU's model and the compiler of its kernels.
+/// The class of training on a GPU. `cpu`: the class of the worker; `gpu`: the GPU's model and the
+/// compiler of its kernels.
 pub fn on_gpu(cpu: &str, gpu: &str) -> String {
     format!("{cpu} on {gpu}")
 }
 
-/// Whether repeating a step within one class gives the same bits. On a GPU, a custom model may use operations that add in any order.
+/// Whether repeating a step within one class gives the same bits. On a GPU, a custom model may use
+/// operations that add in any order.
 pub fn is_repeatable(spec: &Spec) -> bool {
     spec.resources.gpu == 0.0 || !matches!(spec.model, ModelSpec::Custom { .. })
 }

@@ -1,6 +1,7 @@
 //! The built-in metrics. A new one is a row in the table below, and a function in `formulas.rs`.
 //!
-//! Programs and custom models report metrics with any names, so reports and specs name metrics by strings.
+//! Programs and custom models report metrics with any names, so reports and specs name metrics by
+//! strings.
 
 mod formulas;
 
@@ -64,8 +65,8 @@ metrics! {
 
 /// What a metric needs, and how it is computed from that.
 ///
-/// The baseline of a metric is its value for a model that always predicts the same. Where a formula has none of its own, it is computed from
-/// these predictions.
+/// The baseline of a metric is its value for a model that always predicts the same. Where a formula
+/// has none of its own, it is computed from these predictions.
 #[derive(Clone, Copy)]
 pub enum Formula {
     /// The mean loss, which each task defines.
@@ -74,7 +75,8 @@ pub enum Formula {
     AllClasses(fn(&[ClassTotals]) -> f64),
     /// From the counts of the positive class. Without one, the metric does not exist.
     PositiveClass(fn(ClassTotals) -> f64),
-    /// From the scores of all rows for the positive class. Without one, it is the mean over all classes that have rows.
+    /// From the scores of all rows for the positive class. Without one, it is the mean over all
+    /// classes that have rows.
     Ranking {
         value: fn(&RankedClass) -> f64,
         /// From the share of the rows that have the class.

@@ -1,6 +1,8 @@
-//! Checks a spec against its dataset: columns, classes and shapes. All problems are reported before anything runs.
+//! Checks a spec against its dataset: columns, classes and shapes. All problems are reported before
+//! anything runs.
 //!
-//! Only uses the columns and their statistics. Checks that depend on the number of training rows follow when the data is prepared.
+//! Only uses the columns and their statistics. Checks that depend on the number of training rows
+//! follow when the data is prepared.
 
 mod columns;
 mod cost;

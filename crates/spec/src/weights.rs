@@ -13,7 +13,8 @@ pub fn checked(weight: f64) -> Result<f64, String> {
     ))
 }
 
-/// Whether a column is left out of the features because it has the weights. A pattern in `data.features` does not bring it back; its name does.
+/// Whether a column is left out of the features because it has the weights. A pattern in
+/// `data.features` does not bring it back; its name does.
 pub fn keeps_out(weight: Option<&str>, column: &str, features: &[String]) -> bool {
     weight == Some(column) && !features.iter().any(|name| name == column)
 }

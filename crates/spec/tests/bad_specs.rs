@@ -1,8 +1,9 @@
 //! Many invalid specs with their error messages.
 //!
-//! `golden/bad_specs.txt` has cases with their output: a title, the text, `----` and the messages. The text is the first case with other or
-//! additional top-level keys; `-key` removes one, `whole:` starts a complete text, and `--set path=value` is an override. `UPDATE_GOLDEN=1`
-//! writes the output again: read the difference.
+//! `golden/bad_specs.txt` has cases with their output: a title, the text, `----` and the messages.
+//! The text is the first case with other or additional top-level keys; `-key` removes one, `whole:`
+//! starts a complete text, and `--set path=value` is an override. `UPDATE_GOLDEN=1` writes the
+//! output again: read the difference.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use bonfire_spec::spec::{Problem, TEXT_BYTES_MAX, check, render_problems};

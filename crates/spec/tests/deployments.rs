@@ -56,6 +56,7 @@ monitor:
             "11:24: monitor.on_drift.at_most: expected one of 1 per hour, 1 per day, 1 per week",
         ],
     );
+
     check(
         "kind: deployment\n",
         &["1:1: name: is required", "1:1: model: is required"],

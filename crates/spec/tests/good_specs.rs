@@ -1,4 +1,5 @@
-//! Valid specs: the configs of the repository, the meaning of fields, and writing and reading specs.
+//! Valid specs: the configs of the repository, the meaning of fields, and writing and reading
+//! specs.
 #![allow(clippy::unwrap_used)]
 
 mod properties;
@@ -260,6 +261,7 @@ fn the_spec_of_a_trial_contains_its_parameters() {
     )
     .unwrap();
     assert!(trial.search.is_none());
+
     assert!(matches!(&trial.model, ModelSpec::Mlp { hidden, .. } if *hidden == [128, 16]));
     assert_eq!((trial.optimizer.lr, trial.optimizer.momentum), (0.01, 0.5));
     assert_eq!(
@@ -270,6 +272,7 @@ fn the_spec_of_a_trial_contains_its_parameters() {
         (None, 8)
     );
     check_round_trip(&trial);
+
     // The same trial as a separate file.
     let file = format!(
         "{HEAD}{MLP}model: {{ kind: mlp, hidden: [128, 16], activation: tanh }}
@@ -296,6 +299,7 @@ fn invalid_parameters_of_trials_are_refused() {
         &[("optimizer.rl", Int(1))],
         Err("optimizer.rl: unknown setting; did you mean optimizer.lr?"),
     );
+
     check_trial(
         &[("optimizer.momentum", Real(0.5))],
         Err("optimizer.momentum: adamw does not have this setting; it belongs to sgd"),
@@ -308,6 +312,7 @@ fn invalid_parameters_of_trials_are_refused() {
         &[("train.epochs", Int(5))],
         Err("train.epochs: cannot be searched: it is the same for all trials of a sweep"),
     );
+
     let sgd = ("optimizer.kind", Text("sgd".into()));
     let no_momentum = ("optimizer.momentum", Real(0.0));
     check_trial(
@@ -370,6 +375,7 @@ fn types_of_external_parameters_follow_from_their_ranges() {
         values: values.to_vec(),
         ordered,
     };
+
     let cell = Range::ChoiceWithDistances {
         values: ["conv", "conv5", "pool"].map(text).to_vec(),
         distance: vec![
@@ -378,6 +384,7 @@ fn types_of_external_parameters_follow_from_their_ranges() {
             vec![4.0, 3.5, 0.0],
         ],
     };
+
     let integer = |max| Range::Integer {
         min: 1,
         max,
@@ -404,6 +411,7 @@ fn types_of_external_parameters_follow_from_their_ranges() {
         let found = search.space.parameters().iter().find(|p| p.name == name);
         assert_eq!(found.unwrap().range, expected, "{name}");
     }
+
     // Parameters of external trials are not fields of the spec.
     let trial = spec
         .with_parameters(&assignment(&[("layers", Int(3))]))

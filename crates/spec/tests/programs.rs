@@ -213,6 +213,7 @@ fn options_of_torchrun_must_fit_the_spec() {
             expected.as_slice(),
         );
     }
+
     let shell = |options: &str| format!("sh, -c, 'torchrun {options} a.py'");
     check_command(
         &shell("--nnodes=$WORLD_SIZE --node-rank=$RANK"),

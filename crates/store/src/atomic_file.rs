@@ -10,7 +10,8 @@ use crate::Lock;
 /// A path that leads through more symbolic links than this is treated as a loop, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// A file that gets its final name when it is complete, and is deleted otherwise. An existing file keeps its permissions.
+/// A file that gets its final name when it is complete, and is deleted otherwise. An existing file
+/// keeps its permissions.
 #[derive(Debug)]
 pub struct AtomicFile {
     file: File,
@@ -22,14 +23,16 @@ impl AtomicFile {
     /// Follows symbolic links, so that the target is replaced and not the link.
     ///
     /// # Errors
-    /// The target exists and is not a regular file but, for example, a pipe or a device; or its folder cannot be written.
+    /// The target exists and is not a regular file but, for example, a pipe or a device; or its
+    /// folder cannot be written.
     pub fn create(path: &Path) -> io::Result<AtomicFile> {
         let (target, permissions) = AtomicFile::target(path)?;
         AtomicFile::open(target, permissions)
     }
 
-    /// Like [`AtomicFile::create`], but only the owner can ever read and write the file, even if it replaces one with other permissions.
-    /// Deletes the incomplete files that killed processes have left for this path.
+    /// Like [`AtomicFile::create`], but only the owner can ever read and write the file, even if it
+    /// replaces one with other permissions. Deletes the incomplete files that killed processes have
+    /// left for this path.
     ///
     /// # Errors
     /// As [`AtomicFile::create`].
@@ -51,7 +54,8 @@ impl AtomicFile {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true);
         if let Some(permissions) = &permissions {
-            options.mode(permissions.mode()); // otherwise others could open the file before its permissions are set below
+            // Otherwise others could open the file before its permissions are set below.
+            options.mode(permissions.mode());
         }
         let file = options.open(&part)?;
         let atomic = AtomicFile { file, part, target };
@@ -61,8 +65,8 @@ impl AtomicFile {
         Ok(atomic)
     }
 
-    /// The path of the file that is written: `path`, or the file to which this symbolic link leads. Also returns the permissions of that
-    /// file, if it exists.
+    /// The path of the file that is written: `path`, or the file to which this symbolic link leads.
+    /// Also returns the permissions of that file, if it exists.
     ///
     /// # Errors
     /// As [`AtomicFile::create`].

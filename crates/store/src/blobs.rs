@@ -1,7 +1,8 @@
 //! Stores blobs as files in a directory, named by their digest.
 //!
-//! A blob is first written to `DIGEST.part`, checked, synced and renamed. So a file with the final name is always complete. Partial files
-//! are kept, so that uploads can continue. Later damage is found when a blob is read, or when it is reused instead of uploaded again.
+//! A blob is first written to `DIGEST.part`, checked, synced and renamed. So a file with the final
+//! name is always complete. Partial files are kept, so that uploads can continue. Later damage is
+//! found when a blob is read, or when it is reused instead of uploaded again.
 
 mod hold;
 mod writer;
@@ -67,11 +68,13 @@ impl LocalBlobs {
         fs::metadata(self.path(digest)).ok().map(|m| m.len())
     }
 
-    /// Size of a blob in bytes, if it is stored here and its content matches the digest. Must be called before a stored blob is reused
-    /// instead of being uploaded again. Reads the blob the first time in a process. A damaged one is renamed as in [`Check::finish`].
+    /// Size of a blob in bytes, if it is stored here and its content matches the digest. Must be
+    /// called before a stored blob is reused instead of being uploaded again. Reads the blob the
+    /// first time in a process. A damaged one is renamed as in [`Check::finish`].
     ///
     /// # Errors
-    /// [`StoreError::Io`] if the blob cannot be read. [`StoreError::Damaged`] when damage is found; after that, the blob counts as missing.
+    /// [`StoreError::Io`] if the blob cannot be read. [`StoreError::Damaged`] when damage is found;
+    /// after that, the blob counts as missing.
     pub fn verify(&self, digest: Digest) -> Result<Option<u64>, StoreError> {
         let Some(bytes) = self.size(digest) else {
             return Ok(None);
@@ -108,7 +111,8 @@ impl LocalBlobs {
     /// Starts or continues writing a blob at byte `offset`.
     ///
     /// # Errors
-    /// [`StoreError::Busy`] if another thread is writing it; [`StoreError::Offset`] if fewer than `offset` bytes are stored.
+    /// [`StoreError::Busy`] if another thread is writing it; [`StoreError::Offset`] if fewer than
+    /// `offset` bytes are stored.
     pub fn begin(&self, digest: Digest, offset: u64) -> Result<BlobWriter, StoreError> {
         let part = self.part(digest);
         let open = |e| StoreError::io("open", &part, e);
@@ -141,7 +145,8 @@ impl LocalBlobs {
     /// Stores bytes as a blob.
     ///
     /// # Errors
-    /// [`StoreError::Busy`] if the blob is being uploaded; [`StoreError::Full`] or [`StoreError::Io`] if it cannot be written.
+    /// [`StoreError::Busy`] if the blob is being uploaded; [`StoreError::Full`] or
+    /// [`StoreError::Io`] if it cannot be written.
     pub fn put(&self, bytes: &[u8]) -> Result<BlobRef, StoreError> {
         let blob = BlobRef {
             digest: Digest::of(bytes),
@@ -207,7 +212,8 @@ impl LocalBlobs {
         self.delete_if(digest, |_| true)
     }
 
-    /// Like [`LocalBlobs::delete`], unless the blob was written within the last `age`. It may have been uploaded again since it was listed.
+    /// Like [`LocalBlobs::delete`], unless the blob was written within the last `age`. It may have
+    /// been uploaded again since it was listed.
     ///
     /// # Errors
     /// As there.
@@ -290,7 +296,8 @@ impl Check {
         self.hash.update(bytes);
     }
 
-    /// Compares the digests. A damaged blob is renamed to `DIGEST.damaged` and counts as missing, so that it can be uploaded again.
+    /// Compares the digests. A damaged blob is renamed to `DIGEST.damaged` and counts as missing,
+    /// so that it can be uploaded again.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the new name; [`StoreError::Io`] if it cannot be renamed.
@@ -471,13 +478,16 @@ mod tests {
             error.contains(&format!("{}.damaged", blob.digest.hex())),
             "{error}"
         );
+
         assert_eq!(
             (blobs.size(blob.digest), blobs.list().unwrap()),
             (None, vec![])
         );
         blobs.put(b"hello").unwrap();
         assert_eq!(blobs.read(blob.digest).unwrap(), b"hello");
-        // Another process finds a flipped bit, and then a truncated file, before it reuses the blob.
+
+        // Another process finds a flipped bit, and then a truncated file, before it reuses the
+        // blob.
         for damage in [&b"hellO"[..], b"hell"] {
             fs::write(blobs.path(blob.digest), damage).unwrap();
             let other_process = LocalBlobs::open(&blobs.dir).unwrap();
@@ -485,6 +495,7 @@ mod tests {
             other_process.put(b"hello").unwrap();
             assert_eq!(other_process.missing(&[blob]), []);
         }
+
         blobs.delete(blob.digest).unwrap();
         assert_eq!(fs::read_dir(&blobs.dir).unwrap().count(), 0);
     }

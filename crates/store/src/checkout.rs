@@ -1,11 +1,12 @@
-//! Reads what a user's folder has: its git commit, and the digests of small files. A client and a worker compare these.
+//! Reads what a user's folder has: its git commit, and the digests of small files. A client and a
+//! worker compare these.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bonfire_domain::Digest;
-use bonfire_domain::origin::GitRevision;
+use bonfire_domain::model::origin::GitRevision;
 
 /// Scripts and settings are smaller, and data or weights would take long to read.
 pub const SMALL_BYTES_MAX: u64 = 1 << 20;

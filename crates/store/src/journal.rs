@@ -1,17 +1,19 @@
 //! The tracker's journal: an append-only file with batches of reports.
 //!
-//! Format (little-endian): `BFTJ`; `u16` format number; `u16` reserved; `u64` journal number. Then a record for each append: `u32` length;
-//! `u32` CRC32C of (journal number, length); `u32` CRC32C of the body; body, a list of [`ReportBatch`] in postcard.
+//! Format (little-endian): `BFTJ`; `u16` format number; `u16` reserved; `u64` journal number. Then
+//! a record for each append: `u32` length; `u32` CRC32C of (journal number, length); `u32` CRC32C
+//! of the body; body, a list of [`ReportBatch`] in postcard.
 //!
-//! An invalid record at the end is taken for an interrupted append, which was never acknowledged, and is removed. Damage to the last record
-//! looks the same. Any other invalid record means that the file is damaged.
+//! An invalid record at the end is taken for an interrupted append, which was never acknowledged,
+//! and is removed. Damage to the last record looks the same. Any other invalid record means that
+//! the file is damaged.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 
 use crate::StoreError;
 use crate::blobs::sync_dir;
@@ -45,7 +47,8 @@ impl Journal {
     /// Creates a journal and syncs the directory.
     ///
     /// # Errors
-    /// [`StoreError::Io`] or [`StoreError::Full`]; the file is then deleted, unless only the directory could not be synced.
+    /// [`StoreError::Io`] or [`StoreError::Full`]; the file is then deleted, unless only the
+    /// directory could not be synced.
     pub fn create(dir: &Path, number: u64) -> Result<Journal, StoreError> {
         let path = dir.join(name(number));
         let mut header = Vec::from(*MAGIC);
@@ -73,8 +76,8 @@ impl Journal {
     /// Opens a journal and reads all batches. An incomplete record at the end is removed.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] with the file name if anything else is invalid; the file is not changed then. [`StoreError::Format`] for a
-    /// journal with another format number.
+    /// [`StoreError::Damaged`] with the file name if anything else is invalid; the file is not
+    /// changed then. [`StoreError::Format`] for a journal with another format number.
     pub fn open(dir: &Path, number: u64) -> Result<(Journal, Vec<ReportBatch>), StoreError> {
         let path = dir.join(name(number));
         let fail = |e: io::Error| StoreError::io("read", &path, e);
@@ -105,7 +108,8 @@ impl Journal {
     /// Appends batches with one write and one sync.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::Io`]: the call may be repeated. [`StoreError::Encode`] if the batches are too large.
+    /// [`StoreError::Full`] or [`StoreError::Io`]: the call may be repeated. [`StoreError::Encode`]
+    /// if the batches are too large.
     pub fn append<'a>(
         &mut self,
         batches: impl IntoIterator<Item = &'a ReportBatch>,
@@ -123,11 +127,13 @@ impl Journal {
         record.extend_from_slice(&crc_of_length(length, self.number).to_le_bytes());
         record.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
         record.extend_from_slice(&body);
-        // Some file systems only report a full disk at the sync. The kernel may then have dropped the data from the page cache, so the
-        // record is removed, and the next call writes it again.
+        // Some file systems only report a full disk at the sync. The kernel may then have dropped
+        // the data from the page cache, so the record is removed, and the next call writes it
+        // again.
         let written = self.file.write_all_at(&record, self.bytes);
         if let Err(error) = written.and_then(|()| self.file.sync_data()) {
-            let _ = self.file.set_len(self.bytes); // if this fails, the next record overwrites the incomplete one
+            // If this fails, the next record overwrites the incomplete one.
+            let _ = self.file.set_len(self.bytes);
             return Err(StoreError::io("append to", &self.path, error));
         }
         self.bytes += record.len() as u64;
@@ -151,7 +157,8 @@ impl Journal {
 
 /// Reads the batches. Also returns the offset at which the last valid record ends.
 ///
-/// Nothing follows an interrupted append. So a valid record after an invalid one means that the file is damaged.
+/// Nothing follows an interrupted append. So a valid record after an invalid one means that the
+/// file is damaged.
 fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<(Vec<ReportBatch>, u64), StoreError> {
     if bytes.len() < HEADER_BYTES as usize {
         return Ok((vec![], 0));
@@ -201,7 +208,8 @@ fn record_at(bytes: &[u8], offset: usize, journal: u64) -> Option<&[u8]> {
     (crc32c::crc32c(body) == body_crc).then_some(body)
 }
 
-/// Checksum of a record's length. It includes the number of the journal, so that records of other journals are invalid.
+/// Checksum of a record's length. It includes the number of the journal, so that records of other
+/// journals are invalid.
 fn crc_of_length(length: u32, journal: u64) -> u32 {
     crc32c::crc32c_append(
         crc32c::crc32c(&journal.to_le_bytes()),

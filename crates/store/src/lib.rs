@@ -1,7 +1,8 @@
-//! Files on disk: locks, blobs, and the journals and segments in which the coordinator's tracker keeps metrics.
+//! Files on disk: locks, blobs, and the journals and segments in which the coordinator's tracker
+//! keeps metrics.
 //!
-//! Blobs are immutable and named by the BLAKE3 digest of their content. Everything is checked when it is read; errors for damaged data name
-//! the file.
+//! Blobs are immutable and named by the BLAKE3 digest of their content. Everything is checked when
+//! it is read; errors for damaged data name the file.
 
 mod atomic_file;
 pub mod blobs;

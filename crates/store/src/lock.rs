@@ -1,6 +1,7 @@
 //! File locks. All locks of bonfire are taken here, which `clippy.toml` enforces.
 //!
-//! On some network file systems, a lock only holds within one machine. [`crate::ownership`] protects a folder from other machines, too.
+//! On some network file systems, a lock only holds within one machine. [`crate::ownership`]
+//! protects a folder from other machines, too.
 
 use std::fs::File;
 use std::io;
@@ -41,12 +42,15 @@ impl Lock {
         }
     }
 
-    /// Opens and locks `path`, without changing its content. The lock lasts until the result is dropped.
+    /// Opens and locks `path`, without changing its content. The lock lasts until the result is
+    /// dropped.
     ///
-    /// NFS cannot delete a folder with an open file. So drop the result before you delete the folder of the lock.
+    /// NFS cannot delete a folder with an open file. So drop the result before you delete the
+    /// folder of the lock.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if somebody else has the lock. Other errors: the file cannot be opened, or has no locks.
+    /// [`io::ErrorKind::WouldBlock`] if somebody else has the lock. Other errors: the file cannot
+    /// be opened, or has no locks.
     #[allow(clippy::disallowed_methods)]
     pub fn take(self, path: &Path) -> io::Result<File> {
         // NFS gives a shared lock only to a reader, and an exclusive lock only to a writer.

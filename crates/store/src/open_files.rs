@@ -7,7 +7,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// The soft limit before it was raised.
 static ORIGINAL: OnceLock<u64> = OnceLock::new();
 
-/// Raises the limit as far as the system allows. Child processes inherit the limit, and some programs fail with file descriptors above
+/// Raises the limit as far as the system allows. Child processes inherit the limit, and some
+/// programs fail with file descriptors above
 /// 1023. So a child that starts users' programs must go back to the [`original_limit`].
 pub fn raise_limit() {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {

@@ -1,7 +1,9 @@
-//! Gives a data folder to one process at a time, also among machines that do not see each other's locks.
+//! Gives a data folder to one process at a time, also among machines that do not see each other's
+//! locks.
 //!
-//! The owner locks one file, and renews a mark in another. Whoever is granted the lock and finds the mark of another machine watches
-//! that mark, and takes the folder over only if no renewal comes.
+//! The owner locks one file, and renews a mark in another. Whoever is granted the lock and finds
+//! the mark of another machine watches that mark, and takes the folder over only if no renewal
+//! comes.
 
 mod mark;
 
@@ -36,7 +38,8 @@ struct Renewer {
     folder: PathBuf,
     mark: Mark,
     renewals: u64,
-    /// When the last successful renewal began. Unlike an `Instant`, this clock also runs while the machine sleeps.
+    /// When the last successful renewal began. Unlike an `Instant`, this clock also runs while the
+    /// machine sleeps.
     renewed: Option<SystemTime>,
     /// `None` after the folder is released.
     lock: Option<Arc<File>>,
@@ -45,11 +48,13 @@ struct Renewer {
 impl Ownership {
     /// Blocks for up to half a minute if an owner on another machine has just crashed.
     ///
-    /// If this process later stands still for so long that another machine takes the folder over, **this process exits** when it wakes
-    /// up. An orderly end would write into the files of the new owner. The process also exits if the folder is moved.
+    /// If this process later stands still for so long that another machine takes the folder over,
+    /// **this process exits** when it wakes up. An orderly end would write into the files of the
+    /// new owner. The process also exits if the folder is moved.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if the folder has an owner. Other errors: the folder cannot be locked.
+    /// [`io::ErrorKind::WouldBlock`] if the folder has an owner. Other errors: the folder cannot be
+    /// locked.
     pub fn take(folder: &Path) -> io::Result<Ownership> {
         let lock = Lock::EXCLUSIVE.creating().take(&folder.join(LOCK_FILE))?;
         let file = lock.metadata()?;
@@ -86,8 +91,8 @@ impl Ownership {
         &self.lock
     }
 
-    /// A check before writes that must never reach a folder with a new owner. After a standstill, a writer may wake up sooner than the
-    /// thread that renews the mark.
+    /// A check before writes that must never reach a folder with a new owner. After a standstill, a
+    /// writer may wake up sooner than the thread that renews the mark.
     pub fn write_guard(&self) -> impl Fn() + Send + Sync + use<> {
         let renewer = Arc::clone(&self.renewer);
         move || {
@@ -110,7 +115,8 @@ impl Drop for Ownership {
     }
 }
 
-/// The name of the machine whose mark is in a folder, if that is another machine. The mark may be stale.
+/// The name of the machine whose mark is in a folder, if that is another machine. The mark may be
+/// stale.
 pub fn marked_machine(folder: &Path) -> Option<String> {
     let mark = Mark::parse(&fs::read(folder.join(MARK_FILE)).ok()?)?;
     (mark.boot != this_boot()).then_some(mark.host)
@@ -130,13 +136,15 @@ impl Renewer {
 
     /// Returns whether the folder now belongs to this process.
     fn claim(&mut self) -> io::Result<bool> {
-        // On a full disk, a coordinator must still start, so that its user can delete something. Each renewal tries again.
+        // On a full disk, a coordinator must still start, so that its user can delete something.
+        // Each renewal tries again.
         if !self
             .create()
             .is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
         {
             return Ok(true);
         }
+
         let path = self.path();
         let text = match fs::read(&path) {
             Err(error) if is_gone(&error) => return Ok(self.create().is_ok()),
@@ -150,20 +158,25 @@ impl Renewer {
             // The mark is just being created, or a power failure has emptied it.
             None => (Verdict::Unknown, WATCH_MIN),
         };
+
         let is_unknown = verdict == Verdict::Unknown;
         if verdict == Verdict::InUse
             || (is_unknown && changes(&path, &text, patience.max(WATCH_MIN)))
         {
             return Ok(false);
         }
+
         if self.overwrite().is_err() {
             // Some file systems need free space even to overwrite.
             return fs::remove_file(path).map(|()| true);
         }
+
         if is_unknown {
-            // Several machines may have waited for the same stale mark. The last one that has written wins.
+            // Several machines may have waited for the same stale mark. The last one that has
+            // written wins.
             sleep(RENEWAL_INTERVAL);
         }
+
         Ok(self.has_mark())
     }
 
@@ -171,7 +184,8 @@ impl Renewer {
     fn create(&mut self) -> io::Result<()> {
         let file = File::create_new(self.path())?;
         if let Ok(folder) = self.folder.metadata() {
-            // Otherwise a killed command of root would lock the account of the folder out. Other users may not do this, and need not.
+            // Otherwise a killed command of root would lock the account of the folder out. Other
+            // users may not do this, and need not.
             let _ = fchown(&file, Some(folder.uid()), Some(folder.gid()));
         }
         self.write(file)
@@ -207,7 +221,8 @@ impl Renewer {
             return;
         };
         let lock = fs::metadata(self.folder.join(LOCK_FILE));
-        // All paths of this process now lead nowhere, so it would miss what its trials report and save.
+        // All paths of this process now lead nowhere, so it would miss what its trials report and
+        // save.
         let is_missing = lock
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
@@ -233,7 +248,8 @@ impl Renewer {
     }
 }
 
-/// Whether the file gets another content than `text` within this time. A file that cannot be read counts as changed.
+/// Whether the file gets another content than `text` within this time. A file that cannot be read
+/// counts as changed.
 fn changes(path: &Path, text: &[u8], time: Duration) -> bool {
     let began = Instant::now();
     while began.elapsed() < time {

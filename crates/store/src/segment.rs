@@ -1,8 +1,10 @@
-//! The tracker's segment: an immutable blob with the reports of a complete journal, grouped by trial, so that each trial can be read alone.
+//! The tracker's segment: an immutable blob with the reports of a complete journal, grouped by
+//! trial, so that each trial can be read alone.
 //!
-//! Format (little-endian): `BFTS`; `u16` format number; `u16` reserved; a section for each trial, its [`TrialReports`] in postcard; the
-//! index, a list of [`Entry`] in postcard. Then the footer: `u64` offset of the index; `u32` CRC32C of the index; `BFTE`. The CRC32C of a
-//! section is in its index entry.
+//! Format (little-endian): `BFTS`; `u16` format number; `u16` reserved; a section for each trial,
+//! its [`TrialReports`] in postcard; the index, a list of [`Entry`] in postcard. Then the footer:
+//! `u64` offset of the index; `u32` CRC32C of the index; `BFTE`. The CRC32C of a section is in its
+//! index entry.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bonfire_domain::metric::{LogLine, Point, ReportBatch};
+use bonfire_domain::model::metric::{LogLine, Point, ReportBatch};
 use bonfire_domain::{Attempt, TrialId};
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +55,8 @@ pub fn group_by_trial(
 
 /// Adds a batch to the reports of its trial.
 ///
-/// If several workers run an attempt, points are stored for each member. Log lines of all members are stored together under the attempt
-/// itself, in order of arrival.
+/// If several workers run an attempt, points are stored for each member. Log lines of all members
+/// are stored together under the attempt itself, in order of arrival.
 pub fn add(reports: &mut TrialReports, batch: ReportBatch) {
     let member = reports.entry(batch.attempt).or_default();
     member.from_step = batch.from_step;
@@ -65,7 +67,8 @@ pub fn add(reports: &mut TrialReports, batch: ReportBatch) {
     attempt.logs.extend(batch.logs);
 }
 
-/// How far the reports of an attempt go. It is part of the index, so that the coordinator need not read the sections when it starts.
+/// How far the reports of an attempt go. It is part of the index, so that the coordinator need not
+/// read the sections when it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermark {
     pub attempt: Attempt,
@@ -130,7 +133,8 @@ pub fn encode(reports: &BTreeMap<TrialId, TrialReports>) -> Result<Vec<u8>, Stor
     Ok(bytes)
 }
 
-/// Reads a segment. Opening it reads only the index. The file is not kept open, because there may be thousands of segments.
+/// Reads a segment. Opening it reads only the index. The file is not kept open, because there may
+/// be thousands of segments.
 #[derive(Clone, Debug)]
 pub struct SegmentReader {
     path: PathBuf,
@@ -163,6 +167,7 @@ impl SegmentReader {
         if length < HEADER_BYTES + FOOTER_BYTES {
             return Err(damaged("it is shorter than an empty segment"));
         }
+
         let mut header = [0; HEADER_BYTES as usize];
         file.read_exact_at(&mut header, 0).map_err(io)?;
         StoreError::check_format(path, &header, MAGIC, FORMAT, "segment")?;
@@ -179,12 +184,14 @@ impl SegmentReader {
         let Some(index_bytes) = index_bytes.filter(|_| &footer[12..] == END_MAGIC) else {
             return Err(damaged("its footer is invalid"));
         };
+
         let mut index =
             vec![0; usize::try_from(index_bytes).map_err(|_| damaged("its index is too large"))?];
         file.read_exact_at(&mut index, index_offset).map_err(io)?;
         if crc32c::crc32c(&index) != crc {
             return Err(damaged("the checksum of its index is wrong"));
         }
+
         let index: Vec<Entry> =
             postcard::from_bytes(&index).map_err(|e| damaged(&e.to_string()))?;
         Ok(SegmentReader {

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-/// The space that users without privileges may still use on the file system of a path. `u64::MAX` if that is not known.
+/// The space that users without privileges may still use on the file system of a path. `u64::MAX`
+/// if that is not known.
 pub fn free_bytes(path: &Path) -> u64 {
     disk_bytes(path).map_or(u64::MAX, |(free, _)| free)
 }

@@ -1,5 +1,5 @@
-//! Opens a bucket of Amazon S3 or a compatible store, of Google Cloud Storage or of Azure. Credentials are found where the provider's own
-//! tools find them.
+//! Opens a bucket of Amazon S3 or a compatible store, of Google Cloud Storage or of Azure.
+//! Credentials are found where the provider's own tools find them.
 
 mod archived;
 mod aws;
@@ -24,7 +24,8 @@ use crate::{Problem, Url, WebError};
 
 /// Interrupted downloads continue until this time, so that it must be enough for large files.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// By how much the clocks of a cloud and of this machine may differ. Beyond that, the clouds refuse all signed requests.
+/// By how much the clocks of a cloud and of this machine may differ. Beyond that, the clouds refuse
+/// all signed requests.
 pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// What the stores of all providers can do.
@@ -101,7 +102,8 @@ impl From<WebError> for BucketError {
     }
 }
 
-/// Opens the bucket in an address such as `s3://BUCKET/PATH`, and gets the credentials for it. Sends no request to the bucket.
+/// Opens the bucket in an address such as `s3://BUCKET/PATH`, and gets the credentials for it.
+/// Sends no request to the bucket.
 ///
 /// # Errors
 /// The address or a setting is invalid, or there are no credentials.
@@ -140,7 +142,8 @@ pub async fn open_with(address: &str, retry: RetryConfig) -> Result<Bucket, Buck
 
 /// What changes with the content of an object.
 pub fn version_of(object: &object_store::ObjectMeta) -> String {
-    // Lists have tags without quotes on Azure, and times with milliseconds, unlike the answers about a single object.
+    // Lists have tags without quotes on Azure, and times with milliseconds, unlike the answers
+    // about a single object.
     match &object.e_tag {
         Some(tag) => tag.trim_matches('"').to_owned(),
         None => object.last_modified.timestamp().to_string(),
@@ -170,8 +173,10 @@ fn explain_answer(error: &str) -> BucketError {
         let (_, rest) = body.split_once(&format!("<{name}>"))?;
         rest.split(['<', '\n']).next()
     };
-    let detail = element("Message").or_else(|| element("Code"));
-    let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
+    let detail = element("Message")
+        .or_else(|| element("Code"))
+        .map(|text| format!(": {text}"))
+        .unwrap_or_default();
     let problem = format!("the store answered {status}{detail}");
     let hint = match (status.get(..3), element("Region")) {
         _ if matches!(element("Code"), Some("InvalidObjectState" | "BlobArchived")) => {
@@ -213,7 +218,8 @@ fn check_endpoint(name: &str, endpoint: Option<String>) -> Result<(), BucketErro
     }
 }
 
-/// The settings of the library in the variables whose names start with `prefix`. Empty ones count as not set.
+/// The settings of the library in the variables whose names start with `prefix`. Empty ones count
+/// as not set.
 fn settings<Key: FromStr>(prefix: &str) -> Vec<(Key, String)> {
     let setting = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         let name = name.to_str().filter(|name| name.starts_with(prefix))?;

@@ -1,7 +1,8 @@
 //! Certificates and lists of revoked certificates, in the forms that webpki knows.
 //!
-//! webpki refuses some forms that curl and psql accept, and that many private servers have: version 1, a server that calls itself an
-//! authority, and a host that is only the common name. It gets a [`Restated`] copy of these, to which it applies all its rules.
+//! webpki refuses some forms that curl and psql accept, and that many private servers have: version
+//! 1, a server that calls itself an authority, and a host that is only the common name. It gets a
+//! [`Restated`] copy of these, to which it applies all its rules.
 
 use std::net::IpAddr;
 
@@ -41,8 +42,11 @@ impl Certificate {
     }
 
     pub fn extension_of<T: DecodeOwned>(&self, id: ObjectIdentifier) -> der::Result<Option<T>> {
-        let found = self.extensions().iter().find(|e| e.extn_id == id);
-        let found = found.map(|e| T::from_der(e.extn_value.as_bytes()));
+        let found = self
+            .extensions()
+            .iter()
+            .find(|e| e.extn_id == id)
+            .map(|e| T::from_der(e.extn_value.as_bytes()));
         found.transpose()
     }
 
@@ -50,10 +54,14 @@ impl Certificate {
         self.extension_of(T::OID)
     }
 
-    /// Whether the name, key identifier and serial number that it gives for its issuer are those of `issuer`. Verifies no signature.
+    /// Whether the name, key identifier and serial number that it gives for its issuer are those of
+    /// `issuer`. Verifies no signature.
     pub fn names_as_issuer(&self, issuer: &Certificate) -> bool {
-        let wanted = self.extension::<AuthorityKeyIdentifier>();
-        let wanted = wanted.ok().flatten().unwrap_or_default();
+        let wanted = self
+            .extension::<AuthorityKeyIdentifier>()
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         let key = issuer.extension::<SubjectKeyIdentifier>().ok().flatten();
         let keys = wanted.key_identifier.zip(key);
         let serial = &issuer.fields.serial_number;
@@ -79,7 +87,8 @@ impl Certificate {
         names.map(|name| str::from_utf8(name.value.value()).unwrap_or_default())
     }
 
-    /// The hosts for which it is valid. The common name counts only without others. Of several, curl and psql take different ones.
+    /// The hosts for which it is valid. The common name counts only without others. Of several,
+    /// curl and psql take different ones.
     pub fn hosts(&self) -> der::Result<Vec<GeneralName>> {
         let mut hosts = self.alternative_names()?;
         hosts.retain(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)));
@@ -211,8 +220,8 @@ impl SignatureVerificationAlgorithm for OnOriginals<'_> {
     }
 }
 
-/// The hash of a server's certificate that ties a login to the connection (`tls-server-end-point`, RFC 5929, 4.1). `None` for other
-/// signatures than RSA (PKCS 1) and ECDSA.
+/// The hash of a server's certificate that ties a login to the connection (`tls-server-end-point`,
+/// RFC 5929, 4.1). `None` for other signatures than RSA (PKCS 1) and ECDSA.
 pub fn channel_binding(der: &[u8]) -> Option<Vec<u8>> {
     let hash = match Certificate::parse(der).ok()?.fields.signature.oid {
         // MD5 and SHA-1 are replaced by SHA-256.

@@ -1,8 +1,10 @@
-//! Reads the configuration files of other programs, such as `~/.aws/config` and `~/.pg_service.conf`.
+//! Reads the configuration files of other programs, such as `~/.aws/config` and
+//! `~/.pg_service.conf`.
 
 use std::collections::BTreeMap;
 
-/// The settings in the section with this name, if there is one. Settings that are indented below one without a value are left out.
+/// The settings in the section with this name, if there is one. Settings that are indented below
+/// one without a value are left out.
 pub fn ini_section(text: &str, name: &str) -> Option<BTreeMap<String, String>> {
     read(text, name, false)
 }
@@ -24,10 +26,12 @@ fn read(text: &str, name: &str, with_nested: bool) -> Option<BTreeMap<String, St
         {
             continue;
         }
+
         if inside_of.is_none() {
             let end = if with_nested { "=" } else { " =" };
             parent = line.strip_suffix(end).map(|key| (key.trim(), indent));
         }
+
         if let Some((header, _)) = line.strip_prefix('[').and_then(|l| l.split_once(']')) {
             is_inside = header.split_whitespace().eq(name.split_whitespace());
             if is_inside {
@@ -43,6 +47,7 @@ fn read(text: &str, name: &str, with_nested: bool) -> Option<BTreeMap<String, St
             settings.insert(key, value.trim().to_owned());
         }
     }
+
     settings
 }
 

@@ -1,5 +1,6 @@
-//! The HTTP client for addresses outside the fleet: sources of datasets, buckets, webhooks and so on. It uses the proxies and certificates
-//! that the environment names. Calls inside the fleet have their own clients, which never use a proxy.
+//! The HTTP client for addresses outside the fleet: sources of datasets, buckets, webhooks and so
+//! on. It uses the proxies and certificates that the environment names. Calls inside the fleet have
+//! their own clients, which never use a proxy.
 
 pub mod bucket;
 mod certificate;
@@ -18,7 +19,8 @@ pub use reqwest::{Body, Client, ClientBuilder, Error, RequestBuilder, Response, 
 pub use trust::{CERTIFICATES, Check, Trust, certificate_problem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Hosts that a proxy cannot reach: this machine, and the services from which machines in a cloud get their credentials.
+/// Hosts that a proxy cannot reach: this machine, and the services from which machines in a cloud
+/// get their credentials.
 const DIRECT: &str = "localhost,127.0.0.1,::1,169.254.0.0/16,fd00:ec2::/32";
 
 /// A setting of the environment cannot be used.
@@ -103,6 +105,7 @@ impl Problem {
         if let Some(problem) = certificate_problem(&text, CERTIFICATES) {
             return problem;
         }
+
         if error.is_timeout() {
             text = if error.is_connect() {
                 "it does not accept a connection".to_owned()
@@ -110,6 +113,7 @@ impl Problem {
                 "it does not answer".to_owned()
             };
         }
+
         let is_refused_by_proxy = text.contains("proxy authorization required");
         let hint = match used_proxy(url, &variable) {
             Some((name, _)) if is_refused_by_proxy => Some(proxy_login_hint(&name)),
@@ -127,6 +131,7 @@ impl Problem {
             ),
             _ => None,
         };
+
         Problem {
             text,
             hint,
@@ -157,8 +162,7 @@ type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The name and value of a variable in lower case, or else in upper case.
 fn in_either_case(name: &str, variables: Variables<'_>) -> Option<(String, String)> {
-    let names = [name.to_owned(), name.to_ascii_uppercase()];
-    let mut names = names.into_iter();
+    let mut names = [name.to_owned(), name.to_ascii_uppercase()].into_iter();
     names.find_map(|name| variables(&name).map(|value| (name, value)))
 }
 

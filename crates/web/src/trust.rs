@@ -1,4 +1,5 @@
-//! Decides whether the certificate of a server outside the fleet is accepted. The rules follow those of curl and psql.
+//! Decides whether the certificate of a server outside the fleet is accepted. The rules follow
+//! those of curl and psql.
 
 mod chain;
 mod refusal;
@@ -29,7 +30,8 @@ use super::certificate::{Certificate, Revocations};
 /// The variable that names a file with certificates to use instead of the system's.
 pub const CERTIFICATES: &str = "SSL_CERT_FILE";
 
-/// Is read for the first encrypted connection. The built-in authorities count, too, since small images have no certificates.
+/// Is read for the first encrypted connection. The built-in authorities count, too, since small
+/// images have no certificates.
 static SYSTEM: LazyLock<Authorities> = LazyLock::new(|| {
     let mut system = Authorities::new(&rustls_native_certs::load_native_certs().certs);
     let built_in = webpki_roots::TLS_SERVER_ROOTS.iter().cloned();
@@ -86,8 +88,9 @@ impl Trust {
         }
     }
 
-    /// As in the clients of PostgreSQL and MySQL, the chain must end in a trusted root. The name is always checked with the system's
-    /// authorities, since anybody can get a certificate from these.
+    /// As in the clients of PostgreSQL and MySQL, the chain must end in a trusted root. The name is
+    /// always checked with the system's authorities, since anybody can get a certificate from
+    /// these.
     #[must_use]
     pub fn for_database(self, check: Check) -> Trust {
         let check = match (check, &self.own) {
@@ -101,7 +104,8 @@ impl Trust {
         }
     }
 
-    /// Refuses the certificates that are revoked in these PEM files, and those whose authority has no current list there.
+    /// Refuses the certificates that are revoked in these PEM files, and those whose authority has
+    /// no current list there.
     ///
     /// # Errors
     /// A file cannot be read, or has no lists that can be used.
@@ -111,8 +115,8 @@ impl Trust {
             for der in
                 read_pem::<CertificateRevocationListDer<'_>>(path, "lists of revoked certificates")?
             {
-                let list = Revocations::parse(&der).ok();
-                let list = list
+                let list = Revocations::parse(&der)
+                    .ok()
                     .filter(|list| OwnedCertRevocationList::from_der(&list.restated.der).is_ok());
                 crls.push(list.ok_or_else(|| {
                     let file = path.display();
@@ -156,8 +160,10 @@ impl Trust {
             ))
         };
         let key = PrivateKeyDer::from_pem_file(key).map_err(|e| invalid(e.to_string()))?;
-        let key = provider.key_provider.load_private_key(key);
-        let key = key.map_err(|e| invalid(e.to_string()))?;
+        let key = provider
+            .key_provider
+            .load_private_key(key)
+            .map_err(|e| invalid(e.to_string()))?;
         // `with_client_auth_cert` would refuse a certificate of version 1.
         let identity = CertifiedKey::new(read_certificates(certificate)?, key);
         Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))

@@ -1,4 +1,5 @@
-//! Tells rings, squares, crosses and bars apart in noisy images. This library is plain burn; only the programs in `bin` use bonfire's crates.
+//! Tells rings, squares, crosses and bars apart in noisy images. This library is plain burn; only
+//! the programs in `bin` use bonfire's crates.
 
 pub mod data;
 pub mod model;

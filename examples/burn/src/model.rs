@@ -63,7 +63,8 @@ impl Model {
         )
     }
 
-    /// Of all weights and running statistics. The files of equal models differ, because they also have random ids.
+    /// Of all weights and running statistics. The files of equal models differ, because they also
+    /// have random ids.
     pub fn checksum(&self) -> u64 {
         struct Checksum(DefaultHasher);
         impl ModuleVisitor for Checksum {

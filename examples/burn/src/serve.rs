@@ -1,4 +1,5 @@
-//! Answers the requests of `bonfire serve` with the weights of a checkpoint. Each line of the input gets a line of output.
+//! Answers the requests of `bonfire serve` with the weights of a checkpoint. Each line of the input
+//! gets a line of output.
 
 use burn::prelude::*;
 use burn::tensor::activation::softmax;

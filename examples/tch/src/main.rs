@@ -1,4 +1,5 @@
-//! Fits a sine with tch. tch cannot save the state of its optimisers, so this loop keeps the momentum itself.
+//! Fits a sine with tch. tch cannot save the state of its optimisers, so this loop keeps the
+//! momentum itself.
 
 use bonfire_trial::{Error, Group, Order, Position, Trial};
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 *weight -= lr * change.view_as(weight);
             }
         }
+
         epochs_done += 1.0;
         let at = Position {
             epoch: epoch as f64,
@@ -80,6 +82,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 ("lr", lr),
             ],
         )?;
+
         trial.save(at, |folder| {
             Ok(store.save(folder.join("weights.safetensors"))?)
         })?;

@@ -1,4 +1,5 @@
-//! The header with which an upload asks the coordinator not to delete its blob before the attempt has published a checkpoint with it.
+//! The header with which an upload asks the coordinator not to delete its blob before the attempt
+//! has published a checkpoint with it.
 
 use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId};
 use http::HeaderMap;

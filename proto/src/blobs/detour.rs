@@ -1,4 +1,5 @@
-//! The way of blobs through the coordinator, if it cannot sign addresses or this machine cannot use them.
+//! The way of blobs through the coordinator, if it cannot sign addresses or this machine cannot use
+//! them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::client::ClientError;
 
 /// A transfer takes the detour after this many failures in a row. Single ones are normal.
 const FAILURES_MAX: u32 = 3;
-/// How long all transfers take it before the store is tried again. The time doubles whenever that fails.
+/// How long all transfers take it before the store is tried again. The time doubles whenever that
+/// fails.
 const FIRST_TIME: Duration = Duration::from_secs(10);
 const TIME_MAX: Duration = Duration::from_secs(30 * 60);
 
@@ -25,7 +27,8 @@ pub(super) fn detour() -> MutexGuard<'static, Detour> {
 
 /// What is known about the way to the store. An *obstacle* is the error of a signed address.
 pub(super) struct Detour {
-    /// The obstacle, when the detour began, and how long it lasts. `None` while signed addresses work.
+    /// The obstacle, when the detour began, and how long it lasts. `None` while signed addresses
+    /// work.
     last: Option<(String, Instant, Duration)>,
     is_logged: bool,
 }
@@ -68,7 +71,8 @@ impl Detour {
 }
 
 impl HttpClient {
-    /// Sends a whole blob to the coordinator, which writes it to the store. `obstacle` is `None` if the coordinator has asked for that.
+    /// Sends a whole blob to the coordinator, which writes it to the store. `obstacle` is `None` if
+    /// the coordinator has asked for that.
     pub(super) async fn upload_by_detour(
         &self,
         digest: Digest,

@@ -69,7 +69,8 @@ impl HttpClient {
         }
     }
 
-    /// Downloads a part of a blob. The caller must verify it, because the digest only covers the whole.
+    /// Downloads a part of a blob. The caller must verify it, because the digest only covers the
+    /// whole.
     ///
     /// # Errors
     /// [`ClientError::NotFound`]; [`ClientError::Damaged`] if the blob ends before the range does.
@@ -84,8 +85,8 @@ impl HttpClient {
         Ok(bytes)
     }
 
-    /// Downloads a blob to `path` and verifies its digest. Until it is complete, the file has the extension `part`. An interrupted download
-    /// continues with this file.
+    /// Downloads a blob to `path` and verifies its digest. Until it is complete, the file has the
+    /// extension `part`. An interrupted download continues with this file.
     pub async fn get_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
         let part = path.with_extension("part");
         let mut route = Route::Direct;
@@ -106,7 +107,8 @@ impl HttpClient {
             .map_err(|e| ClientError::local(path, &e))
     }
 
-    /// Downloads a blob to its place in an existing file, and verifies its digest. The file is not synced.
+    /// Downloads a blob to its place in an existing file, and verifies its digest. The file is not
+    /// synced.
     pub async fn get_into(
         &self,
         digest: Digest,
@@ -121,7 +123,8 @@ impl HttpClient {
             file.flush().await?;
             match file.written() {
                 found if found == (place.end - place.start, digest) => return Ok(()),
-                // Bytes beyond the place have overwritten others, so a second try would not make the file right.
+                // Bytes beyond the place have overwritten others, so a second try would not make
+                // the file right.
                 (bytes, _) if bytes <= place.end - place.start && self.is_from_store(route) => {
                     route = Route::ThroughCoordinator
                 }
@@ -213,6 +216,7 @@ impl HttpClient {
         } else if download.route == Route::Direct {
             request = request.header(DIRECT_HEADER, "true");
         }
+
         let path = blob_path(download.digest);
         let problem = download.retries.problem.take();
         let response = self.request(request, &path, problem, None).await?;
@@ -228,6 +232,7 @@ impl HttpClient {
             }
             _ => return Err(self.response_error(response).await),
         };
+
         if let Some(position) = position {
             if let Some(obstacle) = obstacle {
                 detour().note_success(obstacle, Instant::now());
@@ -235,6 +240,7 @@ impl HttpClient {
             let source = ResponseBody::Coordinator(response.into_body());
             self.receive(download, source, position).await?;
         }
+
         download.missing.end = download.missing.start;
         Ok(())
     }
@@ -253,8 +259,11 @@ impl HttpClient {
             return Ok(());
         }
         let range = (wanted != piece).then(|| wanted.start - piece.start..wanted.end - piece.start);
-        let response = self.store.get(address, range).await;
-        let response = response.map_err(|problem| download.retries.store_error(problem))?;
+        let response = self
+            .store
+            .get(address, range)
+            .await
+            .map_err(|problem| download.retries.store_error(problem))?;
         if let Some(response) = response {
             detour().end();
             if let Sink::Memory { bytes, .. } = &mut download.sink {
@@ -273,7 +282,8 @@ impl HttpClient {
         Ok(())
     }
 
-    /// Passes the missing bytes of a body to the sink. `position`: where in the blob the body starts.
+    /// Passes the missing bytes of a body to the sink. `position`: where in the blob the body
+    /// starts.
     async fn receive(
         &self,
         download: &mut Download<'_>,

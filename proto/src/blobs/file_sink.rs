@@ -26,7 +26,8 @@ pub(super) struct FileSink {
 }
 
 impl FileSink {
-    /// `start`: the offset of the blob in an existing file. Without one, the file has only the blob, and what it has already stays.
+    /// `start`: the offset of the blob in an existing file. Without one, the file has only the
+    /// blob, and what it has already stays.
     pub async fn open(path: &Path, start: Option<u64>) -> Result<FileSink, ClientError> {
         let own = path.to_owned();
         let open = blocking(path, move || {

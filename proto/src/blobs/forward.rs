@@ -30,14 +30,16 @@ impl HttpClient {
         let headers = request.headers_mut();
         headers.remove(header::HOST);
         headers.remove(header::CONNECTION);
-        // The response comes after the whole upload, whose length may be unknown. The coordinator ends uploads that stall.
+        // The response comes after the whole upload, whose length may be unknown. The coordinator
+        // ends uploads that stall.
         let length = request.body().size_hint().exact().unwrap_or(1 << 32);
         let timeout = STALL_TIMEOUT + Duration::from_secs(length >> 16);
         let request = request.map(|body| body.map_err(std::io::Error::other).boxed());
         self.send_request(request, path, timeout).await
     }
 
-    /// Like [`HttpClient::forward`], for small requests. Returns the status and the body of the response.
+    /// Like [`HttpClient::forward`], for small requests. Returns the status and the body of the
+    /// response.
     ///
     /// # Errors
     /// The coordinator does not respond.
@@ -59,7 +61,8 @@ impl HttpClient {
     /// Sends JSON, and reads the JSON of the response.
     ///
     /// # Errors
-    /// The coordinator does not respond, or refuses. A conflict is not temporary, since the same request would meet it again.
+    /// The coordinator does not respond, or refuses. A conflict is not temporary, since the same
+    /// request would meet it again.
     pub async fn post<T: serde::de::DeserializeOwned>(
         &self,
         path: &str,
@@ -82,8 +85,10 @@ impl HttpClient {
             return serde_json::from_slice(&body).map_err(invalid);
         }
         let error = serde_json::from_slice::<crate::bodies::ErrorBody>(&body);
-        let reason = error.ok().and_then(|body| body.error);
-        let reason = reason.unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
+        let reason = error
+            .ok()
+            .and_then(|body| body.error)
+            .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
         Err(match status {
             // A route that the coordinator does not know is forbidden for named tokens.
             StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => ClientError::NotFound(reason),
@@ -94,7 +99,8 @@ impl HttpClient {
         })
     }
 
-    /// Like [`HttpClient::forward`], but repeats the request while it is refused because the coordinator's store is away.
+    /// Like [`HttpClient::forward`], but repeats the request while it is refused because the
+    /// coordinator's store is away.
     ///
     /// # Errors
     /// The coordinator does not respond, or the store stays away.
@@ -106,7 +112,8 @@ impl HttpClient {
         let mut retries = Retries::default();
         loop {
             let response = match self.forward(request.clone(), path).await {
-                // The leader may be handing over to one that reaches the store. Only requests for files wait, and these can be repeated.
+                // The leader may be handing over to one that reaches the store. Only requests for
+                // files wait, and these can be repeated.
                 Err(error) if retries.store_failures > 0 => {
                     retries.pause(self, error).await?;
                     continue;

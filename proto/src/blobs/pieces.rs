@@ -1,7 +1,8 @@
 //! Uploads a blob directly to the store, in pieces.
 //!
-//! The coordinator never sees these bytes, so this side verifies the digest: the last piece is only sent if all pieces together match it.
-//! The store verifies the checksum of each piece. So an upload with all its pieces has the right content.
+//! The coordinator never sees these bytes, so this side verifies the digest: the last piece is only
+//! sent if all pieces together match it. The store verifies the checksum of each piece. So an
+//! upload with all its pieces has the right content.
 
 use std::fs::File;
 use std::ops::Range;
@@ -88,8 +89,9 @@ impl Reader {
     }
 }
 
-/// Reads a piece into memory that returns to the system when it is dropped. glibc's allocator would keep freed pieces for each thread that
-/// has read one, which adds up to several times [`MEMORY_BYTES_MAX`].
+/// Reads a piece into memory that returns to the system when it is dropped. glibc's allocator would
+/// keep freed pieces for each thread that has read one, which adds up to several times
+/// [`MEMORY_BYTES_MAX`].
 fn read_range(file: &File, range: &Range<u64>) -> std::io::Result<Bytes> {
     let mut piece = MmapMut::map_anon((range.end - range.start) as usize)?;
     file.read_exact_at(&mut piece, range.start)?;
@@ -107,6 +109,7 @@ impl HttpClient {
         if obstacle.is_some() {
             return Ok(Uploaded::NeedsDetour(obstacle));
         }
+
         let opened = spawn_blocking(move || Reader::open(content)).await;
         let mut reader = opened.map_err(interrupted)??;
         let bytes = reader.bytes;
@@ -115,6 +118,7 @@ impl HttpClient {
         let path: Arc<str> = format!("{path}?bytes={bytes}&upload={upload}").into();
         let mut sending = JoinSet::new();
         let mut position = 0;
+
         for index in 0..piece_count(bytes) {
             if sending.len() == PARALLEL_MAX
                 && let Some(sent) = sending.join_next().await
@@ -139,11 +143,13 @@ impl HttpClient {
                 client.send_piece(&path, index, piece).await
             });
         }
+
         while let Some(sent) = sending.join_next().await {
             if let Sent::Ended(end) = joined(sent)? {
                 return Ok(end);
             }
         }
+
         let mut retries = Retries::default();
         loop {
             match self.head(digest).await {
@@ -154,7 +160,8 @@ impl HttpClient {
         }
     }
 
-    /// Sends a piece until the store accepts it. Each attempt gets a new address, because addresses expire.
+    /// Sends a piece until the store accepts it. Each attempt gets a new address, because addresses
+    /// expire.
     async fn send_piece(&self, path: &str, index: u64, piece: Bytes) -> Result<Sent, ClientError> {
         let hashed = piece.clone();
         let checksum = spawn_blocking(move || checksum(&hashed)).await;
@@ -182,8 +189,9 @@ impl HttpClient {
         let request = Request::builder()
             .method(Method::POST)
             .header(CHECKSUM_HEADER, checksum);
-        let response = self.request(request, path, retries.problem.take(), None);
-        let response = response.await?;
+        let response = self
+            .request(request, path, retries.problem.take(), None)
+            .await?;
         let address = match response.status() {
             StatusCode::NO_CONTENT => return Ok(Sent::Ended(Uploaded::Complete)),
             StatusCode::ACCEPTED => signed_address(&response)?,

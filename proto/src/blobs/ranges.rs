@@ -1,7 +1,8 @@
 //! Reads many small ranges of stored blobs, and of files that stay in place in a bucket.
 //!
-//! Presigned URLs are kept, and those that are wanted at the same time are signed in one call. After any trouble with a URL, the range is
-//! requested from the coordinator, which tells an outage from a refusal.
+//! Presigned URLs are kept, and those that are wanted at the same time are signed in one call.
+//! After any trouble with a URL, the range is requested from the coordinator, which tells an outage
+//! from a refusal.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -24,7 +25,8 @@ pub const OBJECTS_MAX: usize = 1_024;
 /// A URL is valid for at least twice as long.
 const KEPT_FOR: Duration = Duration::from_secs(5 * 60);
 const KEPT_MAX: usize = 32_768;
-/// How long files in place pass through the coordinator after this machine has failed to reach their bucket.
+/// How long files in place pass through the coordinator after this machine has failed to reach
+/// their bucket.
 const DETOUR_TIME: Duration = Duration::from_secs(60);
 
 /// An item in the body of `POST /v1/ranges/addresses`. The answer has a URL or `null` for each.
@@ -65,7 +67,8 @@ impl Addresses {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the coordinator has lately answered about an object. Otherwise the next call asks for the object.
+    /// Whether the coordinator has lately answered about an object. Otherwise the next call asks
+    /// for the object.
     fn has_or_wants(&self, object: &Object) -> bool {
         let mut known = self.lock();
         let has = known
@@ -78,7 +81,8 @@ impl Addresses {
 }
 
 impl HttpClient {
-    /// Asks whether a folder or a prefix may be read in place. Returns all that the operator lists, or `None` without a fleet.
+    /// Asks whether a folder or a prefix may be read in place. Returns all that the operator lists,
+    /// or `None` without a fleet.
     pub async fn check_place(&self, source: &str) -> Result<Option<Vec<String>>, ClientError> {
         self.post("/v1/ranges/places", &source)
             .await
@@ -115,7 +119,8 @@ impl HttpClient {
         self.get_range(digest, range).await
     }
 
-    /// A range of a file in a bucket, with the version of the file. The bytes are fewer if the file is shorter.
+    /// A range of a file in a bucket, with the version of the file. The bytes are fewer if the file
+    /// is shorter.
     pub async fn get_in_place(
         &self,
         address: &str,
@@ -133,6 +138,7 @@ impl HttpClient {
                 _ => *failures = Some((earlier.saturating_add(1), Instant::now())),
             }
         }
+
         let length = range.end - range.start;
         let body = serde_json::to_vec(&FileRange {
             address: address.to_owned(),
@@ -153,6 +159,7 @@ impl HttpClient {
         if !response.status().is_success() {
             return Err(self.response_error(response).await);
         }
+
         let version = version_in(response.headers());
         let mut bytes = BytesMut::new();
         self.read(response, &mut bytes, length).await?;

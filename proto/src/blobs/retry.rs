@@ -8,7 +8,8 @@ use super::signed::SignedError;
 use crate::backoff::Pauses;
 use crate::client::ClientError;
 
-/// Maximum number of attempts for a transfer, unless it waits for a store or a leader. Small uploads get one more.
+/// Maximum number of attempts for a transfer, unless it waits for a store or a leader. Small
+/// uploads get one more.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSES: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
 /// How long a transfer waits for a store that is away or throttles.
@@ -25,7 +26,8 @@ pub(super) struct Retries {
     /// Number of failures of the store since the last progress, and the time of the first.
     pub(super) store_failures: u32,
     waits_since: Option<Instant>,
-    /// The last error of a busy store. The next request tells the coordinator, which shows it as the reason why trials wait.
+    /// The last error of a busy store. The next request tells the coordinator, which shows it as
+    /// the reason why trials wait.
     pub(super) problem: Option<String>,
     /// The last other error of a signed address, and the number of these since the last progress.
     obstacle: Option<(String, u32)>,
@@ -109,7 +111,8 @@ mod tests {
     use crate::Token;
     use crate::client::Fleet;
 
-    /// Downloads from a server that closes its first connections, as a coordinator without a leader does.
+    /// Downloads from a server that closes its first connections, as a coordinator without a leader
+    /// does.
     async fn download(retry_time: Duration) -> Result<bytes::Bytes, ClientError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

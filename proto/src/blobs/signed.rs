@@ -1,4 +1,5 @@
-//! Transfers to and from an object store, by addresses that the coordinator has signed. These are secrets, and never appear in errors.
+//! Transfers to and from an object store, by addresses that the coordinator has signed. These are
+//! secrets, and never appear in errors.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -18,8 +19,8 @@ use super::STALL_TIMEOUT;
 pub const PIECE_BYTES: u64 = 16 << 20;
 /// Header in the responses of a coordinator that has a store.
 pub const STORE_HEADER: &str = "blob-store";
-/// Header in a download request that accepts a signed address instead of the content. With `false`, it is the coordinator's answer that
-/// it has no address for an upload.
+/// Header in a download request that accepts a signed address instead of the content. With `false`,
+/// it is the coordinator's answer that it has no address for an upload.
 pub const DIRECT_HEADER: &str = "blob-direct";
 /// Request header with the reason why the client sends or wants the bytes themselves.
 pub const DETOUR_HEADER: &str = "blob-detour";
@@ -27,7 +28,8 @@ pub const DETOUR_HEADER: &str = "blob-detour";
 pub const BYTES_HEADER: &str = "blob-bytes";
 /// Request header with the [`checksum`] of the piece for which an address is wanted.
 pub const CHECKSUM_HEADER: &str = "piece-md5";
-/// Header with an error of the store. In a request, it is from the client's last use of a signed address.
+/// Header with an error of the store. In a request, it is from the client's last use of a signed
+/// address.
 pub const PROBLEM_HEADER: &str = "store-problem";
 /// Maximum length of that error.
 pub const PROBLEM_CHARS_MAX: usize = 500;
@@ -57,7 +59,8 @@ pub fn piece_range(bytes: u64, index: u64) -> Range<u64> {
 pub struct SignedError {
     /// For users.
     pub text: String,
-    /// The store was reached, but throttles or is slow. Waiting helps then, and another way to the store does not.
+    /// The store was reached, but throttles or is slow. Waiting helps then, and another way to the
+    /// store does not.
     pub is_busy: bool,
 }
 
@@ -81,7 +84,8 @@ pub struct SignedClient {
 impl SignedClient {
     /// Writes an object.
     ///
-    /// - `failures`: how often this has failed before. The timeout grows with it, so that a slow network succeeds in the end.
+    /// - `failures`: how often this has failed before. The timeout grows with it, so that a slow
+    ///   network succeeds in the end.
     pub async fn put(
         &self,
         address: &Url,
@@ -123,7 +127,8 @@ impl SignedClient {
         }
     }
 
-    /// Trusts the same certificates as the reading of a dataset from this kind of store. A fleet has only one store.
+    /// Trusts the same certificates as the reading of a dataset from this kind of store. A fleet
+    /// has only one store.
     fn http(&self, address: &Url) -> Result<&bonfire_web::Client, String> {
         let create = || {
             let is_s3 = address

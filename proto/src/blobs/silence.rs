@@ -1,4 +1,5 @@
-//! Tells a coordinator that hangs from one that needs long for a request. HTTP/1.1 has no pings, so another request takes their place.
+//! Tells a coordinator that hangs from one that needs long for a request. HTTP/1.1 has no pings, so
+//! another request takes their place.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::{HttpClient, STALL_TIMEOUT, full_body};
 use crate::client::{ClientError, PING_INTERVAL, PING_TIMEOUT};
 
-/// A check that fails within this time was refused, so the other side is not silent. Later errors are timeouts of the connection.
+/// A check that fails within this time was refused, so the other side is not silent. Later errors
+/// are timeouts of the connection.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl HttpClient {

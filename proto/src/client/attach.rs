@@ -1,5 +1,5 @@
-//! Both ends of a stream of bytes between a client and a running trial. Each stream has its own connection, so a reader that waits
-//! delays nothing else.
+//! Both ends of a stream of bytes between a client and a running trial. Each stream has its own
+//! connection, so a reader that waits delays nothing else.
 
 use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio_stream::StreamExt;

@@ -1,7 +1,8 @@
 //! Why a coordinator that runs does not serve a call.
 //!
-//! The status `unavailable` has a code for this in its metadata. Coordinators before version 0.2.0 send none, and their clients read none:
-//! both go by the beginning of the message. So [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] stay as they are while these are supported.
+//! The status `unavailable` has a code for this in its metadata. Coordinators before version 0.2.0
+//! send none, and their clients read none: both go by the beginning of the message. So
+//! [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] stay as they are while these are supported.
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;

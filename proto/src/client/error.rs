@@ -29,7 +29,8 @@ pub enum ClientError {
     /// The request is not possible in the current state, or comes from an outdated attempt.
     #[error("{0}")]
     Rejected(String),
-    /// An error of the coordinator. `retry`: the same call may succeed later, for example if a queue was full.
+    /// An error of the coordinator. `retry`: the same call may succeed later, for example if a
+    /// queue was full.
     #[error("{reason}")]
     Failed { reason: String, retry: bool },
     /// A disk is full: that of this machine (`is_local`) or that of the coordinator.
@@ -98,7 +99,8 @@ impl ClientError {
         ))
     }
 
-    /// Converts a gRPC status. A lost connection can result in any code; the status then has a source.
+    /// Converts a gRPC status. A lost connection can result in any code; the status then has a
+    /// source.
     pub(crate) fn from_status(address: &str, status: &Status) -> ClientError {
         let reason = status.message().to_owned();
         let is_connection_lost = match status.code() {

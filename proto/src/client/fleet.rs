@@ -4,8 +4,9 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
-use bonfire_domain::lease::{LeaseReply, LeaseRequest};
-use bonfire_domain::order::{WorkerInfo, WorkerStatus};
+use bonfire_domain::leader::lease::{LeaseReply, LeaseRequest};
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::worker::WorkerInfo;
 use tonic::{Code, Request, Response, Status};
 
 use super::{
@@ -23,12 +24,14 @@ use crate::wire::{
 };
 use crate::{Token, pb};
 
-/// Number of attempts if the connection is lost, for calls that can be repeated safely. [`Fleet::retry_for`] allows more.
+/// Number of attempts if the connection is lost, for calls that can be repeated safely.
+/// [`Fleet::retry_for`] allows more.
 const ATTEMPTS_MIN: u32 = 3;
 /// Time between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A client for the coordinator at one address. Cheap to clone; clones share the connection, which is opened again if it is lost.
+/// A client for the coordinator at one address. Cheap to clone; clones share the connection, which
+/// is opened again if it is lost.
 #[derive(Clone)]
 pub struct Fleet {
     address: String,
@@ -57,7 +60,8 @@ pub struct Hello {
 pub type Watch = Receiver<pb::Document, Document>;
 
 impl Fleet {
-    /// Creates a client that connects at its first call. [`super::connect`] also checks that the coordinator responds.
+    /// Creates a client that connects at its first call. [`super::connect`] also checks that the
+    /// coordinator responds.
     ///
     /// # Errors
     /// [`ClientError::InvalidRequest`] if `address` is not `HOST:PORT`.
@@ -71,7 +75,8 @@ impl Fleet {
         })
     }
 
-    /// Sets how long calls and transfers are repeated, so that they wait for a new leader if there are several coordinators.
+    /// Sets how long calls and transfers are repeated, so that they wait for a new leader if there
+    /// are several coordinators.
     #[must_use]
     pub fn retry_for(self, retry_time: Duration) -> Fleet {
         Fleet { retry_time, ..self }
@@ -91,7 +96,8 @@ impl Fleet {
         HttpClient::new(&self.address, &self.token, connector, self.retry_time)
     }
 
-    /// Sends another client's gRPC call to the coordinator, with the token of this client. `None` if the coordinator does not respond.
+    /// Sends another client's gRPC call to the coordinator, with the token of this client. `None`
+    /// if the coordinator does not respond.
     pub async fn forward(
         &self,
         call: http::Request<hyper::body::Incoming>,
@@ -151,13 +157,15 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.name)
     }
 
-    /// Edits a sweep, and resumes or forks. `None` if the coordinator does not know this call; nothing has changed then.
+    /// Edits a sweep, and resumes or forks. `None` if the coordinator does not know this call;
+    /// nothing has changed then.
     pub async fn change(&self, change: Change) -> Result<Option<Changed>, ClientError> {
         let is_repeatable = matches!(change.action, Action::Fork(_));
         let request = pb::ChangeRequest::from(change);
         let send = || async {
             match self.control().change(with_timeout(request.clone())).await {
-                // Coordinators before version 0.3.0 may also deny a named token the calls that they do not know.
+                // Coordinators before version 0.3.0 may also deny a named token the calls that they
+                // do not know.
                 Err(e) if matches!(e.code(), Code::Unimplemented | Code::PermissionDenied) => {
                     Ok(Response::new(None))
                 }
@@ -185,7 +193,8 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.into())
     }
 
-    /// Adds a dataset version. Returns the version, and whether the name referred to another one before.
+    /// Adds a dataset version. Returns the version, and whether the name referred to another one
+    /// before.
     pub async fn add_dataset(&self, add: AddDataset) -> Result<(Digest, bool), ClientError> {
         let request = pb::AddDatasetRequest::from(add);
         let send = || async {
@@ -239,7 +248,8 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.into())
     }
 
-    /// The document at a path in several parts. Each part of a long list is a list of its next entries.
+    /// The document at a path in several parts. Each part of a long list is a list of its next
+    /// entries.
     pub async fn read(&self, path: &str) -> Result<Watch, ClientError> {
         let request = pb::GetRequest {
             path: path.to_owned(),
@@ -259,7 +269,8 @@ impl Fleet {
 
     /// Opens the control stream of a worker. `info` and `status` are sent in the first message.
     ///
-    /// To close the stream, drop the sender and the receiver: the coordinator does not notice if only the receiver is dropped.
+    /// To close the stream, drop the sender and the receiver: the coordinator does not notice if
+    /// only the receiver is dropped.
     pub async fn worker_session(
         &self,
         info: WorkerInfo,
@@ -318,7 +329,8 @@ impl Fleet {
         utf8(&self.call_with_retries(send).await?.json)
     }
 
-    /// Returns those of the given blobs that the fleet no longer uses. `blobs`: at most [`crate::wire::UNUSED_QUERY_BLOBS_MAX`].
+    /// Returns those of the given blobs that the fleet no longer uses. `blobs`: at most
+    /// [`crate::wire::UNUSED_QUERY_BLOBS_MAX`].
     pub async fn find_unused(&self, blobs: Vec<Digest>) -> Result<Vec<Digest>, ClientError> {
         let request = pb::Digests::from(blobs);
         let send = || async {
@@ -357,7 +369,8 @@ impl Fleet {
         }
     }
 
-    /// Like `call`, but repeats the call if the connection is lost. Only for calls that can be repeated safely.
+    /// Like `call`, but repeats the call if the connection is lost. Only for calls that can be
+    /// repeated safely.
     async fn call_with_retries<T, F>(&self, mut send: impl FnMut() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -374,7 +387,8 @@ impl Fleet {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     attempts += 1;
                 }
-                // A coordinator without a leader closes the connection after it has said so. The next attempt may only see that.
+                // A coordinator without a leader closes the connection after it has said so. The
+                // next attempt may only see that.
                 Err(error @ ClientError::Unreachable { .. }) => {
                     return Err(without_leader.unwrap_or(error));
                 }

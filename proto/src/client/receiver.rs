@@ -30,7 +30,8 @@ where
     /// The next message; `None` when the coordinator has ended the stream.
     ///
     /// # Errors
-    /// [`ClientError`] if the connection is lost, the message is invalid, or a watched object was deleted.
+    /// [`ClientError`] if the connection is lost, the message is invalid, or a watched object was
+    /// deleted.
     pub async fn next(&mut self) -> Result<Option<T>, ClientError> {
         match self.stream.message().await {
             Ok(message) => Ok(message.map(T::try_from).transpose()?),

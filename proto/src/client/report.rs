@@ -1,7 +1,7 @@
 //! A client for the report stream of a worker.
 
 use bonfire_domain::WallMs;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -30,7 +30,8 @@ impl ReportSender {
         self.send_at(batch, WallMs(0)).await
     }
 
-    /// Like [`ReportSender::send`], with the time on this machine, so that the coordinator can convert the batch to its own clock.
+    /// Like [`ReportSender::send`], with the time on this machine, so that the coordinator can
+    /// convert the batch to its own clock.
     ///
     /// # Errors
     /// As [`ReportSender::send`].

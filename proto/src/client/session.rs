@@ -1,7 +1,8 @@
 //! A client for the control stream of a worker.
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::order::{WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::worker::WorkerInfo;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -66,7 +67,7 @@ pub(super) async fn open(
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
     let hello = FromWorker::Hello {
         info,
-        abilities: Abilities::ALL,
+        capabilities: Capabilities::ALL,
         status,
     };
     // Cannot fail, because the channel is empty.

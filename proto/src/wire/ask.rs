@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::Attempt;
-use bonfire_domain::command::ClientReport;
+use bonfire_domain::messages::command::ClientReport;
 
 use super::control::non_empty_text;
 use super::{DETAIL_BYTES_MAX, SELECTOR_BYTES_MAX, WireError, required, text};
 use crate::pb;
 
-/// Maximum position of an intermediate value, such as its epoch. Floating-point numbers can represent all integers up to this one.
+/// Maximum position of an intermediate value, such as its epoch. Floating-point numbers can
+/// represent all integers up to this one.
 pub const INTERMEDIATE_AT_MAX: u64 = 1 << 53;
 
 /// Asks for a trial of an external sweep.
@@ -45,7 +46,8 @@ impl Tell {
     /// Creates a report and validates it.
     ///
     /// # Errors
-    /// Attempt 0, a value that is not finite, an empty name of the trial, or a name, position or reason above its limit.
+    /// Attempt 0, a value that is not finite, an empty name of the trial, or a name, position or
+    /// reason above its limit.
     pub fn new(trial: String, attempt: u32, report: ClientReport) -> Result<Tell, WireError> {
         if attempt == 0 {
             return Err(WireError::new("attempt", "must be at least 1"));
@@ -188,6 +190,7 @@ mod tests {
                 .map(|(name, value)| ((*name).to_owned(), *value));
             tell(2, report).unwrap().with_metrics(metrics.collect())
         };
+
         let value = || ClientReport::Value { value: 0.5 };
         let report = tell_with_metrics(value(), &[("latency_ms", 12.5), ("mb", -1.0)]).unwrap();
         assert_eq!(
@@ -204,6 +207,7 @@ mod tests {
                 .field,
             "metrics"
         );
+
         assert_eq!(
             tell_with_metrics(value(), &[("mb", f64::NAN)])
                 .unwrap_err()
@@ -217,6 +221,7 @@ mod tests {
                 .field,
             "metrics"
         );
+
         let many: Vec<String> = (0..=METRICS_MAX).map(|i| i.to_string()).collect();
         let many: Vec<(&str, f64)> = many.iter().map(|name| (name.as_str(), 1.0)).collect();
         assert_eq!(

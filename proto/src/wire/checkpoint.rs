@@ -1,7 +1,7 @@
 //! Converts checkpoints.
 
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::{Attempt, WallMs};
 
 use super::{CHUNKS_MAX, WireError, check_max};

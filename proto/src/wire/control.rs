@@ -2,9 +2,9 @@
 
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::ARTIFACT_NAME_BYTES_MAX;
-use bonfire_domain::command::{SweepAction, TrialAction};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::origin::{GitRevision, Origin};
+use bonfire_domain::messages::command::{SweepAction, TrialAction};
+use bonfire_domain::model::origin::{GitRevision, Origin};
 use bonfire_domain::search::Assignment;
 use bytes::Bytes;
 
@@ -14,7 +14,8 @@ use super::{
 };
 use crate::pb;
 
-/// Maximum length of a text that selects a sweep, trial or worker, such as `last` or `digits-k2f/3`.
+/// Maximum length of a text that selects a sweep, trial or worker, such as `last` or
+/// `digits-k2f/3`.
 pub const SELECTOR_BYTES_MAX: usize = 320;
 /// Maximum length of the path of a JSON document, such as `/v1/sweeps/last`.
 pub const PATH_BYTES_MAX: usize = 1_024;

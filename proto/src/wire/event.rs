@@ -5,8 +5,8 @@ use bonfire_domain::cluster::{
     ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX, PACKAGES_MAX,
 };
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 
 use super::{
     DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, cut,
@@ -109,6 +109,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 digest,
             }),
         };
+
         pb::NumberedEvent {
             sequence,
             event: Some(event),

@@ -1,15 +1,16 @@
 //! The progress of attempts that load, and leases on preparing data.
 
-use bonfire_domain::lease::{
+use bonfire_domain::leader::lease::{
     LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest, PARTS_MAX, RESULT_BYTES_MAX, STEPS_MAX,
 };
-use bonfire_domain::order::{Activity, Loading};
+use bonfire_domain::messages::order::{Activity, Loading};
 
 use super::{WireError, attempt_id, check_max, digest, digest_bytes, text};
 use crate::pb;
 use crate::pb::lease_request::Action;
 
-/// The attempts that prepare rows, and the others. Coordinators before version 0.3.0 would show each of the first list as preparing.
+/// The attempts that prepare rows, and the others. Coordinators before version 0.3.0 would show
+/// each of the first list as preparing.
 pub(super) fn separate(all: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>) {
     let message = |loading: Loading| pb::Loading {
         attempt: Some(loading.id.into()),
@@ -27,8 +28,9 @@ pub(super) fn join(
     others: Vec<pb::Loading>,
 ) -> Result<Vec<Loading>, WireError> {
     let preparing = preparing.into_iter().map(|m| (Activity::PreparingRows, m));
-    let others = others.into_iter();
-    let others = others.filter_map(|m| Some((Activity::named(&m.activity)?, m)));
+    let others = others
+        .into_iter()
+        .filter_map(|m| Some((Activity::named(&m.activity)?, m)));
     let read = |(activity, m): (Activity, pb::Loading)| {
         Ok(Loading {
             id: attempt_id("loading.attempt", m.attempt)?,

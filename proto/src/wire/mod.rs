@@ -1,18 +1,18 @@
 //! Converts messages to domain types and back. Every received message is validated.
 
-mod abilities;
 mod ask;
+mod capabilities;
 mod change;
 mod checkpoint;
 mod control;
 mod event;
+mod health_condition;
 mod limits;
 mod loading;
 mod order;
 mod report;
 mod session;
 mod stacks;
-mod trouble;
 
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
 pub use change::{Action, Change, Changed};
@@ -32,11 +32,13 @@ use bytes::Bytes;
 
 use crate::pb;
 
-/// Maximum size of a message, except for replies of the control service, see [`DOCUMENT_BYTES_MAX`]. The largest ones contain a manifest.
+/// Maximum size of a message, except for replies of the control service, see
+/// [`DOCUMENT_BYTES_MAX`]. The largest ones contain a manifest.
 pub const MESSAGE_BYTES_MAX: usize = MANIFEST_BYTES_MAX + (2 << 20);
 /// Maximum size of a JSON document.
 pub const DOCUMENT_BYTES_MAX: usize = 256 << 20;
-/// The most lines in a response to `logs?after=`. So many of the longest lines still fit into a document.
+/// The most lines in a response to `logs?after=`. So many of the longest lines still fit into a
+/// document.
 pub const LOG_PAGE_LINES: usize = 50_000;
 /// Maximum size of a canonical spec.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
@@ -58,7 +60,8 @@ pub const RUNNING_MAX: usize = 4 * SLOTS_MAX;
 pub const MEMBERS_MAX: usize = 1_024;
 /// Maximum number of events in a message.
 pub const EVENTS_MAX: usize = 4_096;
-/// Maximum number of metrics that are reported together with the objective, and maximum length of their names.
+/// Maximum number of metrics that are reported together with the objective, and maximum length of
+/// their names.
 pub const METRICS_MAX: usize = 64;
 pub const METRIC_BYTES_MAX: usize = 256;
 /// Maximum number of chunks in a checkpoint.
@@ -119,8 +122,8 @@ fn check_max(field: &'static str, value: usize, max: usize) -> Result<(), WireEr
     Ok(())
 }
 
-/// Checks the number of metrics and their names. Values may be infinite or NaN. NaN never meets a requirement, and infinity is compared
-/// like other numbers.
+/// Checks the number of metrics and their names. Values may be infinite or NaN. NaN never meets a
+/// requirement, and infinity is compared like other numbers.
 fn check_metrics(
     field: &'static str,
     metrics: BTreeMap<String, f64>,

@@ -1,10 +1,11 @@
 //! Orders to workers, and how workers describe themselves and what they run.
 
-use bonfire_domain::job::JobTime;
-use bonfire_domain::order::{
-    FirstEpoch, GpuLoad, Listening, Member, Order, Peer, SlotInfo, StartOrder, Unreachable,
-    Uploading, WorkerInfo, WorkerStatus,
+use bonfire_domain::messages::order::{
+    FirstEpoch, GpuLoad, Listening, Member, Order, Peer, StartOrder, Unreachable, Uploading,
+    WorkerStatus,
 };
+use bonfire_domain::model::allocation::JobTime;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
@@ -101,6 +102,7 @@ impl TryFrom<pb::Start> for StartOrder {
         };
         let members = m.members.into_iter().map(TryInto::try_into);
         check_max("start.scattered", m.scattered.len(), SLOTS_MAX)?;
+
         let slots = |m: &pb::start::Slots| -> Result<Vec<Slot>, WireError> {
             check_max("start.scattered.slots", m.slots.len(), SLOTS_MAX)?;
             let slots = m.slots.iter();
@@ -108,6 +110,7 @@ impl TryFrom<pb::Start> for StartOrder {
                 .map(|slot| to_u16("start.scattered.slots", *slot).map(Slot))
                 .collect()
         };
+
         Ok(StartOrder {
             id,
             scattered: m.scattered.iter().map(slots).collect::<Result<_, _>>()?,
@@ -182,7 +185,7 @@ impl From<Peer> for pb::meet::Peer {
         pb::meet::Peer {
             number: peer.number.into(),
             address: peer.address,
-            abilities: Some(peer.abilities.into()),
+            abilities: Some(peer.capabilities.into()),
         }
     }
 }
@@ -193,7 +196,7 @@ impl TryFrom<pb::meet::Peer> for Peer {
         Ok(Peer {
             number: to_u16("meet.peers.number", m.number)?,
             address: text("meet.peers.address", m.address, NAME_BYTES_MAX)?,
-            abilities: m.abilities.unwrap_or_default().try_into()?,
+            capabilities: m.abilities.unwrap_or_default().try_into()?,
         })
     }
 }
@@ -273,7 +276,11 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             preparing,
             loading,
             uploading: status.uploading.into_iter().map(Into::into).collect(),
-            troubles: status.troubles.into_iter().map(Into::into).collect(),
+            troubles: status
+                .health_conditions
+                .into_iter()
+                .map(Into::into)
+                .collect(),
             disk_full: status.disk_full,
             disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
             unstarted: status.unstarted.into_iter().map(Into::into).collect(),
@@ -307,11 +314,13 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             .unstarted
             .into_iter()
             .map(|attempt| attempt_id("status.unstarted", Some(attempt)));
+
         let waiting = m.waiting_for_disk;
         check_max("status.waiting_for_disk", waiting.len(), RUNNING_MAX)?;
         check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
-        let waiting = waiting.into_iter();
-        let waiting = waiting.map(|attempt| attempt_id("status.waiting_for_disk", Some(attempt)));
+        let waiting = waiting
+            .into_iter()
+            .map(|attempt| attempt_id("status.waiting_for_disk", Some(attempt)));
         let unreachable = m.unreachable.into_iter().map(TryInto::try_into);
         let attempts = m
             .attempts
@@ -327,7 +336,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .job_time
                 .map(|pb::JobTime { left_ms, total_ms }| JobTime { left_ms, total_ms }),
             uploading: uploading.collect::<Result<_, _>>()?,
-            troubles: super::trouble::troubles(m.troubles)?,
+            health_conditions: super::health_condition::health_conditions(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
             unstarted: unstarted.collect::<Result<_, _>>()?,

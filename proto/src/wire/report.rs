@@ -1,6 +1,6 @@
 //! Batches of metrics and log lines, and their acknowledgements.
 
-use bonfire_domain::metric::{
+use bonfire_domain::model::metric::{
     LOG_LINE_BYTES_MAX, LogLine, METRIC_NAME_BYTES_MAX, Point, REPORT_POINTS_MAX, ReportBatch,
 };
 use bonfire_domain::{Attempt, AttemptId, TrialId, WallMs};

@@ -1,11 +1,12 @@
 //! Messages on the control stream of a worker.
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
-use bonfire_domain::stacks::StacksReply;
+use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::stacks::StacksReply;
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::worker::WorkerInfo;
 
 use super::{
-    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, abilities, attempt_id, check_max,
+    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, attempt_id, capabilities, check_max,
     order, required, text,
 };
 use crate::pb;
@@ -19,7 +20,7 @@ pub enum FromWorker {
     /// Must be the first message.
     Hello {
         info: WorkerInfo,
-        abilities: Abilities,
+        capabilities: Capabilities,
         status: WorkerStatus,
     },
     Heartbeat(WorkerStatus),
@@ -62,12 +63,12 @@ impl From<FromWorker> for pb::FromWorker {
             message: Some(match message {
                 FromWorker::Hello {
                     info,
-                    abilities,
+                    capabilities,
                     status,
                 } => Message::Hello(pb::Hello {
                     info: Some(info.into()),
                     status: Some(status.into()),
-                    abilities: Some(abilities.into()),
+                    abilities: Some(capabilities.into()),
                 }),
                 FromWorker::Heartbeat(status) => Message::Heartbeat(status.into()),
                 FromWorker::Events(events) => Message::Events(pb::Events {
@@ -88,7 +89,7 @@ impl TryFrom<pb::FromWorker> for FromWorker {
             Message::Hello(m) => {
                 let info: WorkerInfo = required("hello.info", m.info)?.try_into()?;
                 FromWorker::Hello {
-                    abilities: abilities::of_worker(m.abilities, &info.version)?,
+                    capabilities: capabilities::of_worker(m.abilities, &info.version)?,
                     info,
                     status: required("hello.status", m.status)?.try_into()?,
                 }
@@ -187,8 +188,9 @@ fn coordinators(addresses: Vec<String>) -> Result<Vec<String>, WireError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bonfire_domain::order::{Activity, GpuLoad, Listening, Loading, SlotInfo, Unreachable};
-    use bonfire_domain::stacks::ProcessStack;
+    use bonfire_domain::messages::order::{Activity, GpuLoad, Listening, Loading, Unreachable};
+    use bonfire_domain::messages::stacks::ProcessStack;
+    use bonfire_domain::model::worker::SlotInfo;
     use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
 
     const ID: AttemptId = AttemptId {
@@ -222,16 +224,16 @@ mod tests {
                     total: 9,
                 },
             )),
-            troubles: vec![bonfire_domain::order::Trouble {
+            health_conditions: vec![bonfire_domain::messages::order::HealthCondition {
                 device: Some("cuda:0".into()),
-                kind: bonfire_domain::order::TroubleKind::Occupied,
+                kind: bonfire_domain::messages::order::HealthConditionKind::Occupied,
                 text: "70 of 80 GiB are in use".into(),
             }],
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],
             unstarted: vec![ID],
-            uploading: vec![bonfire_domain::order::Uploading {
+            uploading: vec![bonfire_domain::messages::order::Uploading {
                 id: ID,
                 left_bytes: 1 << 40,
                 has_released_slot: true,
@@ -246,7 +248,7 @@ mod tests {
                 address: "10.0.0.2:4000".into(),
                 known_members: vec![0, 2],
             }],
-            job_time: Some(bonfire_domain::job::JobTime {
+            job_time: Some(bonfire_domain::model::allocation::JobTime {
                 left_ms: 4,
                 total_ms: 8,
             }),
@@ -257,6 +259,7 @@ mod tests {
                 memory_bytes: 1 << 34,
             }],
         };
+
         let info = WorkerInfo {
             worker: WorkerId(u64::MAX),
             name: "host-1234".into(),
@@ -268,13 +271,15 @@ mod tests {
             version: "0.1.0".into(),
             numerics: "x".into(),
         };
+
         check_round_trip(FromWorker::Hello {
             info,
-            abilities: Abilities::ALL,
+            capabilities: Capabilities::ALL,
             status: status.clone(),
         });
         check_round_trip(FromWorker::Heartbeat(status));
         check_round_trip(FromWorker::Goodbye);
+
         check_round_trip(FromWorker::Stacks(StacksReply {
             id: ID,
             request: 4,
@@ -292,7 +297,7 @@ mod tests {
         let event = |sequence| {
             let event = WorkerEvent::Ended {
                 id: ID,
-                end: bonfire_domain::fault::AttemptEnd::Reached,
+                end: bonfire_domain::model::fault::AttemptEnd::Reached,
             };
             (sequence, event)
         };

@@ -1,6 +1,6 @@
 //! The stacks of a trial's processes.
 
-use bonfire_domain::stacks::{ProcessStack, StacksReply};
+use bonfire_domain::messages::stacks::{ProcessStack, StacksReply};
 
 use super::{DETAIL_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, cut, text};
 use crate::pb;

@@ -10,8 +10,9 @@ type DecodeResult<I> = std::result::Result<I, Box<dyn std::error::Error>>;
 /// Makes an item from the path and the content of a file.
 type DecodeFn<I> = dyn Fn(&str, Vec<u8>) -> DecodeResult<I> + Send + Sync;
 
-/// A dataset with one item for each file. With `data.stream`, each worker downloads only about its share in an epoch, provided that
-/// [`DataLoaderBuilder`](crate::DataLoaderBuilder) shuffles, and gets this dataset itself instead of a wrapper around it.
+/// A dataset with one item for each file. With `data.stream`, each worker downloads only about its
+/// share in an epoch, provided that [`DataLoaderBuilder`](crate::DataLoaderBuilder) shuffles, and
+/// gets this dataset itself instead of a wrapper around it.
 ///
 /// ```no_run
 /// use burn::data::dataset::Dataset;
@@ -26,7 +27,8 @@ pub struct FileDataset<I> {
 }
 
 impl<I> FileDataset<I> {
-    /// Lists the files as [`Files::open`] does. `decode` makes an item from the path and the content of a file.
+    /// Lists the files as [`Files::open`] does. `decode` makes an item from the path and the
+    /// content of a file.
     ///
     /// ```no_run
     /// let photos = bonfire_burn::FileDataset::open("photos", "train", |path, jpeg| Ok((jpeg, path.starts_with("train/cat/"))))?;

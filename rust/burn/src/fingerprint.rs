@@ -1,14 +1,18 @@
-//! Reduces an item of a dataset to a few numbers. No I/O. Checkpoints have fingerprints, so the results must never change.
+//! Reduces an item of a dataset to a few numbers. No I/O. Checkpoints have fingerprints, so the
+//! results must never change.
 //!
-//! All that burn asks of an item is `Debug`, so the fingerprint is taken from that text. The text of a tensor has no values.
+//! All that burn asks of an item is `Debug`, so the fingerprint is taken from that text. The text
+//! of a tensor has no values.
 
 use std::fmt::{self, Debug, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// Only the beginning of a longer item counts. A limit of bytes would cut at another value if a path or a float has another length.
+/// Only the beginning of a longer item counts. A limit of bytes would cut at another value if a
+/// path or a float has another length.
 const COMMAS_MAX: usize = 200_000;
-/// Relative tolerances. Two runs on a GPU may use other kernels, which round to the 8 bits of bf16 at worst.
+/// Relative tolerances. Two runs on a GPU may use other kernels, which round to the 8 bits of bf16
+/// at worst.
 pub const CPU_TOLERANCE: f64 = 1e-6;
 pub const GPU_TOLERANCE: f64 = 1e-2;
 
@@ -16,7 +20,8 @@ pub const GPU_TOLERANCE: f64 = 1e-2;
 pub struct Fingerprint {
     /// A hash of all but the floats: labels, tokens, texts and bytes.
     words: u64,
-    /// The sum of the floats with random weights. Unlike a hash, the sum changes little by rounding.
+    /// The sum of the floats with random weights. Unlike a hash, the sum changes little by
+    /// rounding.
     sum: f64,
     /// The scale for the tolerance. Also shows differences that cancel each other in `sum`.
     squares: f64,
@@ -28,8 +33,8 @@ impl Fingerprint {
         // An error only says that the limit is reached.
         let _ = write!(text, "{item:?}");
         let mut fingerprint = Fingerprint::default();
-        // The key stands for the place of a token. Each entry between braces begins with the same key, because the order of a
-        // `HashMap` differs from process to process.
+        // The key stands for the place of a token. Each entry between braces begins with the same
+        // key, because the order of a `HashMap` differs from process to process.
         let mut key = 0;
         let mut brackets = Vec::new();
         let mut rest = text.written.as_str();

@@ -1,6 +1,7 @@
 //! The gradients of a batch, over all its virtual shards and workers.
 //!
-//! Each process has its own random `ParamId`s, so tensors are matched by the order in which a visitor meets them.
+//! Each process has its own random `ParamId`s, so tensors are matched by the order in which a
+//! visitor meets them.
 
 mod flat;
 mod mean;
@@ -17,8 +18,8 @@ pub(crate) use self::flat::upload;
 pub(crate) use self::mean::GradientMean;
 pub(crate) use self::statistics::{RunningStatistics, apply_pending_update};
 
-/// Gives a new model the weights of the first worker. Call this with one worker, too: burn otherwise draws the weights when they are first
-/// used, which is with the seed of some shard.
+/// Gives a new model the weights of the first worker. Call this with one worker, too: burn
+/// otherwise draws the weights when they are first used, which is with the seed of some shard.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -59,10 +60,12 @@ pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
     broadcast.result.map(|()| model)
 }
 
-/// The gradients of a whole batch, for the optimiser. On the CPU, their bits do not depend on the number of workers.
+/// The gradients of a whole batch, for the optimiser. On the CPU, their bits do not depend on the
+/// number of workers.
 ///
-/// `backward` returns the gradients of the mean loss of a shard, and should seed the device with [`Shard::seed`] first. The shards are
-/// weighted by their rows. The running statistics of `model`, as in `BatchNorm`, change by the mean over the shards.
+/// `backward` returns the gradients of the mean loss of a shard, and should seed the device with
+/// [`Shard::seed`] first. The shards are weighted by their rows. The running statistics of `model`,
+/// as in `BatchNorm`, change by the mean over the shards.
 ///
 /// ```no_run
 /// # use burn::{nn::Linear, optim::{GradientsParams, ModuleOptimizer}, prelude::*};

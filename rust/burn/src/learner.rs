@@ -34,14 +34,17 @@ use crate::stage::{Stage, TrainingEnd};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait LaunchTrial<M: LearnerModel> {
-    /// Replaces `launch`. Reports the metrics, as `valid.loss` and so on, saves checkpoints, continues from them, and trains together
-    /// with the other workers. The loader for training must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder).
+    /// Replaces `launch`. Reports the metrics, as `valid.loss` and so on, saves checkpoints,
+    /// continues from them, and trains together with the other workers. The loader for training
+    /// must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder).
     ///
-    /// This returns only when the training is complete, and only on the first worker; otherwise it ends the process. So the code after
-    /// the call runs once, as by hand. An error of the dataset or of a metric is returned, and not left in the result.
+    /// This returns only when the training is complete, and only on the first worker; otherwise it
+    /// ends the process. So the code after the call runs once, as by hand. An error of the dataset
+    /// or of a metric is returned, and not left in the result.
     ///
-    /// Use this crate's [`SupervisedTraining`]. burn's own type hides its strategy and `gradient_checkpointing`, which then have no effect,
-    /// and its folder, in which a trial then leaves nothing for `LearnerSummary`.
+    /// Use this crate's [`SupervisedTraining`]. burn's own type hides its strategy and
+    /// `gradient_checkpointing`, which then have no effect, and its folder, in which a trial then
+    /// leaves nothing for `LearnerSummary`.
     ///
     /// ```no_run
     /// # use burn::train::{Learner, LearnerModel, SupervisedTraining};
@@ -65,7 +68,8 @@ impl<M: LearnerModel> LaunchTrial<M> for burn::train::SupervisedTraining<M> {
     }
 }
 
-/// What the loop needs beside burn's components. Only our own `SupervisedTraining` sets more than the logger.
+/// What the loop needs beside burn's components. Only our own `SupervisedTraining` sets more than
+/// the logger.
 #[derive(Default)]
 struct LaunchOptions {
     metrics: TrialMetricLogger,
@@ -85,15 +89,16 @@ fn launch<M: LearnerModel>(
     if !is_by_hand {
         training = training.renderer(Box::new(renderer::QuietRenderer));
     }
+
     let of_model = learner
         .model()
         .devices()
         .into_iter()
         .next()
-        .filter(Device::is_autodiff);
-    let of_model = of_model.ok_or_else(|| {
-        Error::new("the model has no weights to train: create it on device.autodiff()")
-    })?;
+        .filter(Device::is_autodiff)
+        .ok_or_else(|| {
+            Error::new("the model has no weights to train: create it on device.autodiff()")
+        })?;
     let device = options.device.clone().unwrap_or(of_model);
     let strategy = Arc::new(TrialStrategy {
         options,
@@ -103,6 +108,7 @@ fn launch<M: LearnerModel>(
     let result = training
         .with_training_strategy(TrainingStrategy::Custom(strategy.clone()))
         .launch(learner);
+
     let outcome = strategy
         .outcome
         .lock()
@@ -110,17 +116,22 @@ fn launch<M: LearnerModel>(
         .take();
     let (mut stage, end) =
         outcome.ok_or_else(|| Error::new("burn has not started the training"))??;
+
     if let Some(error) = &result.error {
         return Err(Error::new(error));
     }
-    // What follows must draw the same numbers, whether or not a restart has skipped this stage. This is the seed of the last batch of
-    // the first worker's validation. By hand, a program with burn's own type keeps the numbers of version 0.4.0.
+
+    // What follows must draw the same numbers, whether or not a restart has skipped this stage.
+    // This is the seed of the last batch of the first worker's validation. By hand, a program with
+    // burn's own type keeps the numbers of version 0.4.0.
     let seed = stage.state.seed.wrapping_add(stage.state.validated_batches);
     let seed = stage.broadcast_number(seed)?;
     stage.finish(end)?;
+
     if !is_by_hand || strategy.options.folder.is_some() {
         strategy.device.seed(seed);
     }
+
     Ok(result)
 }
 

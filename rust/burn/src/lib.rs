@@ -1,5 +1,5 @@
-//! Runs burn's `Learner` as a trial of bonfire, with search, exact resume and several workers. The program chooses the backend, and still
-//! runs by hand. Three lines change:
+//! Runs burn's `Learner` as a trial of bonfire, with search, exact resume and several workers. The
+//! program chooses the backend, and still runs by hand. Three lines change:
 //!
 //! ```no_run
 //! use bonfire_burn::{DataLoaderBuilder, LaunchTrial, SupervisedTraining}; // instead of burn's types
@@ -13,7 +13,8 @@
 //! }
 //! ```
 //!
-//! A hand-written loop uses [`OwnLoop`]. For full control, use [`bonfire_trial`] with [`synchronize`] and [`gradients`].
+//! A hand-written loop uses [`OwnLoop`]. For full control, use [`bonfire_trial`] with
+//! [`synchronize`] and [`gradients`].
 
 mod dataset;
 mod fingerprint;

@@ -20,7 +20,8 @@ pub(crate) use self::request::{EpochRequest, handle_of, load_shard, next_input, 
 use self::resumable::{LoaderOptions, ResumableLoader};
 use crate::fingerprint::Fingerprint;
 
-/// Replaces burn's builder, and has the same methods. The batches do not depend on the number or the speed of the threads.
+/// Replaces burn's builder, and has the same methods. The batches do not depend on the number or
+/// the speed of the threads.
 ///
 /// ```no_run
 /// use burn::data::{dataloader::batcher::Batcher, dataset::InMemDataset};
@@ -39,7 +40,8 @@ use crate::fingerprint::Fingerprint;
 /// ```
 pub struct DataLoaderBuilder<I, O>(UncheckedBuilder<I, O>);
 
-/// Has the method `build` for items without `Debug`, whose rows cannot be checked. The compiler finds the method through `Deref`.
+/// Has the method `build` for items without `Debug`, whose rows cannot be checked. The compiler
+/// finds the method through `Deref`.
 pub struct UncheckedBuilder<I, O> {
     batcher: Arc<dyn Batcher<I, O>>,
     options: LoaderOptions,
@@ -75,7 +77,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// Shuffles the items for each epoch, by this seed and by `train.seed`. The seed must be the same at each start of the program.
+    /// Shuffles the items for each epoch, by this seed and by `train.seed`. The seed must be the
+    /// same at each start of the program.
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {
@@ -89,7 +92,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// Gives each epoch `count` items, drawn with replacement. Unlike burn's `SamplerDataset`, this continues exactly after a restart.
+    /// Gives each epoch `count` items, drawn with replacement. Unlike burn's `SamplerDataset`, this
+    /// continues exactly after a restart.
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {
@@ -102,8 +106,9 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// Batches of your own making, such as buckets by length, in place of `batch_size` and `sample`. `make` returns the rows of each batch
-    /// of an epoch. The result must only depend on the two arguments: the number of the epoch from 1, and a seed for that epoch.
+    /// Batches of your own making, such as buckets by length, in place of `batch_size` and
+    /// `sample`. `make` returns the rows of each batch of an epoch. The result must only depend on
+    /// the two arguments: the number of the epoch from 1, and a seed for that epoch.
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>, rows_by_length: Vec<usize>) {
@@ -119,7 +124,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// The number of threads that load ahead. A Learner uses none if the dataset or the batcher draws random tensors.
+    /// The number of threads that load ahead. A Learner uses none if the dataset or the batcher
+    /// draws random tensors.
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {
@@ -149,7 +155,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
 }
 
 impl<I: Clone + Debug + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O> {
-    /// Makes the loader. Its method `iter` gives each worker [`bonfire_trial::Order::whole_batches`].
+    /// Makes the loader. Its method `iter` gives each worker
+    /// [`bonfire_trial::Order::whole_batches`].
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {

@@ -17,8 +17,9 @@ use self::running::{BatchOutcome, RunningLoop};
 use crate::loader::{self, LoaderHandle};
 use crate::stage::{Stage, TrainingEnd};
 
-/// Gives a hand-written loop its epochs and batches, and saves and restores the variables in [`state!`](crate::state). The loop then has
-/// search, pauses and exact resume. With [`OwnLoop::average`], the loop also runs on several workers.
+/// Gives a hand-written loop its epochs and batches, and saves and restores the variables in
+/// [`state!`](crate::state). The loop then has search, pauses and exact resume. With
+/// [`OwnLoop::average`], the loop also runs on several workers.
 ///
 /// ```no_run
 /// # use std::sync::Arc;
@@ -59,7 +60,8 @@ enum LoopPhase<'a, O> {
 }
 
 impl<'a, O> OwnLoop<'a, O> {
-    /// `train` must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder). `epochs` is a range, whose length `train.epochs` replaces.
+    /// `train` must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder). `epochs` is a range,
+    /// whose length `train.epochs` replaces.
     pub fn new(
         train: &'a Arc<dyn DataLoader<O>>,
         mut epochs: impl Iterator<Item = usize> + std::ops::RangeBounds<usize>,
@@ -76,33 +78,39 @@ impl<'a, O> OwnLoop<'a, O> {
         }
     }
 
-    /// Also checks the rows of this loader after a restart, and keeps its order. The loop reads the loader with `iter`, as usual.
+    /// Also checks the rows of this loader after a restart, and keeps its order. The loop reads the
+    /// loader with `iter`, as usual.
     pub fn validation<V>(mut self, valid: &Arc<dyn DataLoader<V>>) -> Self {
         self.valid = loader::handle_of(&**valid);
         self
     }
 
-    /// For a loop that adds up the gradients of so many batches, counted from the beginning of each epoch. No checkpoint comes between them.
+    /// For a loop that adds up the gradients of so many batches, counted from the beginning of each
+    /// epoch. No checkpoint comes between them.
     pub fn grads_accumulation(mut self, batches: usize) -> Self {
         self.accumulation = batches.max(1);
         self
     }
 
-    /// Also saves and restores a file that the loop writes and the program reads later, such as the best model so far.
+    /// Also saves and restores a file that the loop writes and the program reads later, such as the
+    /// best model so far.
     pub fn keep_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.files.push(path.into());
         self
     }
 
-    /// Says that another training follows, as [`launch_stage`](crate::SupervisedTraining::launch_stage) does.
+    /// Says that another training follows, as
+    /// [`launch_stage`](crate::SupervisedTraining::launch_stage) does.
     pub fn stage(mut self) -> Self {
         self.is_last_stage = false;
         self
     }
 
-    /// The number of the next epoch. The first call restores `state` if the trial continues, and later calls save `state`.
+    /// The number of the next epoch. The first call restores `state` if the trial continues, and
+    /// later calls save `state`.
     ///
-    /// Ends the process if the trial is stopped. After the last epoch, only the first worker returns.
+    /// Ends the process if the trial is stopped. After the last epoch, only the first worker
+    /// returns.
     pub fn next_epoch(&mut self, mut state: Vec<StatePart<'_>>) -> Result<Option<usize>> {
         let end = match &mut self.phase {
             LoopPhase::Ended(_) => return Ok(None),
@@ -129,9 +137,11 @@ impl<'a, O> OwnLoop<'a, O> {
         }
     }
 
-    /// The next batch of the epoch, or with several virtual shards the next shard. Saves and restores `state` within an epoch.
+    /// The next batch of the epoch, or with several virtual shards the next shard. Saves and
+    /// restores `state` within an epoch.
     ///
-    /// `state` has the variables of `next_epoch`, and may add values that begin anew in each epoch, such as a sum of losses.
+    /// `state` has the variables of `next_epoch`, and may add values that begin anew in each epoch,
+    /// such as a sum of losses.
     pub fn next_batch(&mut self, mut state: Vec<StatePart<'_>>) -> Result<Option<O>> {
         let accumulation = self.accumulation;
         match self.running()?.next_batch(&mut state, accumulation)? {
@@ -149,11 +159,11 @@ impl<'a, O> OwnLoop<'a, O> {
         }
     }
 
-    /// The mean of `gradients` over all shards of the batch, weighted by their rows. The running statistics of all modules in
-    /// [`state!`](crate::state) also change by their mean.
+    /// The mean of `gradients` over all shards of the batch, weighted by their rows. The running
+    /// statistics of all modules in [`state!`](crate::state) also change by their mean.
     ///
-    /// `None` if this worker has a further shard: `continue` then. What must happen once in a step, such as the step of a schedule,
-    /// belongs after this call.
+    /// `None` if this worker has a further shard: `continue` then. What must happen once in a step,
+    /// such as the step of a schedule, belongs after this call.
     pub fn average(
         &mut self,
         module: &impl Module,
@@ -169,8 +179,8 @@ impl<'a, O> OwnLoop<'a, O> {
         }
     }
 
-    /// Reports metrics at the current position. After a restart within an epoch, that epoch's last `train.*` is left out, unless
-    /// `next_batch` has saved the sums.
+    /// Reports metrics at the current position. After a restart within an epoch, that epoch's last
+    /// `train.*` is left out, unless `next_batch` has saved the sums.
     pub fn log<'n>(
         &self,
         metrics: impl IntoIterator<Item = (&'n str, impl Into<f64>)>,
@@ -201,7 +211,8 @@ impl<'a, O> OwnLoop<'a, O> {
         Trial::current()?.log(at, metrics)
     }
 
-    /// Makes this epoch the last one. Use this for early stopping, in place of `break`, so that the epoch is saved and all workers end.
+    /// Makes this epoch the last one. Use this for early stopping, in place of `break`, so that the
+    /// epoch is saved and all workers end.
     pub fn end_early(&mut self) {
         if let LoopPhase::Running(running) = &mut self.phase {
             running.stage.state.has_ended_early = true;

@@ -26,8 +26,9 @@ pub fn param_ids(module: &impl Module) -> Vec<u64> {
     list_param_ids(module).iter().map(|id| id.val()).collect()
 }
 
-/// A record with the `ParamId`s of this process. With the saved ids, a `ParamGroup` that the program has made from ids would match nothing,
-/// and its parameters would lose their own learning rate or optimiser.
+/// A record with the `ParamId`s of this process. With the saved ids, a `ParamGroup` that the
+/// program has made from ids would match nothing, and its parameters would lose their own learning
+/// rate or optimiser.
 pub fn with_ids(file: &Path, ids: &HashMap<u64, u64>) -> Result<Bytes, BoxedError> {
     // In an optimiser's record, each name begins with an id.
     let rename = |name: &str| {

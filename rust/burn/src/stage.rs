@@ -1,4 +1,5 @@
-//! What a Learner and a hand-written loop have in common: the workers, the position, checkpoints, and the check of the rows.
+//! What a Learner and a hand-written loop have in common: the workers, the position, checkpoints,
+//! and the check of the rows.
 //!
 //! A stage is one training of a program. The trial's epochs and steps count on through all stages.
 
@@ -22,8 +23,8 @@ use crate::records::BoxedError;
 
 const MARK_STAGES: &str = "use launch_stage or OwnLoop::stage for each stage but the last";
 
-/// What the stage before has left. The group is missing if that stage is unfinished, has sent the workers away, or has used all planned
-/// epochs.
+/// What the stage before has left. The group is missing if that stage is unfinished, has sent the
+/// workers away, or has used all planned epochs.
 static HANDOVER: Mutex<Option<(FinishedStages, Option<Group>)>> = Mutex::new(None);
 
 /// Why the training loop has ended.
@@ -67,6 +68,7 @@ impl Stage {
             }
             _ => (FinishedStages::default(), Group::join(trial)?),
         };
+
         let start = finished.start_of_next(trial.resume());
         let mut stage = Stage {
             trial,
@@ -121,7 +123,8 @@ impl Stage {
         matches!(self.start, StageStart::Skipped(_))
     }
 
-    /// All workers must end after the same step. Only the first worker knows whether an epoch is validated.
+    /// All workers must end after the same step. Only the first worker knows whether an epoch is
+    /// validated.
     pub fn agree_on_end(&mut self, ends_early: bool) -> Result<Option<TrainingEnd>> {
         let has_all_epochs = self.trial.rank() == 0 && self.state.epochs >= self.epochs;
         let is_complete = ends_early || has_all_epochs || self.is_skipped();
@@ -147,7 +150,8 @@ impl Stage {
         self.trial.should_save(self.position_of(&self.state))
     }
 
-    /// Whether a stage without any epoch must save nevertheless, because later checkpoints need a folder for each stage.
+    /// Whether a stage without any epoch must save nevertheless, because later checkpoints need a
+    /// folder for each stage.
     pub fn lacks_checkpoint(&self) -> bool {
         self.epochs == 0 && self.last_checkpoint.is_none()
     }
@@ -183,7 +187,8 @@ impl Stage {
         })
     }
 
-    /// Ends the process if the trial is stopped, and after the last stage on all workers but the first.
+    /// Ends the process if the trial is stopped, and after the last stage on all workers but the
+    /// first.
     pub fn finish(mut self, end: TrainingEnd) -> Result<()> {
         let is_stopped = matches!(end, TrainingEnd::Stopped);
         let trial = self.trial;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// A text for people. If `main` returns the error or unwraps it, the text becomes the reason of the failed trial.
+/// A text for people. If `main` returns the error or unwraps it, the text becomes the reason of the
+/// failed trial.
 ///
 /// ```no_run
 /// if let Err(error) = bonfire_trial::Trial::current() {

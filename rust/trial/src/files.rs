@@ -1,4 +1,5 @@
-//! The files of a dataset, in a folder or behind the worker. Both give the same rows in the same order.
+//! The files of a dataset, in a folder or behind the worker. Both give the same rows in the same
+//! order.
 
 mod stream;
 
@@ -16,10 +17,12 @@ use crate::{Error, Order, Result};
 
 /// Larger pieces need fewer downloads.
 const PIECE_BYTES_MAX: u64 = 256 << 10;
-/// A small dataset gets smaller pieces, so that each virtual shard sees all classes also if the files are sorted by class.
+/// A small dataset gets smaller pieces, so that each virtual shard sees all classes also if the
+/// files are sorted by class.
 const PIECES_MIN: u64 = 1_024;
 
-/// The files of `data.files`, with or without `data.stream`. Each file is a row, and the rows are sorted by their paths.
+/// The files of `data.files`, with or without `data.stream`. Each file is a row, and the rows are
+/// sorted by their paths.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -46,13 +49,14 @@ enum FileSource {
 /// One file of a dataset.
 struct FileEntry {
     path: String,
-    /// In a stream, the file's position among the bytes of all files. In a folder, only the length counts.
+    /// In a stream, the file's position among the bytes of all files. In a folder, only the length
+    /// counts.
     bytes: Range<u64>,
 }
 
 impl Files {
-    /// Lists all files below `subfolder`, which may be `""`. Without `data.files`, as by hand, the folder `local` is used instead.
-    /// Fails if there are no files.
+    /// Lists all files below `subfolder`, which may be `""`. Without `data.files`, as by hand, the
+    /// folder `local` is used instead. Fails if there are no files.
     ///
     /// ```no_run
     /// let valid = bonfire_trial::Files::open("photos", "valid")?;
@@ -107,7 +111,8 @@ impl Files {
         &self.entries[row].path
     }
 
-    /// Like [`Order::new`]. After [`Order::shuffle`], each worker downloads only about its share of the files in an epoch.
+    /// Like [`Order::new`]. After [`Order::shuffle`], each worker downloads only about its share of
+    /// the files in an epoch.
     ///
     /// ```no_run
     /// let order = bonfire_trial::Files::open("photos", "train")?.order(64).shuffle(1);
@@ -119,7 +124,8 @@ impl Files {
         order
     }
 
-    /// The contents of these rows. Waits while the fleet's storage is away. Panics if there is no such row.
+    /// The contents of these rows. Waits while the fleet's storage is away. Panics if there is no
+    /// such row.
     ///
     /// ```no_run
     /// let contents: Vec<Vec<u8>> = bonfire_trial::Files::open("photos", "train")?.read(&[0, 7])?;
@@ -168,10 +174,10 @@ fn list(folder: &Path, prefix: &str) -> Result<Vec<FileEntry>> {
                 .path()
                 .strip_prefix(folder)
                 .ok()
-                .and_then(Path::to_str);
-            let path = path.ok_or_else(|| {
-                Error::cannot("list", found.path().display(), "its name is not UTF-8")
-            })?;
+                .and_then(Path::to_str)
+                .ok_or_else(|| {
+                    Error::cannot("list", found.path().display(), "its name is not UTF-8")
+                })?;
             let bytes = 0..found.metadata().map_err(failed)?.len();
             entries.push(FileEntry {
                 path: path.to_owned(),

@@ -5,10 +5,12 @@ use std::{env, fs};
 
 use crate::{Error, Result, Trial};
 
-/// The folder that this run uses in place of an absolute folder, which all trials of a machine would share. In a trial, `/tmp/guide`
-/// becomes the new folder `tmp/guide`, whose files are outputs of the trial.
+/// The folder that this run uses in place of an absolute folder, which all trials of a machine
+/// would share. In a trial, `/tmp/guide` becomes the new folder `tmp/guide`, whose files are
+/// outputs of the trial.
 ///
-/// The folder stays as it is by hand, in a job with `workdir: here`, and if its path is relative or has the name of the sweep.
+/// The folder stays as it is by hand, in a job with `workdir: here`, and if its path is relative or
+/// has the name of the sweep.
 ///
 /// ```no_run
 /// let artifact_dir = &bonfire_trial::own_folder("/tmp/guide")?;

@@ -19,7 +19,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Longer than the coordinator takes to notice a lost worker.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The workers of a trial. All workers must make the same calls in the same order. With one worker, as by hand, no port is opened.
+/// The workers of a trial. All workers must make the same calls in the same order. With one worker,
+/// as by hand, no port is opened.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -39,7 +40,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Waits for the other workers, and connects to them. Call this once. The connections are encrypted if the fleet's connections are.
+    /// Waits for the other workers, and connects to them. Call this once. The connections are
+    /// encrypted if the fleet's connections are.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -56,9 +58,11 @@ impl Group {
         })
     }
 
-    /// The mean over all virtual shards of a batch, weighted by their rows. The result's bits do not depend on the number of workers.
+    /// The mean over all virtual shards of a batch, weighted by their rows. The result's bits do
+    /// not depend on the number of workers.
     ///
-    /// `compute` returns `length` values for each shard of this worker, such as the gradient of the shard's mean loss.
+    /// `compute` returns `length` values for each shard of this worker, such as the gradient of the
+    /// shard's mean loss.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -104,7 +108,8 @@ impl Group {
         }))
     }
 
-    /// Gives all workers the values of the first worker, such as the initial weights. All workers must pass equally many values.
+    /// Gives all workers the values of the first worker, such as the initial weights. All workers
+    /// must pass equally many values.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -137,7 +142,8 @@ impl Group {
             return Ok(T::default());
         };
         call(peers, self.tag).map_err(|error| {
-            // Another worker has failed or is lost. The trial must fail for that reason, so this worker must not fail first.
+            // Another worker has failed or is lost. The trial must fail for that reason, so this
+            // worker must not fail first.
             if matches!(error, GroupError::Disconnected { .. }) {
                 self.trial.wait_for_stop_request(RESTART_WAIT_MAX);
             }
@@ -152,7 +158,8 @@ fn connect(trial: &'static Trial) -> Result<collective::Group> {
     let text = fs::read_to_string(&file).map_err(|e| Error::cannot("read", file.display(), e))?;
     let own = Membership::parse(&text)
         .ok_or_else(|| Error::cannot("read", file.display(), "upgrade the crate bonfire-trial"))?;
-    // Nobody connects to the last worker. So no connection keeps the system from giving its port to another process.
+    // Nobody connects to the last worker. So no connection keeps the system from giving its port to
+    // another process.
     let is_last = own.rank + 1 == own.members.len();
     let address = if is_last {
         ([127, 0, 0, 1], 0).into()
@@ -161,7 +168,9 @@ fn connect(trial: &'static Trial) -> Result<collective::Group> {
     };
     let listener =
         TcpListener::bind(address).map_err(|e| Error::cannot("listen on", address, e))?;
-    // Later, a stop request must not cancel anything: the workers finish their step together, and save.
+
+    // Later, a stop request must not cancel anything: the workers finish their step together, and
+    // save.
     let is_connecting = Arc::new(AtomicBool::new(true));
     let flag = Arc::clone(&is_connecting);
     let is_cancelled = Box::new(move || flag.load(Ordering::Relaxed) && trial.is_stop_requested());
@@ -173,6 +182,7 @@ fn connect(trial: &'static Trial) -> Result<collective::Group> {
         SILENCE_MAX,
         is_cancelled,
     );
+
     is_connecting.store(false, Ordering::Relaxed);
     group
         .and_then(collective::Group::outlast_outages)

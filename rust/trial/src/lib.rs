@@ -1,5 +1,6 @@
-//! Makes a training loop a trial of bonfire, with any tensor library: parameters, metrics, checkpoints, data, and with the feature `group`
-//! sums across workers. The same binary still runs by hand.
+//! Makes a training loop a trial of bonfire, with any tensor library: parameters, metrics,
+//! checkpoints, data, and with the feature `group` sums across workers. The same binary still runs
+//! by hand.
 //!
 //! ```
 //! use bonfire_trial::{Position, Trial};

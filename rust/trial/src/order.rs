@@ -1,7 +1,9 @@
-//! Which rows each virtual shard gets in each step. No I/O. A continued trial relies on the same order, so the order must never change.
+//! Which rows each virtual shard gets in each step. No I/O. A continued trial relies on the same
+//! order, so the order must never change.
 //!
-//! Files are downloaded in *pieces* of neighbouring files. For each epoch, the pieces are shuffled, and cut into one *lane* for each virtual
-//! shard. A shard takes its rows only from its lane, so a worker downloads only the lanes of its shards.
+//! Files are downloaded in *pieces* of neighbouring files. For each epoch, the pieces are shuffled,
+//! and cut into one *lane* for each virtual shard. A shard takes its rows only from its lane, so a
+//! worker downloads only the lanes of its shards.
 
 #[cfg(test)]
 mod tests;
@@ -12,10 +14,12 @@ use std::sync::Arc;
 use crate::parameters::check_parameters;
 use crate::{Error, Result, Trial};
 
-/// Lanes are shuffled in windows. The windows of all lanes together have this size, in order to fit into the caches of the workers.
+/// Lanes are shuffled in windows. The windows of all lanes together have this size, in order to fit
+/// into the caches of the workers.
 const WINDOWS_BYTES: u64 = 1 << 30;
 
-/// The batches of a dataset. The batches depend on the seeds, the epoch and the virtual shards, but not on the workers or earlier epochs.
+/// The batches of a dataset. The batches depend on the seeds, the epoch and the virtual shards, but
+/// not on the workers or earlier epochs.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -122,7 +126,8 @@ impl Order {
         }
     }
 
-    /// Gives each epoch `count` rows, which are drawn with replacement by the seeds of [`Order::shuffle`] and of the trial.
+    /// Gives each epoch `count` rows, which are drawn with replacement by the seeds of
+    /// [`Order::shuffle`] and of the trial.
     ///
     /// ```no_run
     /// let order = bonfire_trial::Order::sampled(1_000_000, 25_000, 64);
@@ -158,7 +163,8 @@ impl Order {
         }
     }
 
-    /// The steps of an epoch, each with the virtual shards of this worker. Fails if a batch has fewer rows than there are shards.
+    /// The steps of an epoch, each with the virtual shards of this worker. Fails if a batch has
+    /// fewer rows than there are shards.
     ///
     /// `rows_done`: 0, or the end of [`Batch::positions`] to continue after that batch.
     ///
@@ -181,10 +187,12 @@ impl Order {
         self.divide(trial.seed(), epoch, rows_done, shards, own_shards)
     }
 
-    /// All steps of an epoch for a worker that works alone, as in a validation. Each batch is a single shard.
+    /// All steps of an epoch for a worker that works alone, as in a validation. Each batch is a
+    /// single shard.
     ///
-    /// The sizes of the batches differ by at most one row. A mean over batches, such as burn's `LossMetric`, would otherwise give the few
-    /// rows of a short last batch as much weight as a full batch.
+    /// The sizes of the batches differ by at most one row. A mean over batches, such as burn's
+    /// `LossMetric`, would otherwise give the few rows of a short last batch as much weight as a
+    /// full batch.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -232,15 +240,15 @@ impl Order {
         let sequence = self.sequence(derive(key, 0), shards);
         let batch = |positions: Range<usize>| {
             let key = derive(key, positions.end as u64);
-            let parts = self.shards_of(positions.clone(), shards).enumerate();
-            let parts =
-                parts
-                    .filter(|(index, _)| own_shards.contains(index))
-                    .map(|(index, part)| Shard {
-                        index,
-                        rows: sequence[part].to_vec(),
-                        seed: derive(key, index as u64),
-                    });
+            let parts = self
+                .shards_of(positions.clone(), shards)
+                .enumerate()
+                .filter(|(index, _)| own_shards.contains(index))
+                .map(|(index, part)| Shard {
+                    index,
+                    rows: sequence[part].to_vec(),
+                    seed: derive(key, index as u64),
+                });
             Batch {
                 positions,
                 shards: parts.collect(),
@@ -264,7 +272,8 @@ impl Order {
             .collect()
     }
 
-    /// A short last batch has fewer shards instead of tiny shards, which would spoil the statistics of batch normalisation.
+    /// A short last batch has fewer shards instead of tiny shards, which would spoil the statistics
+    /// of batch normalisation.
     fn shards_of(&self, step: Range<usize>, shards: usize) -> impl Iterator<Item = Range<usize>> {
         let usual_rows = match self.selection {
             RowSelection::Listed(_) => 1,

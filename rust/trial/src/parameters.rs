@@ -16,7 +16,8 @@ use crate::{Error, Result, Trial, survey};
 
 /// The JSON of what each call of [`configure`] has returned.
 static SETTINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-/// The parameters that no call has taken, each with the text of an error. `None` before the first call.
+/// The parameters that no call has taken, each with the text of an error. `None` before the first
+/// call.
 static LEFT: Mutex<Option<BTreeMap<String, String>>> = Mutex::new(None);
 
 /// The part of the file `BONFIRE_PARAMS` that [`configure`] reads.
@@ -30,14 +31,17 @@ struct ParameterFile {
     spec: Option<Value>,
 }
 
-/// Returns `settings` with the parameters of the trial. The name of a parameter is the path of a field, such as `model.dropout` or
-/// `widths.0`. A path such as `optimizer.Sgd.momentum` also chooses that variant of an enum. Fails if a value does not fit its field.
+/// Returns `settings` with the parameters of the trial. The name of a parameter is the path of a
+/// field, such as `model.dropout` or `widths.0`. A path such as `optimizer.Sgd.momentum` also
+/// chooses that variant of an enum. Fails if a value does not fit its field.
 ///
-/// Several calls share the parameters. A parameter that no call has taken is an error when the program first takes batches or logs.
+/// Several calls share the parameters. A parameter that no call has taken is an error when the
+/// program first takes batches or logs.
 ///
 /// By hand, `BONFIRE_PARAMS` may name a file such as `{"parameters": {"lr": 0.01}}`.
 ///
-/// The settings pass through JSON. So fields with `#[serde(skip)]` get their defaults, and numbers must be finite.
+/// The settings pass through JSON. So fields with `#[serde(skip)]` get their defaults, and numbers
+/// must be finite.
 ///
 /// ```no_run
 /// #[derive(serde::Serialize, serde::Deserialize)]
@@ -68,7 +72,8 @@ pub fn configure<S: Serialize + DeserializeOwned>(settings: S) -> Result<S> {
     Ok(applied.settings)
 }
 
-/// A program that only calls [`configure`] never comes to [`check_parameters`], so the worker or the user must know what is left.
+/// A program that only calls [`configure`] never comes to [`check_parameters`], so the worker or
+/// the user must know what is left.
 fn note_left(mut left: BTreeMap<String, String>, repeats_trial: bool) -> Result<()> {
     let mut earlier = lock(&LEFT);
     if let Some(earlier) = &*earlier {

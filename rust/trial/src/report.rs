@@ -55,7 +55,8 @@ impl Trial {
             }
             lock(&self.schedule).add_value(at, name, value);
             survey::note_metric(name, value, at.step);
-            // As a number, NaN would become null, and the worker would not see that the training has diverged.
+            // As a number, NaN would become null, and the worker would not see that the training
+            // has diverged.
             line[name] = if value.is_finite() {
                 json!(value)
             } else {
@@ -69,7 +70,8 @@ impl Trial {
         self.append(&line)
     }
 
-    /// Adds a warning to the sweep, which shows one warning for each topic. By hand, prints the warning.
+    /// Adds a warning to the sweep, which shows one warning for each topic. By hand, prints the
+    /// warning.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -83,9 +85,10 @@ impl Trial {
         self.append(&json!({ "bonfire": { "warning": [topic, text] } }))
     }
 
-    /// Whether `checkpoint.every` asks for a checkpoint here; by default after each epoch. Also true at a rung of the scheduler, and after
-    /// the best value so far, so call [`Trial::log`] first. Save at the end and before a stop in any case. Only the answer on the first
-    /// worker counts.
+    /// Whether `checkpoint.every` asks for a checkpoint here; by default after each epoch. Also
+    /// true at a rung of the scheduler, and after the best value so far, so call [`Trial::log`]
+    /// first. Save at the end and before a stop in any case. Only the answer on the first worker
+    /// counts.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -100,8 +103,8 @@ impl Trial {
         lock(&self.schedule).is_due(at)
     }
 
-    /// Lets `write` fill an empty folder, which the worker then uploads in the background. Only the first checkpoint of a step counts.
-    /// Does nothing by hand, or on further workers.
+    /// Lets `write` fill an empty folder, which the worker then uploads in the background. Only the
+    /// first checkpoint of a step counts. Does nothing by hand, or on further workers.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;

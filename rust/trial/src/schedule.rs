@@ -4,7 +4,8 @@ use serde::Deserialize;
 
 use crate::Position;
 
-/// When checkpoints are due. The worker derives the schedule from `checkpoint.every` and the search.
+/// When checkpoints are due. The worker derives the schedule from `checkpoint.every` and the
+/// search.
 #[derive(Debug, Deserialize)]
 pub(crate) struct CheckpointSchedule {
     epochs: Option<u64>,

@@ -1,4 +1,5 @@
-//! Tells `bonfire init` what the program configures, reports and saves. Does nothing in a trial, or by hand.
+//! Tells `bonfire init` what the program configures, reports and saves. Does nothing in a trial, or
+//! by hand.
 
 use std::fs::File;
 use std::io::Write;

@@ -22,7 +22,8 @@ const DEFAULT_SEED: u64 = 17;
 const STOP_REQUEST_WAIT_MAX: Duration = Duration::from_secs(60);
 const STOP_REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// This process as a part of a trial. By hand, the process is the only worker, prints the metrics, saves nothing and is never stopped.
+/// This process as a part of a trial. By hand, the process is the only worker, prints the metrics,
+/// saves nothing and is never stopped.
 ///
 /// ```no_run
 /// let trial = bonfire_trial::Trial::current()?;
@@ -62,7 +63,8 @@ struct TrialPlan {
     trial: Option<String>,
     in_place: bool,
     parameters: Value,
-    /// This and `parent` are only in the output of `bonfire trial show`, with which a trial is repeated by hand.
+    /// This and `parent` are only in the output of `bonfire trial show`, with which a trial is
+    /// repeated by hand.
     spec: Value,
     parent: Value,
 }
@@ -101,7 +103,8 @@ impl Trial {
     }
 
     fn read() -> Result<Trial> {
-        // The worker warns if nobody opens the file with the parameters, and offers a copy to programs that only need the rest.
+        // The worker warns if nobody opens the file with the parameters, and offers a copy to
+        // programs that only need the rest.
         let plan_file = path_from_env("BONFIRE_PARAMS").map(|file| {
             let copy = file.with_extension("copy");
             if copy.exists() { copy } else { file }
@@ -113,6 +116,7 @@ impl Trial {
             Some(_) => (number_from_env("RANK")?, number_from_env("WORLD_SIZE")?),
             None => (None, None),
         };
+
         // Under `bonfire init`, the program behaves as in a trial.
         let metrics_file = metrics_file.or_else(|| Some(survey::folder()?.join("metrics")));
         let workers = workers.map_or(1, NonZeroUsize::get);
@@ -123,6 +127,7 @@ impl Trial {
                 "warning: BONFIRE_PARAMS describes a fork, which has begun with its parent's weights: export that checkpoint, and name it in BONFIRE_RESUME"
             );
         }
+
         Ok(Trial {
             rank: rank.unwrap_or(0),
             workers,
@@ -180,7 +185,8 @@ impl Trial {
         self.workers
     }
 
-    /// The number of parts of each batch: `train.virtual_shards`, or by hand `BONFIRE_VIRTUAL_SHARDS`.
+    /// The number of parts of each batch: `train.virtual_shards`, or by hand
+    /// `BONFIRE_VIRTUAL_SHARDS`.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -213,7 +219,8 @@ impl Trial {
         self.epochs
     }
 
-    /// The folder that [`Trial::save`] has filled, if the trial continues. By hand, `BONFIRE_RESUME` may name an exported checkpoint.
+    /// The folder that [`Trial::save`] has filled, if the trial continues. By hand,
+    /// `BONFIRE_RESUME` may name an exported checkpoint.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -226,9 +233,11 @@ impl Trial {
         self.resume.as_deref()
     }
 
-    /// Whether to save and call [`Trial::exit_stopped`]. Several workers must agree on that with `Group::any`.
+    /// Whether to save and call [`Trial::exit_stopped`]. Several workers must agree on that with
+    /// `Group::any`.
     ///
-    /// In a trial, SIGTERM no longer ends the process after the first call, so call this after each step.
+    /// In a trial, SIGTERM no longer ends the process after the first call, so call this after each
+    /// step.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -240,7 +249,8 @@ impl Trial {
     pub fn should_stop(&self) -> bool {
         let catch_sigterm = || {
             let flag = Arc::default();
-            // If this fails, SIGTERM ends the process, and the trial continues from its last checkpoint.
+            // If this fails, SIGTERM ends the process, and the trial continues from its last
+            // checkpoint.
             let _ = signal_hook::flag::register(signal_hook::consts::SIGTERM, Arc::clone(&flag));
             flag
         };
@@ -252,7 +262,8 @@ impl Trial {
                 || self.is_stop_requested())
     }
 
-    /// Ends a process that has saved because of [`Trial::should_stop`]. Unlike a return from `main`, this never counts as a completed trial.
+    /// Ends a process that has saved because of [`Trial::should_stop`]. Unlike a return from
+    /// `main`, this never counts as a completed trial.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -263,7 +274,8 @@ impl Trial {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn exit_stopped(&self) -> ! {
-        // Another worker may have got the stop request first. Until the request arrives here, exit code 0 would mean a complete training.
+        // Another worker may have got the stop request first. Until the request arrives here, exit
+        // code 0 would mean a complete training.
         if self.wait_for_stop_request(STOP_REQUEST_WAIT_MAX) {
             process::exit(0);
         }

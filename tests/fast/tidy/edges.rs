@@ -1,4 +1,5 @@
-//! Checks which crate may depend on which, as in the diagram of `docs/contributing/architecture.md`, for normal, build and dev dependencies.
+//! Checks which crate may depend on which, as in the diagram of
+//! `docs/contributing/architecture.md`, for normal, build and dev dependencies.
 
 use super::manifests::{Member, members};
 use super::{assert_clean, assert_one};
@@ -158,7 +159,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Finds dependencies that the table does not allow, and members that are missing from it or no longer exist.
+/// Finds dependencies that the table does not allow, and members that are missing from it or no
+/// longer exist.
 fn check_edges(members: &[Member]) -> Vec<String> {
     let mut wrong = Vec::new();
     for member in members {

@@ -7,14 +7,17 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use super::tree::{self, SourceFile};
 use super::{assert_clean, assert_one};
 
-/// A folder in the sources of a crate, and its modules, lowest first. Each may use those before it, except those joined to it by `+`.
+/// A folder in the sources of a crate, and its modules, lowest first. Each may use those before it,
+/// except those joined to it by `+`.
 ///
-/// `lib` stands for everything that the root of the crate defines or exports again, and `mod` for that of an inner folder.
+/// `lib` stands for everything that the root of the crate defines or exports again, and `mod` for
+/// that of an inner folder.
 #[rustfmt::skip]
 const ORDERS: &[(&str, &str)] = &[
     ("cli/src/", "args output connect dataset+fleet sweep trial+mlflow model serve deployment apply lib main"),
+    ("crates/domain/src/", "model messages session+placement cluster leader view admission lib"),
     ("crates/serving/src/", "model server manifests lib"),
-    ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers backups lib tests"),
+    ("coordinator/src/", "config observe+access replication app tracking blobs controllers api server peers backups lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
     ("crates/runtime/src/", "machine protocol executor lib"),
     ("crates/runtime/src/executor/", "sigterm+outbox+full_disk+blob_client inbox trial peers"),
@@ -23,6 +26,12 @@ const ORDERS: &[(&str, &str)] = &[
     ("worker/src/agent/", "error+greeting+link+rights+stacks blobs+slot+health proxy outputs load supervisor unsent folder main_loop mod"),
     ("worker/src/executor/", "allocator+checkpoint_files builtin main mod"),
 ];
+
+/// Modules of lower crates that the root of a crate exports again. All its folders may use them.
+const FROM_BELOW: (&str, &str) = (
+    "crates/domain/src/",
+    "classes dataset glob id meaning network numerics search spec validate",
+);
 
 /// What `crate::*` and `use crate as other` are called, which would hide later modules.
 const EVERYTHING: &str = "everything";
@@ -56,6 +65,13 @@ fn check_file(file: &SourceFile, folder: &str, order: &str) -> Vec<String> {
         &module_of(&file.path),
         &mut paths,
     );
+    if folder == FROM_BELOW.0 {
+        paths.retain(|path| {
+            path.first()
+                .is_none_or(|name| row(FROM_BELOW.1, name).is_none())
+        });
+    }
+
     let folder = module_of(folder);
     let root = if folder.is_empty() { "lib" } else { "mod" };
     let inside = paths
@@ -80,7 +96,8 @@ fn module_of(path: &str) -> Vec<String> {
     path.split_terminator('/').map(str::to_owned).collect()
 }
 
-/// Collects the paths that begin with `crate` or `super` in the code of a module, each from the root of the crate.
+/// Collects the paths that begin with `crate` or `super` in the code of a module, each from the
+/// root of the crate.
 fn find_paths(code: TokenStream, module: &[String], paths: &mut BTreeSet<Vec<String>>) {
     let tokens: Vec<TokenTree> = code.into_iter().collect();
     for (at, token) in tokens.iter().enumerate() {
@@ -182,6 +199,20 @@ fn the_agent_and_the_executor_do_not_use_each_other() {
     assert_one(&wrong, &["agent must not use executor"]);
     let wrong = check("worker/src/executor/builtin.rs", "use crate::agent::link;");
     assert_one(&wrong, &["executor must not use agent"]);
+}
+
+#[test]
+fn the_domain_has_layers() {
+    let path = "crates/domain/src/cluster/trial.rs";
+    assert_one(
+        &check(path, "use crate::leader::Time;"),
+        &["cluster must not use leader"],
+    );
+    assert_one(
+        &check(path, "use crate::Leader;"),
+        &["cluster must not use Leader"],
+    );
+    assert_clean(check(path, "use crate::{model::fault, spec::Spec};"));
 }
 
 #[test]

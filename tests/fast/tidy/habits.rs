@@ -1,4 +1,5 @@
-//! Finds habits that make Rust hard to read, and that Clippy misses. Tokens are read, so macros and code behind features count too.
+//! Finds habits that make Rust hard to read, and that Clippy misses. Tokens are read, so macros and
+//! code behind features count too.
 
 use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
 
@@ -63,7 +64,8 @@ fn advice_at(before: &[TokenTree], rest: &[TokenTree]) -> Option<&'static str> {
     }
 }
 
-/// Whether the tuple between these tokens gets its values from another tuple. `if let` and `let … else` test a pattern, and do not count.
+/// Whether the tuple between these tokens gets its values from another tuple. `if let` and
+/// `let … else` test a pattern, and do not count.
 fn packs_statements(before: &[TokenTree], after: &[TokenTree]) -> bool {
     let is_equals = |token: &TokenTree| matches!(token, TokenTree::Punct(sign) if sign.as_char() == '=' && sign.spacing() == Spacing::Alone);
     // `call(a, b) = …` assigns to the result of the call.
@@ -83,7 +85,8 @@ fn packs_statements(before: &[TokenTree], after: &[TokenTree]) -> bool {
     !is_call && !is_type && is_equals(equals) && is_packed
 }
 
-/// Whether the signature after `fn` takes a tuple apart beside other parameters. An only parameter may be a tuple, as `map` needs it.
+/// Whether the signature after `fn` takes a tuple apart beside other parameters. An only parameter
+/// may be a tuple, as `map` needs it.
 fn hides_parameters(signature: &[TokenTree]) -> bool {
     let mut head = signature
         .iter()

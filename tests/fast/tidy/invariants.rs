@@ -1,4 +1,5 @@
-//! Checks that a test or a predicate names each numbered invariant of `docs/contributing/architecture.md`.
+//! Checks that a test or a predicate names each numbered invariant of
+//! `docs/contributing/architecture.md`.
 
 use std::collections::BTreeMap;
 

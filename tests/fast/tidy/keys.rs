@@ -1,4 +1,5 @@
-//! Checks that the command line and its libraries read the coordinator's responses through types, because a misspelt key in JSON compiles and gives null.
+//! Checks that the command line and its libraries read the coordinator's responses through types,
+//! because a misspelt key in JSON compiles and gives null.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
@@ -97,7 +98,8 @@ fn check_keys(files: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
     wrong
 }
 
-/// Whether a line has `a["key"]`, `a.get("key")` or the like. Assignments only build output, and do not count.
+/// Whether a line has `a["key"]`, `a.get("key")` or the like. Assignments only build output, and do
+/// not count.
 fn reads_key(line: &str) -> bool {
     let is_read = |(at, _): (usize, &str)| {
         let (before, after) = line.split_at(at);

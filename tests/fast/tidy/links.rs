@@ -1,11 +1,13 @@
-//! Checks links in documents to files of the repository and to their headings, and the pages that other files name.
+//! Checks links in documents to files of the repository and to their headings, and the pages that
+//! other files name.
 
 use std::path::Path;
 
 use super::tree::{SourceFile, files, root};
 use super::{assert_clean, assert_one};
 
-/// Finds links `[..](path#anchor)` to files or headings that do not exist. Links with a scheme are not checked.
+/// Finds links `[..](path#anchor)` to files or headings that do not exist. Links with a scheme are
+/// not checked.
 fn check_links(files: &[SourceFile], exists: &dyn Fn(&Path) -> bool) -> Vec<String> {
     let mut wrong = Vec::new();
     for file in files.iter().filter(|f| f.path.ends_with(".md")) {
@@ -47,7 +49,8 @@ fn resolve(from: &str, path: &str) -> String {
     parts.join("/")
 }
 
-/// The anchors of a page's headings, as GitHub makes them. A repeated heading has only that of its first use.
+/// The anchors of a page's headings, as GitHub makes them. A repeated heading has only that of its
+/// first use.
 fn anchors(text: &str) -> Vec<String> {
     let anchor = |line: &str| {
         let title = line.strip_prefix('#')?.trim_start_matches('#');

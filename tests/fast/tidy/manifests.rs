@@ -171,6 +171,7 @@ fn a_manifest_of_its_own_mind_is_found() {
             assert_one(&wrong, words);
         }
     }
+
     check(good.to_owned(), &[]);
     check(
         good.replace("[lints]\nworkspace = true\n", ""),
@@ -184,6 +185,7 @@ fn a_manifest_of_its_own_mind_is_found() {
         good.replace("license.workspace = true", "license = \"MIT\""),
         &["license"],
     );
+
     check(
         good.replace("serde.workspace = true", "serde = \"1\""),
         &["serde"],

@@ -1,5 +1,5 @@
-//! Rules of the repository that the compiler does not check. Each is a pure function that returns the problems it finds, and has a test
-//! with a wrong example.
+//! Rules of the repository that the compiler does not check. Each is a pure function that returns
+//! the problems it finds, and has a test with a wrong example.
 
 mod edges;
 mod folders;

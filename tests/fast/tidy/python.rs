@@ -1,11 +1,13 @@
-//! Checks which part of the Python package may import which, as in `docs/contributing/architecture.md`, and that no test imports another.
+//! Checks which part of the Python package may import which, as in
+//! `docs/contributing/architecture.md`, and that no test imports another.
 
 use super::folders::row;
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
 const PACKAGE: &str = "python/bonfire/";
-/// Lowest first. Each part may import the parts before it, except those joined to it by `+`. `_runner` is sent to workers without the rest.
+/// Lowest first. Each part may import the parts before it, except those joined to it by `+`.
+/// `_runner` is sent to workers without the rest.
 const ORDER: &str =
     "_runner+_runtime _reader+_client _packing _tuning lightning+transformers __init__";
 

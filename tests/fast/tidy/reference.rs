@@ -1,4 +1,5 @@
-//! Checks that `docs/reference/interfaces.md` names each field of the JSON documents and each metric of the coordinator.
+//! Checks that `docs/reference/interfaces.md` names each field of the JSON documents and each
+//! metric of the coordinator.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
@@ -11,8 +12,10 @@ const OUTLINE: &str = "crates/domain/src/view/outline.rs";
 const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {
-    let page = files.iter().find(|file| file.path == PAGE);
-    let page = page.map_or("", |page| &page.text);
+    let page = files
+        .iter()
+        .find(|file| file.path == PAGE)
+        .map_or("", |page| &page.text);
     let mut wrong = Vec::new();
     let mut demand = |path: &str, name: &str| {
         if !page.contains(&format!("`{name}`")) {
@@ -24,11 +27,13 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
     for file in files.iter().filter(has_documents) {
         let mut attribute = "";
         for line in file.text.lines().map(str::trim) {
-            let field = line.strip_prefix("pub ");
-            let field = field.and_then(|field| field.split_once(": "));
+            let field = line
+                .strip_prefix("pub ")
+                .and_then(|field| field.split_once(": "));
             let name = field.map(|(name, _)| name);
-            let renamed = attribute.split_once("rename = \"");
-            let renamed = renamed.and_then(|(_, name)| name.split('"').next());
+            let renamed = attribute
+                .split_once("rename = \"")
+                .and_then(|(_, name)| name.split('"').next());
             if let Some(name) = name.filter(|name| !name.contains([' ', '(']))
                 && !attribute.contains("(flatten")
             {
@@ -37,6 +42,7 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
             attribute = line;
         }
     }
+
     for file in files.iter().filter(|file| file.path == METRICS) {
         // Counters have the suffix `_total`.
         for call in file.text.split("add(").skip(1) {
@@ -47,6 +53,7 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
             }
         }
     }
+
     wrong
 }
 

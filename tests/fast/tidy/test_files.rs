@@ -1,4 +1,5 @@
-//! Checks that each file of tests is compiled. Cargo does not look for them in crates that have one binary for all their tests.
+//! Checks that each file of tests is compiled. Cargo does not look for them in crates that have one
+//! binary for all their tests.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};

@@ -1,28 +1,59 @@
-//! Checks the contents of files: their length, words that belong to one crate, and words that must not appear.
+//! Checks the contents of files: their length, words that belong to one crate, and words that must
+//! not appear.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
-/// Most lines of a source file, including tests. Aim at 300.
+/// Most lines of code in a source file, including tests. Aim at 300.
 const LINES_MAX: usize = 500;
 /// Files that may be longer, with the reason.
 const LONG: &[(&str, &str)] = &[];
+/// The width to which rustfmt breaks code.
+const COLUMNS_MAX: usize = 100;
+
+/// The lines that are neither blank nor comments.
+fn code_lines(file: &SourceFile) -> usize {
+    file.text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with("//"))
+        .count()
+}
+
+/// Finds comments that are wider than the code. An example, a table or a single long word cannot be
+/// wrapped.
+fn check_comment_widths(file: &SourceFile) -> Vec<String> {
+    let mut wrong = Vec::new();
+    let mut is_example = false;
+    for (number, line) in (1..).zip(file.text.lines()) {
+        if !line.trim_start().starts_with("//") {
+            continue;
+        }
+
+        is_example ^= line.contains("```");
+        let can_wrap = !is_example && !line.ends_with('|') && line.split_whitespace().count() > 2;
+        if can_wrap && line.chars().count() > COLUMNS_MAX {
+            wrong.push(format!("{}:{number}: wrap the comment", file.path));
+        }
+    }
+    wrong
+}
 
 /// Finds files above the limit, and exceptions that are no longer needed.
 fn check_lengths(files: &[SourceFile], long: &[(&str, &str)]) -> Vec<String> {
     let mut wrong = Vec::new();
     let is_excepted = |path: &str| long.iter().any(|(excepted, _)| *excepted == path);
     for file in files.iter().filter(|f| f.is_rust()) {
-        let lines = file.text.lines().count();
+        let lines = code_lines(file);
         if lines > LINES_MAX && !is_excepted(&file.path) {
             wrong.push(format!(
-                "{}: {lines} lines, the limit is {LINES_MAX}",
+                "{}: {lines} lines of code, the limit is {LINES_MAX}",
                 file.path
             ));
         }
     }
     for (path, _) in long {
-        let is_long = |f: &SourceFile| f.path == *path && f.text.lines().count() > LINES_MAX;
+        let is_long = |f: &SourceFile| f.path == *path && code_lines(f) > LINES_MAX;
         if !files.iter().any(is_long) {
             wrong.push(format!(
                 "{path}: excepted from the line limit and within it"
@@ -32,7 +63,8 @@ fn check_lengths(files: &[SourceFile], long: &[(&str, &str)]) -> Vec<String> {
     wrong
 }
 
-/// A path prefix that only the files in `homes` may use. If `within` is given, only files below it are checked.
+/// A path prefix that only the files in `homes` may use. If `within` is given, only files below it
+/// are checked.
 struct Confined {
     words: &'static [&'static str],
     within: &'static [&'static str],
@@ -208,6 +240,18 @@ fn no_file_is_too_long() {
 }
 
 #[test]
+fn no_comment_is_wider_than_the_code() {
+    let files = files();
+    let sources = files
+        .iter()
+        .filter(|file| file.is_rust() && !file.path.starts_with("patches/"));
+    assert_clean(sources.flat_map(check_comment_widths).collect());
+
+    let wide = SourceFile::new("a.rs", &format!("f();\n//{}", " word".repeat(20)));
+    assert_one(&check_comment_widths(&wide), &["a.rs:2"]);
+}
+
+#[test]
 fn words_stay_in_their_rooms() {
     assert_clean(check_confined(&files()));
 }
@@ -219,9 +263,9 @@ fn forbidden_words_are_nowhere() {
 
 #[test]
 fn a_long_file_and_a_stale_exception_are_found() {
-    let long = SourceFile::new("a/src/long.rs", &"\n".repeat(LINES_MAX + 1));
-    let short = SourceFile::new("a/src/short.rs", &"\n".repeat(LINES_MAX));
-    let text = SourceFile::new("docs/long.md", &"\n".repeat(LINES_MAX + 1));
+    let long = SourceFile::new("a/src/long.rs", &"f();\n".repeat(LINES_MAX + 1));
+    let short = SourceFile::new("a/src/short.rs", &"// why\nf();\n\n".repeat(LINES_MAX));
+    let text = SourceFile::new("docs/long.md", &"text\n".repeat(LINES_MAX + 1));
     let all = [long, short, text];
     assert_one(&check_lengths(&all, &[]), &["a/src/long.rs", "501"]);
     assert_clean(check_lengths(&all, &[("a/src/long.rs", "a table")]));
@@ -242,6 +286,7 @@ fn a_word_outside_its_room_is_found() {
             assert_one(&wrong, words);
         }
     }
+
     check(
         "cli/src/a.rs",
         "\nfn f(x: pb::Trial) {}",
@@ -254,6 +299,7 @@ fn a_word_outside_its_room_is_found() {
     check("coordinator/src/api/grpc/a.rs", "pb::Trial", &[]);
     check("coordinator/src/act.rs", "use tonic::Status;", &["tonic::"]);
     check("worker/src/agent/link.rs", "use tonic::Status;", &[]);
+
     check(
         "crates/domain/src/a.rs",
         "let x: HashMap<u8, u8>;",

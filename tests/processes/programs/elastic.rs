@@ -7,7 +7,8 @@ use cluster_tests::Fleet;
 
 use super::{folder, reason_of, submit, wait_for_checkpoint, wait_for_line};
 
-/// As with DistributedDataParallel, a process fails as soon as it loses the connection to the other one.
+/// As with DistributedDataParallel, a process fails as soon as it loses the connection to the other
+/// one.
 const RESIZED: &str = r#"
 import os, pathlib, select, socket, time
 import bonfire

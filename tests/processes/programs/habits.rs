@@ -1,4 +1,5 @@
-//! Scripts that were not written for bonfire: their variables, printed metrics, written files and use of cores.
+//! Scripts that were not written for bonfire: their variables, printed metrics, written files and
+//! use of cores.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -56,8 +57,9 @@ fn printed_metrics_are_recorded() {
     let document = fleet.run(["run", &spec, "-o", "json"]).exits(0).json();
     let trial = &document["trials"][0];
     assert_eq!(json!([trial["value"], trial["epochs"]]), json!([0.25, 4]));
-    let points = fleet.series("last").into_iter();
-    let points: Vec<String> = points
+    let points: Vec<String> = fleet
+        .series("last")
+        .into_iter()
         .map(|((key, step), value)| format!("{key} {step} {value}"))
         .collect();
     assert_eq!(points, ["accuracy 4 0.75", "loss 2 0.5", "loss 4 0.25"]);
@@ -125,10 +127,12 @@ fn written_files_become_artifacts() {
         (artifacts(&fleet), log)
     };
     let (kept, notes) = run("");
+
     assert_eq!(kept, ["changed.txt", "huge.pt", "runs/last.pt"]);
     let [note] = &notes[..] else {
         panic!("{notes:?}")
     };
+
     assert!(
         note.starts_with("not stored (contains a secret), but left in ")
             && note.ends_with(": settings"),
@@ -141,6 +145,7 @@ fn written_files_become_artifacts() {
         fs::read(fleet.dir.path().join("last.pt")).unwrap(),
         b"weights\n"
     );
+
     let (kept, notes) = run("keep: ['*.pt']");
     assert_eq!(kept, ["huge.pt", "runs/last.pt"]);
     assert!(notes[0].contains("changed.txt"), "{notes:?}");
@@ -162,7 +167,8 @@ fn files_of_failed_programs_and_of_all_members_are_kept() {
     fleet.stop();
 }
 
-/// Both processes run until the other has started. Other tests may have claimed cores, and a process without any may use all.
+/// Both processes run until the other has started. Other tests may have claimed cores, and a
+/// process without any may use all.
 #[test]
 fn workers_of_one_machine_do_not_use_the_same_cores() {
     let fleet = Fleet::new();

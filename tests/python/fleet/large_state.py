@@ -1,7 +1,7 @@
 """Writes the log of a fleet that has trained many large checkpoints, without their blobs.
 
 The formats are those of the first release, which never change: `crates/consensus/src/{encode.rs,log/segment.rs}` and
-`crates/domain/src/command.rs`.
+`crates/domain/src/messages/command.rs`.
 """
 
 import random

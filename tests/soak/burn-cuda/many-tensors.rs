@@ -1,4 +1,5 @@
-//! `many-tensors LAYERS WEIGHTS CHANNELS` trains with gradients that are known in advance. The layers share the weights and the channels.
+//! `many-tensors LAYERS WEIGHTS CHANNELS` trains with gradients that are known in advance. The
+//! layers share the weights and the channels.
 
 use bonfire_trial::{Group, Order, Trial};
 use burn::module::Param;
@@ -17,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [layers, weights, channels] = sizes?[..] else {
         return Err("three sizes are needed".into());
     };
+
     let trial = Trial::current()?;
     let mut group = Group::join(trial)?;
     let device = shapes::device().autodiff();
@@ -26,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let mut model: Vec<Layer> = (0..layers).map(new_layer).collect();
     let mut optimizer = SgdConfig::new().init();
+
     for batch in Order::new(80, 8).batches(trial, 1, 0)? {
         let gradients = bonfire_burn::gradients(&model, &mut group, &batch, |shard| {
             let ones = Tensor::<2>::ones([shard.rows.len(), channels / layers], &device);
@@ -40,6 +43,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         })?;
         model = optimizer.step(0.1, model, gradients);
     }
+
     if trial.rank() == 0 {
         let mut ends = Vec::new();
         for layer in model.valid() {
@@ -50,5 +54,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         println!("the last weight and running mean of each layer: {ends:?}");
     }
+
     Ok(device.sync()?)
 }

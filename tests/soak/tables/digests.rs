@@ -1,4 +1,5 @@
-//! Imports and prepares a table, and prints all results with their digests. Builds with each release of the crate `bonfire-data`.
+//! Imports and prepares a table, and prints all results with their digests. Builds with each
+//! release of the crate `bonfire-data`.
 
 use std::error::Error;
 use std::path::Path;
@@ -18,8 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     eprintln!("import: {:.2?}", began.elapsed());
     println!("{}", serde_json::to_string(&dataset)?);
     for text in &arguments[2..] {
-        let spec = bonfire_spec::spec::check(text.as_bytes(), &[]);
-        let spec = spec.map_err(|problems| format!("{problems:?}"))?;
+        let spec = bonfire_spec::spec::check(text.as_bytes(), &[]).map_err(|problems| format!("{problems:?}"))?;
         let spec = bonfire_spec::validate::complete(&spec, &dataset.columns, dataset.rows);
         let preparation = Preparation::of(&spec, dataset.version).ok_or("the spec has no data")?;
         let blob = |digest: &Digest| out.join(digest.hex());

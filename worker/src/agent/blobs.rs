@@ -11,7 +11,7 @@ pub mod watch;
 
 use std::path::Path;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 
 use self::cache::Cache;
 use self::fetcher::FetchError;
@@ -26,7 +26,8 @@ pub async fn on_cache<T: Send + 'static>(
     result.map_err(|_| failed(Failure::Io, FetchError::ShuttingDown))
 }
 
-/// Deletes a folder, if it exists. Errors are ignored, because the next start of the worker deletes what is left.
+/// Deletes a folder, if it exists. Errors are ignored, because the next start of the worker deletes
+/// what is left.
 pub async fn remove(dir: &Path) {
     let _ = tokio::fs::remove_dir_all(dir).await;
 }

@@ -12,8 +12,9 @@ pub enum WorkerEnd {
     Drained,
     /// It was told to end, and then made no progress in saving and reporting for `drain_max`.
     DrainTimeout,
-    /// It has given up on its coordinator: it has never reached it, or has results that it could not report.
-    CoordinatorAway,
+    /// It has given up on its coordinator: it has never reached it, or has results that it could
+    /// not report.
+    CoordinatorUnreachable,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -1,4 +1,5 @@
-//! The data folder of a worker: only one worker uses it at a time, and other accounts cannot read it.
+//! The data folder of a worker: only one worker uses it at a time, and other accounts cannot read
+//! it.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -57,7 +58,8 @@ impl DataFolder {
         })
     }
 
-    /// Returns what an earlier worker has left to send. If there is nothing, sets the outputs of its attempts aside.
+    /// Returns what an earlier worker has left to send. If there is nothing, sets the outputs of
+    /// its attempts aside.
     pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
         let unsent = self.unsent_file.read();
         if unsent.is_none() {
@@ -74,7 +76,8 @@ impl DataFolder {
     }
 }
 
-/// The last worker of a data folder on this machine, if none of its programs runs. The caller must know that the worker itself has ended.
+/// The last worker of a data folder on this machine, if none of its programs runs. The caller must
+/// know that the worker itself has ended.
 pub fn worker_without_leftovers(dir: &Path) -> Option<WorkerId> {
     let id = std::fs::read_to_string(dir.join(LOCK_FILE))
         .ok()?
@@ -89,7 +92,8 @@ fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
     |source| WorkerError::Disk { path, source }
 }
 
-/// Lets users pass through the data folder to their own folders in it. They must not be able to replace any part of that path.
+/// Lets users pass through the data folder to their own folders in it. They must not be able to
+/// replace any part of that path.
 fn open_to_accounts(dir: &Path) -> io::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(io::Error::other("the worker must run as root"));
@@ -126,8 +130,8 @@ fn lock_folder(dir: &Path) -> Result<Ownership, WorkerError> {
     })
 }
 
-/// Writes the id of this worker into the lock file. Returns the id of the worker that used the folder before. That worker has ended,
-/// because the lock was free.
+/// Writes the id of this worker into the lock file. Returns the id of the worker that used the
+/// folder before. That worker has ended, because the lock was free.
 fn replace_owner(mut lock_file: &File, worker: WorkerId) -> io::Result<Option<WorkerId>> {
     let mut text = String::new();
     lock_file.seek(SeekFrom::Start(0))?;
@@ -140,7 +144,8 @@ fn replace_owner(mut lock_file: &File, worker: WorkerId) -> io::Result<Option<Wo
     Ok(previous.map(WorkerId))
 }
 
-/// Closes the folders with users' files to other accounts. If the data folder existed before, it may have other uses, and stays as it is.
+/// Closes the folders with users' files to other accounts. If the data folder existed before, it
+/// may have other uses, and stays as it is.
 fn make_private(dir: &Path) -> Result<(), WorkerError> {
     for path in PRIVATE_FOLDERS.map(|name| dir.join(name)) {
         if let Err(source) = create_private(&path) {

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use bonfire_domain::WorkerId;
-use bonfire_domain::order::{SlotInfo, WorkerInfo};
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::{
     ACCOUNTS, CPU, PLATFORM, PROGRAMS, PYTHON, SHARED, TORCH, model_label,
 };
@@ -23,6 +23,7 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
     for gpu in gpus {
         slots.extend(vec![slot(&gpu.device); gpu.slots()]);
     }
+
     let mut labels = gpus::labels(gpus);
     if config.programs {
         static VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
@@ -30,6 +31,7 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
         static OWN: LazyLock<Platform> = LazyLock::new(platform);
         labels.insert(PLATFORM.to_owned(), OWN.to_string());
     }
+
     labels.extend(config.labels.clone());
     labels.remove(ACCOUNTS);
     labels.extend(
@@ -37,6 +39,7 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
             .accounts
             .then(|| (ACCOUNTS.to_owned(), "yes".to_owned())),
     );
+
     if !config.shared.is_empty() {
         // Clients resolve links, too. A disk may not be mounted yet.
         let paths = config.shared.iter().map(|path| {
@@ -51,12 +54,14 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
             paths.into_iter().collect::<Vec<_>>().join(":"),
         );
     }
+
     let runs_programs = if config.programs { "yes" } else { "no" };
     let models = bonfire_engine::registered().into_iter();
     labels.extend(models.map(|name| (model_label(&name), "yes".to_owned())));
     if bonfire_engine::HAS_TORCH {
         labels.insert(TORCH.to_owned(), "yes".to_owned());
     }
+
     labels.insert(PROGRAMS.to_owned(), runs_programs.to_owned());
     WorkerInfo {
         worker,

@@ -1,4 +1,5 @@
-//! Finds out what keeps trials from this machine or from one of its GPUs. The coordinator learns it from the heartbeats.
+//! Finds out what keeps trials from this machine or from one of its GPUs. The coordinator learns it
+//! from the heartbeats.
 
 mod check;
 mod engine;
@@ -10,8 +11,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{Trouble, TroubleKind};
+use bonfire_domain::messages::order::{HealthCondition, HealthConditionKind};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_launch::container::runtime::Engine;
 use bonfire_runtime::machine;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::check::Check;
 use self::engine::EngineWatch;
-use self::gpu::{GpuOccupancy, decide_trouble, used_percent_max};
+use self::gpu::{GpuOccupancy, decide_health_condition, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
@@ -73,6 +74,7 @@ impl Health {
                 has_more_gpus: true,
             };
         }));
+
         let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
         let watch = |folder| Mutex::new(SharedMemory::new(folder, machine::memory() / 4));
         let (engine, engine_task) = EngineWatch::start(spool);
@@ -95,22 +97,28 @@ impl Health {
     }
 
     /// Everything that is known now.
-    pub fn troubles(&self) -> Vec<Trouble> {
+    pub fn health_conditions(&self) -> Vec<HealthCondition> {
         let driver = lock(&self.driver).error.clone();
-        let driver = driver.map(|text| (TroubleKind::NoDriver, text));
-        let check = self.check.as_ref().and_then(Check::trouble);
-        let crowded = self.crowded().map(|text| (TroubleKind::Occupied, text));
-        let engine = self.engine.problem();
-        let engine = engine.map(|text| (TroubleKind::NoEngine, text));
-        let of_machine = [driver, check, crowded, engine].into_iter().flatten();
-        let of_machine = of_machine.map(|found| (None, found));
+        let driver = driver.map(|text| (HealthConditionKind::NoDriver, text));
+        let check = self.check.as_ref().and_then(Check::health_condition);
+        let crowded = self
+            .crowded()
+            .map(|text| (HealthConditionKind::Occupied, text));
+        let engine = self
+            .engine
+            .problem()
+            .map(|text| (HealthConditionKind::NoEngine, text));
+        let of_machine = [driver, check, crowded, engine]
+            .into_iter()
+            .flatten()
+            .map(|found| (None, found));
         let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
         let of_gpus = devices.into_iter().filter_map(|device| {
             let found = self.of_gpu(&device)?;
             Some((Some(device), found))
         });
         let all = of_machine.chain(of_gpus);
-        all.map(|(device, (kind, text))| Trouble { device, kind, text })
+        all.map(|(device, (kind, text))| HealthCondition { device, kind, text })
             .collect()
     }
 
@@ -167,8 +175,8 @@ impl Health {
         self.engine.get().await
     }
 
-    /// Begins to find out whether the machine or these GPUs are the cause of a failure. When the future ends, [`Health::troubles`] says so.
-    /// `None` if there is nothing to ask.
+    /// Begins to find out whether the machine or these GPUs are the cause of a failure. When the
+    /// future ends, [`Health::health_conditions`] says so. `None` if there is nothing to ask.
     pub fn after_failure(
         self: &Arc<Self>,
         devices: Vec<String>,
@@ -204,7 +212,7 @@ impl Health {
             let mut is_open = false;
             for device in devices {
                 match self.of_gpu(device) {
-                    Some((TroubleKind::Checking, _)) => is_open = true,
+                    Some((HealthConditionKind::Checking, _)) => is_open = true,
                     Some((_, text)) => return Some(format!("{device}: {text}")),
                     None => {}
                 }
@@ -216,30 +224,31 @@ impl Health {
         }
     }
 
-    fn of_gpu(&self, device: &str) -> Option<(TroubleKind, String)> {
+    fn of_gpu(&self, device: &str) -> Option<(HealthConditionKind, String)> {
         let usage = *lock(&self.usage).get(device)?;
         let answer = self.monitor.answer(device);
-        decide_trouble(answer.as_ref(), usage, self.used_percent_max)
+        decide_health_condition(answer.as_ref(), usage, self.used_percent_max)
     }
 }
 
 /// Logs which troubles have begun and ended. Their texts may change more often.
-pub(super) fn log_changes(before: &[Trouble], now: &[Trouble]) {
-    let is_missing = |one: &Trouble, others: &[Trouble]| {
-        let is_same = |other: &Trouble| other.device == one.device && other.kind == one.kind;
-        one.kind != TroubleKind::Checking && !others.iter().any(is_same)
+pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
+    let is_missing = |one: &HealthCondition, others: &[HealthCondition]| {
+        let is_same =
+            |other: &HealthCondition| other.device == one.device && other.kind == one.kind;
+        one.kind != HealthConditionKind::Checking && !others.iter().any(is_same)
     };
-    for Trouble { device, kind, text } in now.iter().filter(|one| is_missing(one, before)) {
+    for HealthCondition { device, kind, text } in now.iter().filter(|one| is_missing(one, before)) {
         let place = device.as_deref().unwrap_or("this worker");
         match kind {
-            TroubleKind::NoDriver => tracing::warn!("{text}"),
-            TroubleKind::NoEngine => {
+            HealthConditionKind::NoDriver => tracing::warn!("{text}"),
+            HealthConditionKind::NoEngine => {
                 tracing::warn!("{place} takes no trials with an image: {text}")
             }
             _ => tracing::warn!("{place} takes no trials: {text}"),
         }
     }
-    for Trouble { device, text, .. } in before.iter().filter(|one| is_missing(one, now)) {
+    for HealthCondition { device, text, .. } in before.iter().filter(|one| is_missing(one, now)) {
         let place = device.as_deref().unwrap_or("this worker");
         tracing::info!("{place} no longer has this trouble: {text}");
     }

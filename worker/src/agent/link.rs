@@ -1,4 +1,5 @@
-//! Connections to the coordinator: control stream, report stream, and calls for blobs and manifests.
+//! Connections to the coordinator: control stream, report stream, and calls for blobs and
+//! manifests.
 //!
 //! Lost connections are opened again, with increasing pauses between the attempts.
 
@@ -9,9 +10,10 @@ pub mod reports;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::metric::ReportBatch;
-use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
-use bonfire_domain::stacks::StacksReply;
+use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::stacks::StacksReply;
+use bonfire_domain::model::metric::ReportBatch;
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{
@@ -185,10 +187,12 @@ impl ControlTask {
                 }
                 Err(error) => error.to_string(),
             };
+
             if reason != last_logged {
                 tracing::warn!(reason, "not connected to a coordinator; trying again");
                 last_logged = reason;
             }
+
             tokio::time::sleep(self.backoff.pause()).await;
         }
     }
@@ -220,7 +224,8 @@ impl ControlTask {
         mut receiver: SessionReceiver,
         to_send: &mut mpsc::Receiver<FromWorker>,
     ) -> Option<String> {
-        // Both halves must be dropped together: the coordinator does not notice it if only one is closed.
+        // Both halves must be dropped together: the coordinator does not notice it if only one is
+        // closed.
         let mut sender = Some(sender);
         loop {
             tokio::select! {
@@ -313,6 +318,7 @@ impl SharedReports {
             let Some(coordinator) = current_coordinator(&mut upstream).await else {
                 return;
             };
+
             let transfer = async {
                 match coordinator.fleet.report_stream().await {
                     Ok((sender, receiver)) => {
@@ -325,6 +331,7 @@ impl SharedReports {
                     Err(error) => error,
                 }
             };
+
             let error = tokio::select! {
                 error = transfer => error,
                 () = coordinator_left(upstream.clone()) => continue,
@@ -337,11 +344,13 @@ impl SharedReports {
                 );
                 last_logged = reason;
             }
+
             tokio::time::sleep(backoff.pause()).await;
         }
     }
 
-    /// Sends all batches that are not stored yet, oldest first. Returns the error that ended the stream.
+    /// Sends all batches that are not stored yet, oldest first. Returns the error that ended the
+    /// stream.
     async fn send_all(&self, sender: ReportSender) -> ClientError {
         let mut position = 0;
         loop {
@@ -385,7 +394,8 @@ pub async fn current_coordinator(
     coordinator.clone()
 }
 
-/// Waits until the worker has moved from its current coordinator to another one. Calls to the first one may hang then.
+/// Waits until the worker has moved from its current coordinator to another one. Calls to the first
+/// one may hang then.
 pub async fn coordinator_left(mut upstream: watch::Receiver<Option<Upstream>>) {
     if let Some(first) = current_coordinator(&mut upstream).await {
         let is_other = |now: &Upstream| now.fleet.address() != first.fleet.address();

@@ -1,4 +1,5 @@
-//! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
+//! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache
+//! are read later, in pieces.
 
 mod accounts;
 mod checkpoint;
@@ -12,15 +13,16 @@ mod program;
 mod progress;
 mod resources;
 mod rows;
-mod together;
+mod shared_preparation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest, PreparedManifest};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
+use bonfire_domain::messages::order::{Activity, StartOrder};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::worker::SlotInfo;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 use bonfire_launch::ports::PortRange;
@@ -174,6 +176,7 @@ impl Loader {
             .load_checkpoint(&order, spec.program.is_some(), &mut pins)
             .await?;
         let mut data_files = Vec::new();
+
         let mut program = match &spec.program {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
@@ -184,11 +187,13 @@ impl Loader {
             }
             None => None,
         };
+
         // Programs read the original files.
         let (data, mut blob_server) = match order.dataset.filter(|_| program.is_none()) {
             Some(version) => self.load_rows(&order, spec, version, &mut pins).await?,
             None => (Vec::new(), None),
         };
+
         if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
             program.blobs = Some(
                 blob_server
@@ -197,15 +202,18 @@ impl Loader {
                     .clone(),
             );
         }
+
         let mut folder = None;
         if let Some((local, program)) = program.as_mut().zip(spec.program.as_ref()) {
-            let taken = self.take_folder(&order, program).await;
-            let taken = taken
+            let taken = self
+                .take_folder(&order, program)
+                .await
                 .map_err(|e| failed(Failure::Io, format!("cannot create the folders: {e}")))?;
             local
                 .trial_dir
                 .clone_from(&folder.insert(taken).folder.trial);
         }
+
         let spool = self.spool_of(&order);
         let member = self.member_info(&order).await;
         Ok(Loaded {
@@ -230,8 +238,9 @@ impl Loader {
     async fn dataset(&self, version: Digest) -> Result<(String, Vec<DatasetFile>), AttemptEnd> {
         let text = self
             .fetcher
-            .call(|coordinator| async move { coordinator.fleet.fetch_dataset(version).await });
-        let text = text.await.map_err(|e| failed(Failure::Io, e))?;
+            .call(|coordinator| async move { coordinator.fleet.fetch_dataset(version).await })
+            .await
+            .map_err(|e| failed(Failure::Io, e))?;
         let manifest: DatasetManifest = serde_json::from_str(&text).map_err(|e| {
             failed(
                 Failure::Io,

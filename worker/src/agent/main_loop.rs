@@ -1,7 +1,8 @@
-//! The agent's main loop passes the events of slots and connections to the worker's state machine ([`bonfire_domain::session`]), and
-//! carries out the actions that the state machine returns.
+//! The agent's main loop passes the events of slots and connections to the worker's state machine
+//! ([`bonfire_domain::session`]), and carries out the actions that the state machine returns.
 //!
-//! The loop never waits for a process or a coordinator, and for the disk only to write unsent results.
+//! The loop never waits for a process or a coordinator, and for the disk only to write unsent
+//! results.
 
 mod start;
 
@@ -9,10 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_domain::job::{Departure, Lifetime};
-use bonfire_domain::order::{Order, Trouble, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::order::{HealthCondition, Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::stacks::StacksReply;
+use bonfire_domain::model::allocation::{Departure, Lifetime};
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::session::{Session, SessionAction, SessionInput};
-use bonfire_domain::stacks::StacksReply;
 use bonfire_domain::{AttemptId, WorkerId};
 use bonfire_runtime::machine;
 use bonfire_runtime::machine::clock::Clock;
@@ -44,7 +46,8 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a worker until `shutdown` is cancelled and everything is saved, reported and acknowledged.
 ///
-/// Without a coordinator it continues training and keeps trying to reconnect. It also ends as [`Lifetime`] decides.
+/// Without a coordinator it continues training and keeps trying to reconnect. It also ends as
+/// [`Lifetime`] decides.
 ///
 /// # Errors
 /// [`WorkerError`] before the first slot is offered.
@@ -56,7 +59,9 @@ pub async fn run(
     bonfire_store::open_files::raise_limit();
     bonfire_launch::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
-    // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one, under the same name.
+
+    // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one,
+    // under the same name.
     loop {
         let unsent = folder.unsent_or_clear()?;
         let worker = match &unsent {
@@ -68,6 +73,7 @@ pub async fn run(
         let Some(found) = shutdown.run_until_cancelled(find).await else {
             return Ok(WorkerEnd::Drained);
         };
+
         let found = found.map_err(WorkerError::Refused)?;
         gpus::log(&found.gpus);
         let leave = shutdown.child_token();
@@ -84,14 +90,17 @@ pub async fn run(
             health,
             unsent.is_some(),
         )?;
+
         if let Some(unsent) = unsent {
             agent.adopt(unsent);
         }
+
         let end = agent.run(&mut inputs, &leave, config.drain_max).await;
         let has_unsent = agent.write_unsent().await;
         if has_unsent {
             tracing::warn!(folder = %config.data_dir.display(), "results that could not be sent are kept; start a worker in this folder to send them");
         }
+
         let joins_again =
             agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
         if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
@@ -104,6 +113,7 @@ pub async fn run(
                     .await; // otherwise the files stay
             }
         }
+
         agent.shut_down().await;
         if !joins_again {
             return end;
@@ -121,7 +131,8 @@ struct Inputs {
 struct Agent {
     info: WorkerInfo,
     unsent_file: UnsentFile,
-    /// Set once that file is kept up to date: the number of the next event, and that of the running attempts, at its last update.
+    /// Set once that file is kept up to date: the number of the next event, and that of the running
+    /// attempts, at its last update.
     written_at: Option<(u64, usize)>,
     /// The attempts of an earlier worker whose results it sends.
     adopted: BTreeSet<AttemptId>,
@@ -129,7 +140,8 @@ struct Agent {
     session: Session,
     lifetime: Lifetime,
     link: Link,
-    /// Keeps the blobs of unacknowledged checkpoints, because the coordinator may have deleted them, and then asks for them again.
+    /// Keeps the blobs of unacknowledged checkpoints, because the coordinator may have deleted
+    /// them, and then asks for them again.
     checkpoint_blobs: Vec<Pin>,
     reports: SharedReports,
     event_queue: EventQueue,
@@ -139,7 +151,7 @@ struct Agent {
     disk_error: watch::Receiver<Option<String>>,
     health: Arc<Health>,
     /// What the heartbeats say.
-    troubles: Vec<Trouble>,
+    health_conditions: Vec<HealthCondition>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
     _keeper_task: AbortOnDropHandle<()>,
@@ -173,20 +185,25 @@ impl Agent {
                 .check(self.clock.now(), self.is_connected, is_busy);
             if let Some(departure) = departure.filter(|_| drain_deadline.is_none()) {
                 tracing::info!("the worker ends: {departure}");
-                if departure == Departure::CoordinatorAway && (is_busy || !self.was_connected) {
-                    return Ok(WorkerEnd::CoordinatorAway);
+                if departure == Departure::CoordinatorUnreachable
+                    && (is_busy || !self.was_connected)
+                {
+                    return Ok(WorkerEnd::CoordinatorUnreachable);
                 }
                 shutdown.cancel();
             }
+
             if !is_busy && !shutdown.is_cancelled() && self.health.has_more_gpus() {
                 tracing::info!("the driver has further GPUs now; the worker joins again with them");
                 self.joins_again = true;
                 shutdown.cancel();
             }
+
             let takes_reports = !self.reports.with(|reports| reports.is_full());
             if drain_deadline.is_some() && self.supervisors.has_advanced(takes_reports) {
                 drain_deadline = Some(tokio::time::Instant::now() + drain_max);
             }
+
             let deadline = drain_deadline.unwrap_or_else(tokio::time::Instant::now);
             tokio::select! {
                 biased;
@@ -199,9 +216,10 @@ impl Agent {
                 () = tokio::time::sleep_until(deadline), if drain_deadline.is_some() => {
                     return Ok(WorkerEnd::DrainTimeout);
                 }
-                // Before the channels, which a busy program may never leave empty: the tick sends the heartbeats.
+                // Before the channels, which a busy program may never leave empty: the tick sends
+                // the heartbeats.
                 _ = tick.tick() => {
-                    self.report_troubles();
+                    self.report_health_conditions();
                     let released = self.supervisors.release_slots();
                     self.step_all(released);
                     self.step(SessionInput::Tick);
@@ -215,8 +233,9 @@ impl Agent {
                     }
                 }
                 Some(result) = inputs.task_results.recv() => {
-                    // The coordinator must know the trouble before the end of an attempt that it has caused.
-                    self.report_troubles();
+                    // The coordinator must know the trouble before the end of an attempt that it
+                    // has caused.
+                    self.report_health_conditions();
                     let session_inputs = self.supervisors.handle_result(result);
                     self.step_all(session_inputs);
                 }
@@ -227,7 +246,9 @@ impl Agent {
                 Ok(()) = self.disk_error.changed() => self.step(SessionInput::Changed),
                 () = self.reports.wait_stored() => {}
             }
-            // Whoever has told the worker to stop may kill it before it gives up on the coordinator.
+
+            // Whoever has told the worker to stop may kill it before it gives up on the
+            // coordinator.
             let is_cut_off = drain_deadline.is_some() && !self.is_connected;
             // Once the file is kept, it must have each event before that is sent.
             if (is_cut_off || self.written_at.is_some()) && self.written_at != Some(self.position())
@@ -239,10 +260,13 @@ impl Agent {
                     );
                 }
             }
+
             self.flush();
-            // If nothing runs and everything was reported, the worker can exit without a coordinator.
+            // If nothing runs and everything was reported, the worker can exit without a
+            // coordinator.
             self.must_exit |=
                 drain_deadline.is_some() && !self.is_connected && self.session.is_idle();
+
             if self.must_exit {
                 return Ok(WorkerEnd::Drained);
             }
@@ -254,7 +278,8 @@ impl Agent {
         (self.session.next_sequence(), self.supervisors.running())
     }
 
-    /// Writes the file of unsent results, or removes it if all attempts are reported. Returns whether it exists.
+    /// Writes the file of unsent results, or removes it if all attempts are reported. Returns
+    /// whether it exists.
     async fn write_unsent(&mut self) -> bool {
         let unsent = (!self.session.status().attempts.is_empty()).then(|| Unsent {
             info: self.info.clone(),
@@ -271,11 +296,11 @@ impl Agent {
     }
 
     /// Sends a heartbeat at once if they have changed.
-    fn report_troubles(&mut self) {
-        let troubles = self.health.troubles();
-        if troubles != self.troubles {
-            health::log_changes(&self.troubles, &troubles);
-            self.troubles = troubles;
+    fn report_health_conditions(&mut self) {
+        let health_conditions = self.health.health_conditions();
+        if health_conditions != self.health_conditions {
+            health::log_changes(&self.health_conditions, &health_conditions);
+            self.health_conditions = health_conditions;
             self.step(SessionInput::Changed);
         }
     }
@@ -321,6 +346,7 @@ impl Agent {
                 tracing::warn!(reason, "the coordinator refuses this worker; trying again");
             }
         }
+
         Ok(())
     }
 
@@ -337,11 +363,13 @@ impl Agent {
         }
     }
 
-    /// Passes an input to the state machine and carries out its actions. These may cause further inputs, which are handled in the same way.
+    /// Passes an input to the state machine and carries out its actions. These may cause further
+    /// inputs, which are handled in the same way.
     fn step(&mut self, input: SessionInput) {
         if !matches!(input, SessionInput::Tick) {
             tracing::trace!(?input, "input of the session");
         }
+
         for action in self.session.step(self.clock.now(), input) {
             let inputs = match action {
                 SessionAction::Send(events) => {
@@ -353,7 +381,7 @@ impl Agent {
                     status.disk_full = disk_error.is_some();
                     status.disk_error = disk_error.unwrap_or_default();
                     status.job_time = self.lifetime.job_time(self.clock.now());
-                    status.troubles.clone_from(&self.troubles);
+                    status.health_conditions.clone_from(&self.health_conditions);
                     self.supervisors.describe(&mut status);
                     self.link.send_heartbeat(status);
                     vec![]
@@ -398,8 +426,11 @@ impl Agent {
     /// Queues events for the coordinator. Attempts whose end is among them report nothing more.
     fn queue_events(&mut self, events: Vec<(u64, WorkerEvent)>) {
         let is_end = |event: &WorkerEvent| matches!(event, WorkerEvent::Ended { .. });
-        let ended = events.iter().filter(|(_, event)| is_end(event));
-        let ended: Vec<_> = ended.filter_map(|(_, event)| event.attempt()).collect();
+        let ended: Vec<_> = events
+            .iter()
+            .filter(|(_, event)| is_end(event))
+            .filter_map(|(_, event)| event.attempt())
+            .collect();
         self.reports.with(|reports| {
             self.event_queue.push(events, reports);
             ended.into_iter().for_each(|id| reports.end(id));
@@ -414,7 +445,7 @@ impl Agent {
         let job_time = self.lifetime.job_time(self.clock.now());
         self.link.set_status(WorkerStatus {
             job_time,
-            troubles: self.troubles.clone(),
+            health_conditions: self.health_conditions.clone(),
             ..self.session.status()
         });
         let checkpoints = self.session.unacknowledged_checkpoints();

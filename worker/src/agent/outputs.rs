@@ -1,20 +1,21 @@
-//! The files that programs have written. An output is deleted only if the fleet has stored it, a person has said so, or a search has
-//! beaten its trial. Everything else stays on this worker.
+//! The files that programs have written. An output is deleted only if the fleet has stored it, a
+//! person has said so, or a search has beaten its trial. Everything else stays on this worker.
 //!
-//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps give the proofs in `permission` that
-//! `AttemptFolders::delete` demands. `keeper` repeats the steps for files that have stayed, and for files that `recover` finds after a crash.
+//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps
+//! give the proofs in `permission` that `AttemptFolders::delete` demands. `keeper` repeats the
+//! steps for files that have stayed, and for files that `recover` finds after a crash.
 
 mod calls;
-mod choose;
 mod folder;
 mod full_disk;
-mod keeper;
 mod links;
 mod list;
 mod permission;
-mod recover;
+mod recovery;
+mod retained_folders;
+mod selection;
 mod store;
-mod unstored;
+mod unstored_checkpoints;
 mod upload;
 
 use std::io;
@@ -24,7 +25,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
-use bonfire_domain::outputs::{Delivery, Writer, WriterStatus};
+use bonfire_domain::model::outputs::{Delivery, Writer, WriterStatus};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_proto::client::ClientError;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
@@ -33,7 +34,7 @@ use tokio_util::task::TaskTracker;
 pub use self::folder::{AttemptFolders, OutputRecord};
 pub use self::full_disk::FullDiskCause;
 use self::permission::{DeletionPermits, Permission};
-pub use self::recover::{
+pub use self::recovery::{
     TRIAL_PREFIX, delete_outputs_of_sweep, hand_over_outputs, own_trial_folder, tidy_folder,
 };
 use bonfire_runtime::machine;
@@ -46,10 +47,12 @@ use crate::config::WorkerConfig;
 /// Other members that work in a folder are ended within this time, unless their worker hangs.
 const OTHER_MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
 const OTHER_MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A delivery is refused if the coordinator is deleting an equal blob. An upload is refused if another member still writes the file.
+/// A delivery is refused if the coordinator is deleting an equal blob. An upload is refused if
+/// another member still writes the file.
 const STORE_TRIES_MAX: u32 = 3;
 
-/// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data folder. Cheap to clone.
+/// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data
+/// folder. Cheap to clone.
 #[derive(Clone)]
 pub struct OutputStorage {
     pub fetcher: BlobFetcher,
@@ -63,12 +66,13 @@ pub struct OutputStorage {
     seal_key: Digest,
     belongs_to_account: bool,
     last_full_disk: full_disk::LastFullDisk,
-    last_tries: Arc<Mutex<keeper::StoreTriesByFolder>>,
+    last_tries: Arc<Mutex<retained_folders::StoreTriesByFolder>>,
     is_storing: Arc<AtomicBool>,
     deletions: TaskTracker,
 }
 
-/// The folder of a running attempt. Dropping this value deletes nothing, and frees the path for the trial's next attempt.
+/// The folder of a running attempt. Dropping this value deletes nothing, and frees the path for the
+/// trial's next attempt.
 pub struct LockedTrialFolder {
     pub folder: AttemptFolders,
     pub lock: Option<OwnedMutexGuard<()>>,
@@ -148,7 +152,8 @@ impl OutputStorage {
     /// Stores the outputs of a program that has ended, and frees the path of its folder.
     ///
     /// - `error`: how the program has failed, if it has.
-    /// - `acknowledged`: fires when the coordinator has the attempt's events. The policy depends on their values and checkpoints.
+    /// - `acknowledged`: fires when the coordinator has the attempt's events. The policy depends on
+    ///   their values and checkpoints.
     pub async fn end(
         self,
         trial_folder: LockedTrialFolder,
@@ -166,19 +171,23 @@ impl OutputStorage {
                 && scanned.list().is_empty()
                 && scanned.links().is_empty();
             if !is_empty {
-                // After a crash during the upload, the user is then told that the program had finished. The earlier record is safe, too.
+                // After a crash during the upload, the user is then told that the program had
+                // finished. The earlier record is safe, too.
                 scanned.record.is_cut_short = true;
                 let _ = scanned.write_record();
             }
             (full_disk_cause, is_empty)
         };
         let (full_disk_cause, is_empty) = blocking(scan).await;
+
         let (permits, report) = if is_empty || acknowledged.await.is_err() {
             (DeletionPermits::none(), OutputReport::default())
         } else {
             self.store_folder(&mut folder).await
         };
-        // The other members may not be told to end until this attempt's end is reported, so the report cannot wait for them.
+
+        // The other members may not be told to end until this attempt's end is reported, so the
+        // report cannot wait for them.
         let has_other_members = folder.has_other_members();
         let (moved, has_moved) = oneshot::channel::<()>();
         self.deletions.spawn_blocking(move || {
@@ -190,10 +199,12 @@ impl OutputStorage {
             drop((lock, moved));
             folder::empty_trash(trash);
         });
+
         if !has_other_members && !is_empty {
             // Afterwards, the files that stay are where the notes say.
             let _ = has_moved.await;
         }
+
         OutputReport {
             full_disk_cause,
             ..report
@@ -210,6 +221,7 @@ impl OutputStorage {
         else {
             return (DeletionPermits::none(), OutputReport::default());
         };
+
         let mut job = FolderStoreTask {
             outputs: self,
             folder,
@@ -223,6 +235,7 @@ impl OutputStorage {
                 result = self.try_to_store(&mut job).await;
             }
         }
+
         let mut report = OutputReport::default();
         if let Err(error) = result {
             let reason = match error {
@@ -247,6 +260,7 @@ impl OutputStorage {
             job.messages = delivery.left;
             report.has_failed = true;
         }
+
         (
             job.permits,
             OutputReport {
@@ -274,7 +288,8 @@ impl OutputStorage {
 }
 
 impl LockedTrialFolder {
-    /// Moves away what an earlier attempt has left at the path, and writes the record. Must be called before the program starts.
+    /// Moves away what an earlier attempt has left at the path, and writes the record. Must be
+    /// called before the program starts.
     pub async fn prepare(self) -> io::Result<LockedTrialFolder> {
         blocking(move || {
             self.folder
@@ -282,14 +297,15 @@ impl LockedTrialFolder {
                 .parent()
                 .map(std::fs::create_dir_all)
                 .transpose()?;
-            recover::set_aside_leftovers(&self.folder.trial)?;
+            recovery::set_aside_leftovers(&self.folder.trial)?;
             self.folder.write_record().map(|()| self)
         })
         .await
     }
 }
 
-/// Calls [`AttemptFolders::delete`], and logs any error. The trial's next attempt or the worker's next start tries again.
+/// Calls [`AttemptFolders::delete`], and logs any error. The trial's next attempt or the worker's
+/// next start tries again.
 fn delete(folder: &AttemptFolders, permits: &DeletionPermits) -> Vec<PathBuf> {
     folder.delete(permits).unwrap_or_else(|error| {
         tracing::warn!(path = %folder.trial.display(), %error, "cannot move the files of a trial; they stay where they are");
@@ -297,7 +313,8 @@ fn delete(folder: &AttemptFolders, permits: &DeletionPermits) -> Vec<PathBuf> {
     })
 }
 
-/// Shows whether a later worker has the same secret values. The digest is too short to confirm a guess of a secret.
+/// Shows whether a later worker has the same secret values. The digest is too short to confirm a
+/// guess of a secret.
 fn digest_of_secrets(names: &[String]) -> String {
     Digest::of(secrets_of(names).join("\n").as_bytes()).hex()[..6].to_owned()
 }

@@ -1,9 +1,12 @@
-//! A proxy that lets programs call the coordinator without a token of the fleet, mostly with MLflow's client.
+//! A proxy that lets programs call the coordinator without a token of the fleet, mostly with
+//! MLflow's client.
 //!
-//! Each program gets an address on this machine that contains a secret. Calls to it are forwarded to the coordinator, with the trial as the
-//! run, and have the permissions of the attempt. Metrics are also written to the trial's metrics file, so that the search can use them.
+//! Each program gets an address on this machine that contains a secret. Calls to it are forwarded
+//! to the coordinator, with the trial as the run, and have the permissions of the attempt. Metrics
+//! are also written to the trial's metrics file, so that the search can use them.
 //!
-//! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All their calls are forwarded, also those of gRPC.
+//! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All
+//! their calls are forwarded, also those of gRPC.
 //!
 //! With `data.stream`, a program has a second address, at which [`files`] answers.
 
@@ -18,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, WorkerId};
 use bonfire_proto::forwarded_for;
@@ -60,13 +63,15 @@ struct Client {
     metrics_file: PathBuf,
     steps: StepNumbers,
     created: Instant,
-    /// The experiment that the program has set, as a query; empty if there is none. `None` after the program has started its run.
+    /// The experiment that the program has set, as a query; empty if there is none. `None` after
+    /// the program has started its run.
     experiment: Option<String>,
 }
 
 impl Client {
-    /// MLflow's client refuses to start the run of the trial if the program has set another experiment. So the run is first moved to that
-    /// experiment. Returns the path of the call that moves it.
+    /// MLflow's client refuses to start the run of the trial if the program has set another
+    /// experiment. So the run is first moved to that experiment. Returns the path of the call that
+    /// moves it.
     fn move_run(&mut self, path: &str) -> Option<String> {
         let experiment = self.experiment.as_mut()?;
         if let Some(query) = path.strip_prefix(GET_EXPERIMENT) {
@@ -219,9 +224,11 @@ async fn serve(
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+
         if is_of_account && !is_own(&stream) {
             continue;
         }
+
         // Otherwise the end of an answer may wait for an acknowledgement.
         let _ = stream.set_nodelay(true);
         let clients = Arc::clone(&clients);
@@ -243,6 +250,7 @@ async fn serve(
                 })
             }
         });
+
         // The client may disconnect at any time.
         tokio::spawn(async move {
             let builder = auto::Builder::new(TokioExecutor::new());
@@ -253,14 +261,16 @@ async fn serve(
     }
 }
 
-/// For a path below an address of [`Proxy::add_stream`]: the stream, if its attempt still runs, and the rest of the path.
+/// For a path below an address of [`Proxy::add_stream`]: the stream, if its attempt still runs, and
+/// the rest of the path.
 fn call_for_files(path: &str, streams: &Streams) -> Option<(Option<Arc<FileStream>>, String)> {
     let (secret, rest) = path.strip_prefix('/')?.split_once('/')?;
     let call = rest.strip_prefix("files/")?.to_owned();
     Some((lock(streams).get(secret).and_then(Weak::upgrade), call))
 }
 
-/// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of them an attempt may make.
+/// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of
+/// them an attempt may make.
 fn is_allowed(path: &str) -> bool {
     let prefixes = ["/api/", "/v1/rollouts/", "/v1/monitoring/"];
     prefixes.iter().any(|prefix| path.starts_with(prefix))
@@ -268,7 +278,8 @@ fn is_allowed(path: &str) -> bool {
         || (path.starts_with("/v1/deployments/") && path.ends_with("/replicas"))
 }
 
-/// The secret of the job that has sent a request, if it is one. A token has twice the length, so it has the secret twice.
+/// The secret of the job that has sent a request, if it is one. A token has twice the length, so it
+/// has the secret twice.
 fn job_secret(request: &Request<Incoming>, clients: &Clients) -> Option<String> {
     let bearer = request.headers().get(header::AUTHORIZATION)?;
     let token = bearer.to_str().ok()?.strip_prefix("Bearer ")?;
@@ -312,21 +323,25 @@ async fn respond(
             (secret.to_owned(), format!("/{path}"))
         }
     };
+
     let identity = |client: &Client| (client.run.clone(), client.attempt.clone());
     let client = lock(clients).get(&secret).map(identity);
     let Some((run, attempt)) = client else {
         let message = "the trial with this address has ended";
         return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
     };
+
     if job.is_none() && !is_allowed(&path) {
         let message = "only calls of MLflow's client and of bonfire serve are forwarded";
         return error_response(StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND", message);
     }
+
     let coordinator = current_coordinator(&mut upstream);
     let coordinator = tokio::time::timeout(COORDINATOR_TIMEOUT, coordinator).await;
     let Ok(Some(coordinator)) = coordinator else {
         return unavailable();
     };
+
     let move_run = |client: &mut Client| client.move_run(&path);
     let call = lock(clients).get_mut(&secret).and_then(move_run);
     if let Some(call) = call {
@@ -336,6 +351,7 @@ async fn respond(
             let _ = coordinator.blobs.forward(update, &call).await;
         }
     }
+
     request.headers_mut().insert(forwarded_for::HEADER, attempt);
     if job.is_some() && request.version() == Version::HTTP_2 {
         return match coordinator.fleet.forward(request).await {
@@ -343,6 +359,7 @@ async fn respond(
             None => unavailable(),
         };
     }
+
     let logs_metrics = request.method() == Method::POST
         && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
     let response = if logs_metrics {
@@ -365,6 +382,7 @@ async fn respond(
     } else {
         coordinator.blobs.forward(request, &path).await
     };
+
     match response {
         Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
         Err(_) => unavailable(),

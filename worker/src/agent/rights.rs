@@ -1,7 +1,8 @@
 //! Runs tasks of the agent with the rights of a user.
 //!
-//! Each account has a runtime of its own, whose threads have that account's ids. Whatever a task does to files there, the kernel checks it
-//! as it would for the user. So no code that stores, restores or deletes has to beware of links.
+//! Each account has a runtime of its own, whose threads have that account's ids. Whatever a task
+//! does to files there, the kernel checks it as it would for the user. So no code that stores,
+//! restores or deletes has to beware of links.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -21,7 +22,8 @@ const THREADS_MAX: usize = 8;
 pub struct Rights(Option<watch::Receiver<Option<Result<Handle, String>>>>);
 
 impl Rights {
-    /// Does not wait. `folder`: is made for the account. `prepare`: runs with the account's rights, before any task.
+    /// Does not wait. `folder`: is made for the account. `prepare`: runs with the account's rights,
+    /// before any task.
     pub fn of(
         name: String,
         folder: PathBuf,
@@ -57,6 +59,7 @@ impl Rights {
                     runtime.block_on(ready.closed());
                 }
             });
+
         Rights(Some(rights))
     }
 
@@ -83,8 +86,8 @@ impl Rights {
             .wait_for(Option::is_some)
             .await
             .ok()
-            .and_then(|ready| ready.clone());
-        let handle = handle.ok_or("cannot start a thread")??;
+            .and_then(|ready| ready.clone())
+            .ok_or("cannot start a thread")??;
         AbortOnDropHandle::new(handle.spawn(work))
             .await
             .map_err(|error| error.to_string())

@@ -1,14 +1,16 @@
-//! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise. A model
-//! on a GPU or with fixed threads, and a program with an account, get a process of their own.
+//! Manages the executor process of a slot. The process is reused after an attempt that ended
+//! normally, and replaced otherwise. A model on a GPU or with fixed threads, and a program with an
+//! account, get a process of their own.
 //!
-//! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
+//! Each slot has its own task, which also checks the limits of the running attempt, and finds out
+//! why a process ended.
 
 mod cause;
-mod force;
 mod lines;
 mod process;
 mod spawn;
 mod task;
+mod termination;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -17,9 +19,9 @@ mod watch;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::metric::LogLine;
-use bonfire_domain::stacks::ProcessStack;
+use bonfire_domain::messages::stacks::ProcessStack;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::metric::LogLine;
 use bonfire_domain::{AttemptId, Digest, Slot};
 use bonfire_runtime::machine::{account, clock};
 use bonfire_runtime::protocol::ends::before_uploads;
@@ -28,8 +30,8 @@ use bonfire_runtime::protocol::leftovers::kill_leftovers;
 use tokio::sync::{mpsc, oneshot};
 
 use self::cause::{Evidence, KillReason, decide_end};
-use self::force::Ending;
 use self::process::{Process, ProcessOutput};
+use self::termination::Ending;
 use self::usage::UsageMeter;
 use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
@@ -118,7 +120,8 @@ struct CurrentAttempt {
     id: AttemptId,
     limits: Limits,
     started: Instant,
-    /// Set while it waits for other members, which may still be downloading. That does not count towards its time limit.
+    /// Set while it waits for other members, which may still be downloading. That does not count
+    /// towards its time limit.
     waits_since: Option<Instant>,
     last_progress: Instant,
     /// Set if the attempt was told to end: whether it may write a checkpoint first.
@@ -145,10 +148,12 @@ struct SlotState {
     kill_reason: Option<KillReason>,
     /// Last measured memory use of the process in bytes.
     memory: u64,
-    /// Events that the agent has not taken yet. Nothing more is read from the process while there are any.
+    /// Events that the agent has not taken yet. Nothing more is read from the process while there
+    /// are any.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
     must_replace: bool,
-    /// Environment variables for the process of the attempt or preparation, if that needs a process of its own.
+    /// Environment variables for the process of the attempt or preparation, if that needs a process
+    /// of its own.
     own_variables: Option<Vec<(String, String)>>,
     /// Whether the process was started with such variables.
     is_single_use: bool,
@@ -181,7 +186,8 @@ impl SlotState {
         self.own_variables.as_deref().filter(|_| self.has_work())
     }
 
-    /// Must be called before an attempt or a preparation begins. Work with variables shares its process with no other work.
+    /// Must be called before an attempt or a preparation begins. Work with variables shares its
+    /// process with no other work.
     fn select_process(&mut self, variables: Option<Vec<(String, String)>>) {
         if variables.is_some() || self.own_variables().is_some() {
             self.must_replace = true;
@@ -212,7 +218,8 @@ impl SlotState {
         self.process = Some(process);
     }
 
-    /// Must be called if no process can be started. Ends the attempt that waits for the process; the leader starts it again later.
+    /// Must be called if no process can be started. Ends the attempt that waits for the process;
+    /// the leader starts it again later.
     fn fail_start(&mut self, error: &std::io::Error) {
         if !self.has_work() {
             return;
@@ -266,6 +273,7 @@ impl SlotState {
             }
             SlotOrder::Executor(order) => order,
         };
+
         match (&order, &mut self.current) {
             (ExecutorOrder::Prepare(job), _) => {
                 self.select_process(job.gpu.clone().map(|gpu| gpu.variables));
@@ -277,6 +285,7 @@ impl SlotState {
             }
             _ => {}
         }
+
         self.send_order(order);
     }
 
@@ -307,13 +316,16 @@ impl SlotState {
                 tracing::info!(slot = self.slot.0, "executor: {}", line.text);
             }
         }
+
         for message in output.messages {
             self.handle_message(message);
         }
+
         if let Some(error) = output.error {
             tracing::error!(slot = self.slot.0, %error, "invalid message from an executor");
             self.kill(KillReason::InvalidMessage);
         }
+
         if let Some(status) = output.exited
             && let Some(process) = self.process.take()
         {
@@ -348,6 +360,7 @@ impl SlotState {
         if self.must_replace && self.is_single_use {
             return;
         }
+
         self.follow_ending(&mut message);
         let id = self.current.as_ref().map(|current| current.id);
         match &message {
@@ -360,7 +373,8 @@ impl SlotState {
                     end,
                     AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped
                 );
-                // If the process was killed after it had sent this message, the next attempt needs a new one.
+                // If the process was killed after it had sent this message, the next attempt needs
+                // a new one.
                 self.must_replace |= self.kill_reason.take().is_some();
                 if let Some(process) = &mut self.process {
                     process.attempts += 1;
@@ -371,16 +385,19 @@ impl SlotState {
                         (!is_normal && !is_program) || is_worn || self.is_single_use;
                 }
             }
-            // If an attempt ends before its data is prepared, the next one may already wait for other data.
+            // If an attempt ends before its data is prepared, the next one may already wait for
+            // other data.
             ExecutorMessage::Prepared { key, .. } if self.preparing == Some(*key) => {
                 self.preparing = None;
                 self.must_replace |= self.is_single_use;
             }
             ExecutorMessage::Progress => return,
-            // The user of an account can control its executor, which must not supply the data of others.
+            // The user of an account can control its executor, which must not supply the data of
+            // others.
             ExecutorMessage::PreparedPiece { .. } if self.preparing.is_none() => return,
             _ => {}
         }
+
         self.unsent_events.push((id, SlotEvent::Executor(message)));
     }
 

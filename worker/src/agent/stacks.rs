@@ -1,4 +1,5 @@
-//! Collects the stacks of a program's Python processes while they keep running: with `py-spy`, or else with Python's `faulthandler`.
+//! Collects the stacks of a program's Python processes while they keep running: with `py-spy`, or
+//! else with Python's `faulthandler`.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use bonfire_domain::stacks::ProcessStack;
+use bonfire_domain::messages::stacks::ProcessStack;
 use bonfire_launch::secrets::redact;
 use bonfire_runtime::machine::process::details::{is_python, open_files, words_of};
 use bonfire_runtime::machine::process::tree;
@@ -43,7 +44,8 @@ struct Frame {
     line: i64,
 }
 
-/// The stacks of those processes that run Python. `work`: their working directory, which differs between the members of an attempt.
+/// The stacks of those processes that run Python. `work`: their working directory, which differs
+/// between the members of an attempt.
 pub async fn collect_stacks(
     pids: Vec<u32>,
     work: &Path,
@@ -77,7 +79,8 @@ pub async fn collect_stacks(
     found.into_iter().map(describe).collect()
 }
 
-/// The open file to which a process writes its stacks. A forked process also has the files of its ancestors.
+/// The open file to which a process writes its stacks. A forked process also has the files of its
+/// ancestors.
 fn stack_file(pid: u32) -> Option<PathBuf> {
     let name = format!("/{FILE_PREFIX}{pid} (deleted)");
     let found = open_files(pid).find(|(_, to)| to.to_string_lossy().ends_with(&name));
@@ -102,7 +105,8 @@ async fn ask_py_spy(pid: u32) -> Option<Vec<Thread>> {
 }
 
 async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
-    // The process may have put something else behind its descriptor, which only the worker could read.
+    // The process may have put something else behind its descriptor, which only the worker could
+    // read.
     let found = File::options()
         .read(true)
         .custom_flags(libc::O_PATH)

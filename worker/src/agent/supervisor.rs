@@ -1,13 +1,13 @@
-//! Supervises the attempt of each slot while it loads, runs, and uploads its checkpoints. Turns events of slots into inputs of the worker's
-//! state machine.
+//! Supervises the attempt of each slot while it loads, runs, and uploads its checkpoints. Turns
+//! events of slots into inputs of the worker's state machine.
 
 mod attach;
 mod attempt;
 mod events;
 mod health;
-mod keep;
 mod lending;
 mod losses;
+mod output_upload;
 mod release;
 mod reupload;
 mod unsent;
@@ -16,11 +16,11 @@ mod usage;
 
 use std::sync::Arc;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Peer, StartOrder, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::order::{Peer, StartOrder, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::session::SessionInput;
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
@@ -131,9 +131,11 @@ impl SlotSupervisors {
         self.reports
             .with(|reports| reports.begin(id, from.map_or(0, |from| from.step)));
         let spec = self.specs.read(&order);
+
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return vec![];
         };
+
         let hand_backs = supervisor.hand_backs;
         let log_prefix = if order.members.is_empty() {
             String::new()
@@ -146,6 +148,7 @@ impl SlotSupervisors {
             .push(ActiveAttempt::new(id, log_prefix, self.loaders.own.clone()));
         let attempt = &mut supervisor.attempts[index];
         attempt.epoch = from.map_or(0.0, |from| from.epoch as f64);
+
         let spec = spec.and_then(|spec| {
             if let Some(program) = &spec.program {
                 attempt.loader = self
@@ -154,6 +157,7 @@ impl SlotSupervisors {
             }
             Ok(spec)
         });
+
         let spec = match spec {
             Ok(spec) => spec,
             Err(detail) => {
@@ -166,6 +170,7 @@ impl SlotSupervisors {
         attempt.uploads.retention = QueueRetention::new(&spec, &order);
         attempt.cores = attempt.loader.cores_of(&order, &spec);
         attempt.devices = attempt.loader.gpus_of(&order, &spec);
+
         let has_checkpoint_files = order
             .from
             .as_ref()
@@ -174,6 +179,7 @@ impl SlotSupervisors {
             let begin = attempt.loader.begin_without_files(order);
             return self.send_begin(slot, begin, Vec::new());
         }
+
         attempt.spool = Some(attempt.loader.spool_of(&order));
         let mut loader = attempt.loader.clone();
         let results = self.results.clone();
@@ -181,6 +187,7 @@ impl SlotSupervisors {
         let health = Arc::clone(&self.health);
         let reports = self.reports.clone();
         let devices = attempt.devices.clone();
+
         let task = tokio::spawn(async move {
             let load = async {
                 // First, because the image may be a large download.

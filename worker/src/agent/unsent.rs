@@ -1,14 +1,16 @@
-//! Results that a worker could not send before it ended. The next worker in its folder sends them under the same id, leaves, and then joins
-//! as a new one. To the coordinator, that is a worker that has reconnected.
+//! Results that a worker could not send before it ended. The next worker in its folder sends them
+//! under the same id, leaves, and then joins as a new one. To the coordinator, that is a worker
+//! that has reconnected.
 //!
-//! They are described in a file, which must have every event that was sent: the next worker would give other events the same numbers.
+//! They are described in a file, which must have every event that was sent: the next worker would
+//! give other events the same numbers.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
-use bonfire_domain::order::WorkerInfo;
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::session::UnsentEvents;
 use bonfire_proto::Token;
 use serde::{Deserialize, Serialize};
@@ -31,8 +33,8 @@ pub(super) struct Unsent {
 #[derive(Clone)]
 pub(super) struct UnsentFile {
     path: PathBuf,
-    /// Its first bytes. They differ with the token, since trials of another fleet have the same ids, and with the folder, since it has
-    /// absolute paths.
+    /// Its first bytes. They differ with the token, since trials of another fleet have the same
+    /// ids, and with the folder, since it has absolute paths.
     header: Digest,
 }
 
@@ -59,7 +61,8 @@ impl UnsentFile {
         unsent
     }
 
-    /// Writes or removes the file, and returns whether it exists. `syncs_all`: the files that it names must outlast a loss of power, too.
+    /// Writes or removes the file, and returns whether it exists. `syncs_all`: the files that it
+    /// names must outlast a loss of power, too.
     pub fn replace(&self, unsent: Option<&Unsent>, syncs_all: bool) -> bool {
         match unsent.map(|unsent| self.write(unsent, syncs_all)) {
             Some(Ok(())) => return true,

@@ -1,10 +1,12 @@
 //! The system's allocator, with two differences.
 //!
-//! An executor that gets no memory ends with a special exit status. By default, Rust aborts the process, which looks like a crash. A worker
-//! on which several executors crash is quarantined, but here the trial is the cause.
+//! An executor that gets no memory ends with a special exit status. By default, Rust aborts the
+//! process, which looks like a crash. A worker on which several executors crash is quarantined, but
+//! here the trial is the cause.
 //!
-//! Blocks with a large alignment are cut out of ordinary ones. glibc's `posix_memalign` needs a free block that is larger than the one it
-//! returns, so it cannot use that one again. The packed matrices of each training step would leave holes of up to a third of the memory.
+//! Blocks with a large alignment are cut out of ordinary ones. glibc's `posix_memalign` needs a
+//! free block that is larger than the one it returns, so it cannot use that one again. The packed
+//! matrices of each training step would leave holes of up to a third of the memory.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -42,7 +44,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller guarantees that the block has this layout, and that the size makes a valid one.
+        // SAFETY: the caller guarantees that the block has this layout, and that the size makes a
+        // valid one.
         unsafe {
             if layout.align() <= SYSTEM_ALIGN {
                 return checked(System.realloc(block, layout, size), size);
@@ -57,7 +60,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block is from `aligned`, so its padded layout exists, and the address of the whole stands before it.
+        // SAFETY: the block is from `aligned`, so its padded layout exists, and the address of the
+        // whole stands before it.
         unsafe {
             if layout.align() <= SYSTEM_ALIGN {
                 return System.dealloc(block, layout);
@@ -68,12 +72,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// The layout of an ordinary block that holds one with a large alignment. `None` if it is too large.
+/// The layout of an ordinary block that holds one with a large alignment. `None` if it is too
+/// large.
 fn padded(layout: Layout) -> Option<Layout> {
     Layout::from_size_align(layout.size().checked_add(layout.align())?, SYSTEM_ALIGN).ok()
 }
 
-/// A block with this layout, or null. `allocate` is only asked for alignments up to [`SYSTEM_ALIGN`].
+/// A block with this layout, or null. `allocate` is only asked for alignments up to
+/// [`SYSTEM_ALIGN`].
 #[inline]
 fn aligned(layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
     if layout.align() <= SYSTEM_ALIGN {
@@ -83,7 +89,8 @@ fn aligned(layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 
     if checked(whole, layout.size()).is_null() {
         return whole;
     }
-    // SAFETY: the distance is at least `SYSTEM_ALIGN`, which leaves room for an address, and at most the padding.
+    // SAFETY: the distance is at least `SYSTEM_ALIGN`, which leaves room for an address, and at
+    // most the padding.
     unsafe {
         let block = whole.add(layout.align() - whole.addr() % layout.align());
         block.cast::<*mut u8>().sub(1).write(whole);

@@ -1,10 +1,11 @@
-//! Trials that train in the executor itself: built-in and custom models, and the preparation of their data.
+//! Trials that train in the executor itself: built-in and custom models, and the preparation of
+//! their data.
 
 mod batches;
+pub mod bin_cache;
 mod epoch_totals;
 mod fleet_blobs;
 mod hold;
-pub mod kept_bins;
 mod model_data;
 mod models;
 pub mod noop;

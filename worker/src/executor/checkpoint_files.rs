@@ -1,7 +1,8 @@
-//! Writes checkpoints of built-in models to files: the manifest and its chunks, named by their digests, which reading checks.
+//! Writes checkpoints of built-in models to files: the manifest and its chunks, named by their
+//! digests, which reading checks.
 //!
-//! The files are not synced to disk, because the coordinator does that before it acknowledges an upload. If this machine fails before, the
-//! attempt is lost anyway.
+//! The files are not synced to disk, because the coordinator does that before it acknowledges an
+//! upload. If this machine fails before, the attempt is lost anyway.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -9,10 +10,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::{
     CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart, chunk_bytes,
 };
-use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_launch::files::blob_of;
 use bonfire_runtime::executor::full_disk::retry_if_full;
@@ -87,10 +88,12 @@ pub(super) fn write(
         let json = serde_json::to_vec(&manifest).map_err(io::Error::other)?;
         Ok((write_blob(dir, &json, on_full_disk)?, chunks))
     });
+
     if written.is_err() {
         // If this fails, the files are deleted with the attempt's folder.
         let _ = fs::remove_dir_all(dir);
     }
+
     written
 }
 
@@ -213,8 +216,8 @@ fn write_blob(
     })
 }
 
-/// Calls `load` with the weights of a model and a reader of its optimiser's state. Each chunk is checked before its bytes are passed on.
-/// `model`: its index.
+/// Calls `load` with the weights of a model and a reader of its optimiser's state. Each chunk is
+/// checked before its bytes are passed on. `model`: its index.
 ///
 /// # Errors
 /// [`LoadError`]: the checkpoint is damaged. It replaces the result of `load`.
@@ -239,7 +242,8 @@ pub(super) fn read<T>(
     reader.damage.map_or(Ok(loaded), Err)
 }
 
-/// Reads a part of a checkpoint from the files of its chunks. Each chunk is checked before its first byte is passed on.
+/// Reads a part of a checkpoint from the files of its chunks. Each chunk is checked before its
+/// first byte is passed on.
 struct PartReader<'a> {
     checkpoint: &'a LocalCheckpoint,
     chunks: std::slice::Iter<'a, BlobRef>,
@@ -331,8 +335,9 @@ fn find_part(checkpoint: &LocalCheckpoint, name: String) -> Result<&CheckpointPa
 
 fn open_chunk(checkpoint: &LocalCheckpoint, digest: Digest) -> Result<File, LoadError> {
     let mut files = checkpoint.files.iter();
-    let file = files.find(|file| file.blob.digest == digest);
-    let file = file.ok_or(LoadError::NoChunk { digest })?;
+    let file = files
+        .find(|file| file.blob.digest == digest)
+        .ok_or(LoadError::NoChunk { digest })?;
     let unreadable = |source| LoadError::Read { digest, source };
     let found = blob_of(&file.path).map_err(unreadable)?.digest;
     if found != digest {

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bonfire_domain::arguments::name_folders;
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::arguments::name_folders;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::spec::ModelSpec;
 use bonfire_engine::{TrainError, numerics_class};
 use bonfire_program::ProgramRunner;
@@ -26,7 +26,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
 use super::allocator::exit_if_out_of_memory;
-use super::builtin::kept_bins::KeptBins;
+use super::builtin::bin_cache::KeptBins;
 use super::builtin::{noop, prepare, train};
 use crate::gpus;
 
@@ -38,19 +38,23 @@ pub fn executor_main() -> ExitCode {
     {
         return gpus::task_main(task);
     }
+
     if let Ok(name) = std::env::var(account::VARIABLE)
         && let Err(error) = account::Account::enter(&name)
     {
         eprintln!("executor: cannot use the account {name}: {error}");
         return ExitCode::FAILURE;
     }
+
     // Otherwise `top` and others would show "exe", the name of the file by which it was started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
-    // Ends this process if the thread that started it ends without closing the pipe. Old kernels do not support it.
+    // Ends this process if the thread that started it ends without closing the pipe. Old kernels do
+    // not support it.
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     sigterm::watch();
     memory::raise_oom_score();
     exit_if_out_of_memory();
+
     let outbox = match take_stdout() {
         Ok(pipe) => Outbox::new(pipe),
         Err(error) => {
@@ -58,6 +62,7 @@ pub fn executor_main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let inbox = Inbox::default();
     let orders = inbox.clone();
     let reader = std::thread::Builder::new()
@@ -66,10 +71,12 @@ pub fn executor_main() -> ExitCode {
             orders.fill(std::io::stdin());
             kill_group();
         });
+
     if let Err(error) = reader {
         eprintln!("executor: cannot start a thread: {error}");
         return ExitCode::FAILURE;
     }
+
     Executor {
         inbox,
         outbox,
@@ -120,6 +127,7 @@ impl Executor {
                 self.programs.free_memory();
                 self.free_bins();
             }
+
             match self.inbox.next() {
                 ExecutorOrder::Setup { nice, open_files } => {
                     lower_priority(nice);
@@ -150,12 +158,14 @@ impl Executor {
             Ok(specs) => specs,
             Err(detail) => return failed(Failure::Unusable, detail),
         };
+
         if spec.program.is_some() || !spec.model.is_trees() {
             self.free_bins();
         }
         if let Some(program) = &mut spec.program {
             name_folders(program, &begin.order.label, &begin.order.parameters);
         }
+
         let judged_metrics = sweep_spec.secondary_metrics().into_iter();
         let trial = Trial {
             spec,
@@ -169,9 +179,11 @@ impl Executor {
             inbox: &self.inbox,
             outbox: &self.outbox,
         };
+
         if let (Some(program), Some(local)) = (&trial.spec.program, &trial.begin.program) {
             return self.programs.run(&trial, program, &sweep_spec, local);
         }
+
         self.programs.free_memory();
         match trial.spec.model {
             ModelSpec::Noop { x, sleep_ms } => noop::run(&trial, x, sleep_ms),

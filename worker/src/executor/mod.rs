@@ -1,4 +1,5 @@
-//! The executor: the child process of a slot. It runs one attempt at a time, and knows the fleet only through its agent.
+//! The executor: the child process of a slot. It runs one attempt at a time, and knows the fleet
+//! only through its agent.
 
 mod allocator;
 mod builtin;

@@ -10,6 +10,7 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
     if File::open(root.join("dev/kfd")).is_err() {
         return Vec::new();
     }
+
     let nodes = root.join("sys/class/kfd/kfd/topology/nodes");
     let nodes = (0..).map(|node| nodes.join(node.to_string()));
     let mut found = Vec::new();
@@ -20,11 +21,13 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
             let value = lines.find(|(name, _)| *name == key);
             value.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
         };
-        // Processors are nodes, too. A container lists all GPUs, but has only the device files of its own.
+        // Processors are nodes, too. A container lists all GPUs, but has only the device files of
+        // its own.
         let device_file = root.join(format!("dev/dri/renderD{}", value("drm_render_minor")));
         if value("simd_count") == 0 || File::open(device_file).is_err() {
             continue;
         }
+
         let number = found.len();
         let id = match value("unique_id") {
             0 => number.to_string(),
@@ -35,6 +38,7 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
         let bus = location >> 8;
         let slot = location >> 3 & 31;
         let function = location & 7;
+
         found.push(Gpu {
             card: Some((number, id.clone())),
             id,
@@ -42,12 +46,14 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
             ..Gpu::unlisted(&format!("rocm:{number}"))
         });
     }
+
     // The partitions of a GPU may share its UUID.
     if found.windows(2).any(|pair| pair[0].id == pair[1].id) {
         (0..)
             .zip(&mut found)
             .for_each(|(number, gpu)| gpu.id = number.to_string());
     }
+
     found
 }
 

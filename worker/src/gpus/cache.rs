@@ -1,5 +1,6 @@
-//! Where CUDA's compiled kernels are kept. The tensor library stores them in a database that does not open on a network file system, and
-//! then compiles them again in each attempt, without an error.
+//! Where CUDA's compiled kernels are kept. The tensor library stores them in a database that does
+//! not open on a network file system, and then compiles them again in each attempt, without an
+//! error.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -7,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_runtime::machine::is_on;
 
-/// The type numbers of the file systems that the database refuses: NFS, Lustre, Ceph, CIFS, SMB2, 9p, OpenAFS, GFS2, OCFS2, Coda and NCP.
+/// The type numbers of the file systems that the database refuses: NFS, Lustre, Ceph, CIFS, SMB2,
+/// 9p, OpenAFS, GFS2, OCFS2, Coda and NCP.
 ///
 /// Source: `filesystem_magic_allows_shared_wal` of `turso_core` 0.8.3.
 const REFUSED: [u32; 11] = [
@@ -27,7 +29,8 @@ const REFUSED: [u32; 11] = [
 /// Only the owner may enter.
 const PRIVATE: u32 = 0o700;
 
-/// The worker's own folder for kernels, or else one on this machine, which the workers of one user share.
+/// The worker's own folder for kernels, or else one on this machine, which the workers of one user
+/// share.
 pub(super) fn folder_for_database(own: &Path) -> PathBuf {
     if !is_on(own, &REFUSED) {
         return own.to_owned();
@@ -48,7 +51,8 @@ fn user() -> Option<u32> {
     Some(fs::metadata("/proc/self").ok()?.uid())
 }
 
-/// Creates or finds the folder of a user. `None` if something else has its name: trials would run the kernels that are there.
+/// Creates or finds the folder of a user. `None` if something else has its name: trials would run
+/// the kernels that are there.
 fn private_folder(place: &Path, user: u32) -> Option<PathBuf> {
     let folder = std::path::absolute(place.join(format!("bonfire-kernels-{user}"))).ok()?;
     let _ = DirBuilder::new().mode(PRIVATE).create(&folder); // it may exist
@@ -56,7 +60,8 @@ fn private_folder(place: &Path, user: u32) -> Option<PathBuf> {
     if !found.is_dir() || found.uid() != user {
         return None;
     }
-    // If it was cleaned away under a running worker, the tensor library has created it again, with the usual mode.
+    // If it was cleaned away under a running worker, the tensor library has created it again, with
+    // the usual mode.
     fs::set_permissions(&folder, Permissions::from_mode(PRIVATE)).ok()?;
     Some(folder)
 }

@@ -1,4 +1,5 @@
-//! `bonfire worker check`: whether each GPU computes the same as the CPU, whether it resumes exactly, and how fast it is.
+//! `bonfire worker check`: whether each GPU computes the same as the CPU, whether it resumes
+//! exactly, and how fast it is.
 
 mod compare;
 mod models;
@@ -21,7 +22,8 @@ pub use report::{CheckReport, GpuReport, ModelReport, SpeedReport};
 use speed::{Speed, SpeedTest};
 use training::{CheckTraining, Trained, TrainingPart};
 
-/// The share of the tolerances that is left for a GPU without TF32. A single ReLU that rounding flips must still pass.
+/// The share of the tolerances that is left for a GPU without TF32. A single ReLU that rounding
+/// flips must still pass.
 const TRUE_F32_SHARE: f64 = 0.1;
 
 /// By the name of the network. Each takes long, and serves all GPUs and precisions.
@@ -111,6 +113,7 @@ async fn check_model(
             part,
         })
     };
+
     let train = async |part| {
         let task = task(precision, &gpu.device, part);
         task.run::<Trained>(&gpu.variables).await
@@ -124,6 +127,7 @@ async fn check_model(
     let on_cpu = task(Precision::F32, &DeviceSpec::Cpu, compared);
     let on_cpu = run_on_cpu(on_cpu).await?;
     report.cpu_samples_per_second = on_cpu.samples_per_second;
+
     let differences = Differences::between(&on_gpu, &on_cpu);
     report.loss_difference = Some(differences.loss);
     report.gradient_difference = Some(differences.gradient);
@@ -133,11 +137,13 @@ async fn check_model(
         let resumed = train(TrainingPart::Resumed(file)).await?;
         report.exact_resume = Some(whole.weights == resumed.weights);
     }
+
     differences.check(precision, tolerance_share)?;
     if report.exact_resume == Some(false) {
         let problem = "after a resume, the weights differ from those of an uninterrupted run";
         return Err(GpuTaskError::new(problem));
     }
+
     Ok(())
 }
 
@@ -165,6 +171,7 @@ async fn check_networks(
                 ..SpeedReport::default()
             };
             progress(model, report.precision);
+
             let test = SpeedTest {
                 architecture: architecture.clone(),
                 input: input.clone(),
@@ -172,6 +179,7 @@ async fn check_networks(
                 precision,
                 device: gpu.device.clone(),
             };
+
             match check_network(test, gpu, on_cpu, &mut report).await {
                 Ok(()) => {}
                 Err(error) if error.is_unsupported && precision != Precision::F32 => {
@@ -185,9 +193,11 @@ async fn check_networks(
                     report.details = error.details;
                 }
             }
+
             reports.push(report);
         }
     }
+
     reports
 }
 

@@ -1,5 +1,5 @@
-//! Measures load, memory and power of this worker's GPUs, and notices those that are lost. Each has its own thread, because a call to a
-//! driver may hang.
+//! Measures load, memory and power of this worker's GPUs, and notices those that are lost. Each has
+//! its own thread, because a call to a driver may hang.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -8,12 +8,13 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::order::GpuLoad;
+use bonfire_domain::messages::order::GpuLoad;
 
 use super::nvidia::GpuProcess;
 use super::{Gpu, nvidia};
 
-/// Drivers report the load of at most the last second, so it is read several times for each point of a metric.
+/// Drivers report the load of at most the last second, so it is read several times for each point
+/// of a metric.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 3;
 /// Time between two looks whether an answer has come.
@@ -108,7 +109,8 @@ impl GpuMonitor {
     pub fn on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
         let is_own = |(number, uuid): &(usize, String)| {
             let mut gpus = own.iter().filter_map(|device| self.gpus.get(device));
-            // A GPU that was lost at the start has no known UUID, or only the one in the configuration.
+            // A GPU that was lost at the start has no known UUID, or only the one in the
+            // configuration.
             gpus.any(|Watched { gpu, .. }| {
                 gpu.has_name(uuid) || gpu.id == number.to_string() || uuid.starts_with(&gpu.id)
             })
@@ -152,7 +154,8 @@ impl GpuMonitor {
         }
     }
 
-    /// Waits until the answers about these GPUs are from after this call, or the driver counts as hanging.
+    /// Waits until the answers about these GPUs are from after this call, or the driver counts as
+    /// hanging.
     pub async fn read_again(&self, devices: &[String]) {
         let now = Instant::now();
         devices.iter().for_each(|device| self.ask(device));

@@ -1,4 +1,5 @@
-//! Lists and reads GPUs with NVIDIA's management library, which is part of the driver. Each call may hang.
+//! Lists and reads GPUs with NVIDIA's management library, which is part of the driver. Each call
+//! may hang.
 
 pub(super) mod library;
 
@@ -21,7 +22,8 @@ use tokio::sync::oneshot;
 use self::library::open;
 use super::{Gpu, Reading};
 
-/// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need several seconds.
+/// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need
+/// several seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 pub(super) fn no_answer() -> String {
@@ -35,7 +37,8 @@ pub(super) async fn list_in_time() -> Result<Vec<Gpu>, String> {
     listed.unwrap_or_else(|_| Err(no_answer()))
 }
 
-/// The GPUs that this process may open, numbered as by `nvidia-smi`. A GPU in MIG mode can only be used through its slices.
+/// The GPUs that this process may open, numbered as by `nvidia-smi`. A GPU in MIG mode can only be
+/// used through its slices.
 ///
 /// # Errors
 /// The driver is installed, but does not start.
@@ -75,10 +78,13 @@ fn all() -> Result<Vec<Gpu>, String> {
     let Some(nvml) = open()? else {
         return Ok(Vec::new());
     };
+
     let driver = nvml.sys_driver_version().ok();
     let mut found = Vec::new();
-    // CUDA counts the GPUs that it can open. Whether it counts a lost one or one in MIG mode is not known.
+    // CUDA counts the GPUs that it can open. Whether it counts a lost one or one in MIG mode is not
+    // known.
     let mut next_number = Some(0);
+
     for index in 0..nvml.device_count().map_err(|error| not_started(&error))? {
         let opened = nvml.device_by_index(index);
         let (uuid, card) = match opened.and_then(|card| Ok((uuid_of(&card, index)?, card))) {
@@ -95,10 +101,12 @@ fn all() -> Result<Vec<Gpu>, String> {
             }
             Err(_) => continue,
         };
+
         let device_file = card.minor_number().map(|n| format!("/dev/nvidia{n}"));
         if device_file.is_ok_and(|path| File::open(path).is_err()) {
             continue;
         }
+
         let describe = |device: &Device<'_>, name: &str| Gpu {
             card: Some((index as usize, uuid.clone())),
             name: device.name().ok(),
@@ -110,16 +118,18 @@ fn all() -> Result<Vec<Gpu>, String> {
             driver: driver.clone(),
             ..Gpu::unlisted(name)
         };
+
         // This count is the maximum; some slices may not exist.
-        let slices = (0..card.mig_device_count().unwrap_or(0))
+        let slices: Vec<Gpu> = (0..card.mig_device_count().unwrap_or(0))
             .filter_map(|slice| card.mig_device_by_index(slice).ok())
-            .filter_map(|slice| Some(describe(&slice, &slice.uuid().ok()?)));
-        let slices: Vec<Gpu> = slices.collect();
+            .filter_map(|slice| Some(describe(&slice, &slice.uuid().ok()?)))
+            .collect();
         if !slices.is_empty() || card.mig_mode().is_ok_and(|mode| mode.current != 0) {
             next_number = None;
             found.extend(slices);
             continue;
         }
+
         let pci = card.pci_info().ok();
         found.push(Gpu {
             id: uuid.clone(),
@@ -127,8 +137,10 @@ fn all() -> Result<Vec<Gpu>, String> {
             cuda_number: next_number,
             ..describe(&card, &index.to_string())
         });
+
         next_number = next_number.map(|number| number + 1);
     }
+
     Ok(found)
 }
 
@@ -171,11 +183,15 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
     reading
 }
 
-/// What is wrong with the memory of a GPU, and what to do. The A100 and later GPUs remap rows; earlier ones retire pages.
+/// What is wrong with the memory of a GPU, and what to do. The A100 and later GPUs remap rows;
+/// earlier ones retire pages.
 fn damage(nvml: &Nvml, gpu: &Gpu, device: &Device<'_>) -> Option<&'static str> {
     // The driver tells this only about whole GPUs.
-    let card = gpu.card.as_ref().filter(|_| is_mig_slice(&gpu.device));
-    let card = card.and_then(|(_, uuid)| nvml.device_by_uuid(uuid.as_str()).ok());
+    let card = gpu
+        .card
+        .as_ref()
+        .filter(|_| is_mig_slice(&gpu.device))
+        .and_then(|(_, uuid)| nvml.device_by_uuid(uuid.as_str()).ok());
     let card = card.as_ref().unwrap_or(device);
     let is_set = |field| {
         let samples = card.field_values_for(&[FieldId(field)]).unwrap_or_default();
@@ -258,11 +274,13 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
         rates => rates.ok(),
     };
     let processes = device.running_compute_processes().unwrap_or_default();
-    let own = processes.iter().filter(|one| is_descendant(one.pid));
-    let own = own.map(|process| match process.used_gpu_memory {
-        UsedGpuMemory::Used(bytes) => bytes,
-        UsedGpuMemory::Unavailable => 0,
-    });
+    let own = processes
+        .iter()
+        .filter(|one| is_descendant(one.pid))
+        .map(|process| match process.used_gpu_memory {
+            UsedGpuMemory::Used(bytes) => bytes,
+            UsedGpuMemory::Unavailable => 0,
+        });
     let milliwatts = device.power_usage().ok();
     Ok(Reading {
         load_percent: rates.map(|rates| f64::from(rates.gpu)),

@@ -1,4 +1,5 @@
-//! Tests GPUs before a worker offers them for built-in models: NVIDIA's with CUDA, and with Vulkan if that fails; others with Vulkan.
+//! Tests GPUs before a worker offers them for built-in models: NVIDIA's with CUDA, and with Vulkan
+//! if that fails; others with Vulkan.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -98,7 +99,8 @@ impl Probe {
         gpu
     }
 
-    /// Tries the toolkits that fit the driver, until one works. The next one may know an older or newer GPU.
+    /// Tries the toolkits that fit the driver, until one works. The next one may know an older or
+    /// newer GPU.
     async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
         let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
         let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
@@ -112,6 +114,7 @@ impl Probe {
         };
         let toolkits = self.toolkits.get_or_init(find).await;
         let mut problem = None;
+
         for toolkit in toolkits.iter().filter(|toolkit| toolkit.fits(&cuda)) {
             let links = self.folder.join(format!("toolkit-{position}"));
             let linked = toolkit.link_into(&links);
@@ -125,6 +128,7 @@ impl Probe {
             let folder = cache::folder_for_database(&self.folder);
             let mut variables = cache_variables(&folder.join(format!("nvrtc-{major}.{minor}")));
             variables.extend(selection.iter().cloned());
+
             variables.push(("CUDA_PATH".to_owned(), links.display().to_string()));
             variables.push(("LD_LIBRARY_PATH".to_owned(), libraries));
             let local = LocalGpu {
@@ -142,6 +146,7 @@ impl Probe {
                 }
             }
         }
+
         Err(problem.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits).into()))
     }
 
@@ -162,14 +167,16 @@ impl Probe {
     }
 }
 
-/// Makes the tensor library and the drivers keep compiled kernels in a folder. Each compiler needs its own.
+/// Makes the tensor library and the drivers keep compiled kernels in a folder. Each compiler needs
+/// its own.
 fn cache_variables(folder: &Path) -> Vec<(String, String)> {
     let _ = std::fs::create_dir_all(folder); // without it, each trial compiles its kernels
     let variable = |name: &str| (name.to_owned(), folder.display().to_string());
     ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
 }
 
-/// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory may be free later.
+/// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory
+/// may be free later.
 async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
     match GpuTask::Test(gpu.device.clone()).run(&gpu.variables).await {
         Ok(has_bf16) => Ok((gpu, has_bf16)),

@@ -1,4 +1,5 @@
-//! Runs everything that loads a GPU's driver in a short-lived process. Drivers write to the log, keep memory, and may crash or hang.
+//! Runs everything that loads a GPU's driver in a short-lived process. Drivers write to the log,
+//! keep memory, and may crash or hang.
 
 use std::io::Write;
 use std::panic::catch_unwind;
@@ -96,6 +97,7 @@ impl GpuTask {
         let mut launch = Launch::of_this_binary(threads).with_variables(variables);
         let task = json!(self).to_string();
         launch.args.extend([TASK_ARGUMENT.into(), task.into()]);
+
         let seconds = if matches!(
             self,
             GpuTask::Train(_) | GpuTask::Speed(_) | GpuTask::Step(_)
@@ -114,6 +116,7 @@ impl GpuTask {
             }
             Err(_) => return Err(GpuTaskError::new(&format!("no answer within {seconds} s"))),
         };
+
         // A driver may have printed lines of its own.
         let mut lines = output.stdout.split(|byte| *byte == b'\n');
         let result = lines.find_map(|line| serde_json::from_slice(line).ok());
@@ -125,9 +128,11 @@ impl GpuTask {
                 output.status
             )))
         });
+
         if let Err(error) = &mut result {
             error.details.extend(excerpt(&log));
         }
+
         result
     }
 
@@ -148,13 +153,13 @@ pub fn task_main(task: &str) -> ExitCode {
     let Ok(task) = serde_json::from_str::<GpuTask>(task) else {
         return ExitCode::FAILURE;
     };
-    let result = catch_unwind(|| task.execute());
-    let result = result.unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))));
-    let result = result.map_err(|error| GpuTaskError {
-        is_out_of_memory: matches!(error, TrainError::Device(DeviceError::OutOfMemory { .. })),
-        is_unsupported: matches!(error, TrainError::Unsupported { .. }),
-        ..GpuTaskError::new(&error.to_string())
-    });
+    let result = catch_unwind(|| task.execute())
+        .unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))))
+        .map_err(|error| GpuTaskError {
+            is_out_of_memory: matches!(error, TrainError::Device(DeviceError::OutOfMemory { .. })),
+            is_unsupported: matches!(error, TrainError::Unsupported { .. }),
+            ..GpuTaskError::new(&error.to_string())
+        });
     let written = writeln!(std::io::stdout(), "\n{}", json!(result));
     written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

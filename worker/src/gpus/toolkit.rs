@@ -1,4 +1,5 @@
-//! Finds what CUDA needs beside the driver: the compiler NVRTC and some headers. They come with the CUDA toolkit and with NVIDIA's wheels.
+//! Finds what CUDA needs beside the driver: the compiler NVRTC and some headers. They come with the
+//! CUDA toolkit and with NVIDIA's wheels.
 
 use std::fs;
 use std::io;
@@ -10,7 +11,8 @@ use bonfire_engine::CudaGpu;
 
 /// A header or a folder from each of the packages that kernels include.
 const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "cuda/std"];
-/// Where a toolkit has its libraries and headers: as NVIDIA, conda or Debian installs it, or as a wheel of CUDA 13.
+/// Where a toolkit has its libraries and headers: as NVIDIA, conda or Debian installs it, or as a
+/// wheel of CUDA 13.
 const LAYOUTS: [(&str, &str); 6] = [
     ("lib64", "include"),
     ("targets/x86_64-linux/lib", "targets/x86_64-linux/include"),
@@ -20,7 +22,8 @@ const LAYOUTS: [(&str, &str); 6] = [
     ("lib", "include"),
 ];
 
-/// The file in the folder `nvvm` from which burn's default compiler takes functions such as `exp`. NVRTC does not need the file.
+/// The file in the folder `nvvm` from which burn's default compiler takes functions such as `exp`.
+/// NVRTC does not need the file.
 const LIBDEVICE: &str = "libdevice/libdevice.10.bc";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +36,8 @@ pub(super) struct Toolkit {
     nvvm: Option<PathBuf>,
 }
 
-/// The complete toolkits of this machine, in the order in which they are tried: the one that a variable names, the wheels in the Python
-/// environment, and those in the usual places.
+/// The complete toolkits of this machine, in the order in which they are tried: the one that a
+/// variable names, the wheels in the Python environment, and those in the usual places.
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let named: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
@@ -51,7 +54,8 @@ fn find_in(named: &[PathBuf], packages: &[PathBuf], usual: &[PathBuf]) -> Vec<To
     let mut found: Vec<Toolkit> = named.iter().flat_map(|root| in_folder(root)).collect();
     found.extend(packages.iter().flat_map(|folder| in_wheels(folder)));
     found.extend(usual.iter().flat_map(|root| in_folder(root)));
-    // Wheels may lack `nvvm`. By hand, a burn project would find the machine's folder, but with our `CUDA_PATH` burn looks nowhere else.
+    // Wheels may lack `nvvm`. By hand, a burn project would find the machine's folder, but with our
+    // `CUDA_PATH` burn looks nowhere else.
     let of_machine = named.iter().chain(usual).find_map(|root| nvvm_in(root));
     for toolkit in found.iter_mut().filter(|toolkit| toolkit.nvvm.is_none()) {
         toolkit.nvvm.clone_from(&of_machine);
@@ -67,7 +71,8 @@ fn nvvm_in(root: &Path) -> Option<PathBuf> {
         .find(|nvvm| nvvm.join(LIBDEVICE).exists())
 }
 
-/// The folders with Python's packages: those of the environment in which this binary is installed, and those of `python3`.
+/// The folders with Python's packages: those of the environment in which this binary is installed,
+/// and those of `python3`.
 fn python_folders() -> Vec<PathBuf> {
     let binary = std::env::current_exe().unwrap_or_default();
     let libraries = binary.ancestors().nth(2).map(|prefix| prefix.join("lib"));
@@ -93,8 +98,8 @@ fn in_folder(root: &Path) -> Option<Toolkit> {
 fn in_wheels(packages: &Path) -> Vec<Toolkit> {
     let nvidia = packages.join("nvidia");
     let shared = children(&nvidia, "cu1").into_iter();
-    let headers = ["cuda_runtime", "cuda_nvcc", "cuda_cccl"];
-    let headers = headers.map(|wheel| nvidia.join(wheel).join("include"));
+    let headers =
+        ["cuda_runtime", "cuda_nvcc", "cuda_cccl"].map(|wheel| nvidia.join(wheel).join("include"));
     let nvvm = nvvm_in(&nvidia.join("cuda_nvcc"));
     let separate = Toolkit::new(nvidia.join("cuda_nvrtc/lib"), headers.into(), nvvm);
     let shared = shared.filter_map(|root| in_folder(&root));
@@ -142,8 +147,8 @@ impl Toolkit {
         (12, 0) <= self.version && self.version <= gpu.driver
     }
 
-    /// Fills `folder` with links in the layout that the tensor library expects: all headers in `include`, in `lib` NVRTC with the name
-    /// that is tried first, and `nvvm`.
+    /// Fills `folder` with links in the layout that the tensor library expects: all headers in
+    /// `include`, in `lib` NVRTC with the name that is tried first, and `nvvm`.
     ///
     /// # Errors
     /// Errors of the file system.
@@ -172,7 +177,8 @@ impl Toolkit {
     }
 }
 
-/// Says what is missing if none of the toolkits that were `found` fits a GPU, and how to install it.
+/// Says what is missing if none of the toolkits that were `found` fits a GPU, and how to install
+/// it.
 pub(super) fn explain_missing(gpu: &CudaGpu, found: &[Toolkit]) -> String {
     let (major, minor) = gpu.driver;
     let (packages, version) = match gpu.driver {

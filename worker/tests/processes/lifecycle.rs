@@ -225,6 +225,7 @@ pub fn limits_end_an_attempt() {
             events.end_text()
         );
     }
+
     // An attempt that does not end in time is killed, and still counts as stopped.
     rig.wait_ready();
     rig.begin(start_order(4, LONG, 4, None));
@@ -248,6 +249,7 @@ pub fn closed_pipe_ends_the_process_group() {
         .process_group(group)
         .spawn()
         .unwrap();
+
     let mut output = child.stdout.take().unwrap();
     let mut decoder = Decoder::default();
     let mut bytes = [0; 256];
@@ -260,6 +262,7 @@ pub fn closed_pipe_ends_the_process_group() {
             break;
         }
     }
+
     assert!(is_running(child.id()));
     drop(child.stdin.take());
     assert_eq!(child.wait().unwrap().signal(), Some(9));

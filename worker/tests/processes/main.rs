@@ -1,4 +1,5 @@
-//! Tests with real executor processes. With the argument `executor`, the test binary is an executor itself.
+//! Tests with real executor processes. With the argument `executor`, the test binary is an executor
+//! itself.
 //!
 //! It supports the part of libtest's command line that cargo and nextest use.
 
@@ -98,6 +99,7 @@ fn main() -> ExitCode {
         Some("invalid") => return rig::send_invalid_message(),
         _ => {}
     }
+
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let exact = has("--exact");
     let names: Vec<&String> = args
@@ -114,6 +116,7 @@ fn main() -> ExitCode {
                 }
             })
     };
+
     // There are no ignored tests.
     let tests = TESTS
         .iter()
@@ -126,5 +129,6 @@ fn main() -> ExitCode {
             println!("test {name} ... ok");
         }
     }
+
     ExitCode::SUCCESS
 }

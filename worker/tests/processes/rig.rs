@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::Point;
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::metric::Point;
 use bonfire_domain::spec;
 use bonfire_domain::{Attempt, AttemptId, Slot, SweepId, TrialId};
 use bonfire_runtime::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, WrittenCheckpoint};
@@ -68,12 +68,14 @@ impl Rig {
             .build()
             .unwrap();
         let spawner = Spawner::start(runtime.handle().clone()).unwrap();
+
         let launch = Launch {
             program: std::env::current_exe().unwrap(),
             args: vec![arg.into()],
             envs: vec![],
             threads: 1,
         };
+
         let mut config = SlotConfig {
             launch,
             nice: 0,
@@ -86,6 +88,7 @@ impl Rig {
         let slot = run_slot(Slot(0), config, spawner, slot_orders, slot_events);
         let task = runtime.spawn(slot);
         let dir = tempfile::tempdir().unwrap();
+
         Rig {
             runtime,
             orders,
@@ -237,12 +240,11 @@ pub fn id(number: u32) -> AttemptId {
 /// The order to train a trial up to epoch `until`. `yaml`: the spec without its header.
 pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>) -> StartOrder {
     let text = format!("kind: sweep\nversion: 1\n{yaml}");
-    let spec = spec::check(text.as_bytes(), &[]);
-    let spec = spec.unwrap_or_else(|problems| panic!("{problems:?}"));
+    let spec = spec::check(text.as_bytes(), &[]).unwrap_or_else(|problems| panic!("{problems:?}"));
     StartOrder {
         members: Vec::new(),
         large_files_from: None,
-        first_epoch: bonfire_domain::order::FirstEpoch::One,
+        first_epoch: bonfire_domain::messages::order::FirstEpoch::One,
         changed_parameters: Vec::new(),
         lacks_value: false,
         scattered: Vec::new(),

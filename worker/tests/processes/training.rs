@@ -5,10 +5,10 @@ use std::path::Path;
 
 use bonfire_data::{ImportOptions, import, prepare};
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{Checkpoint, CheckpointManifest};
 use bonfire_domain::dataset::{DatasetFile, Preparation};
-use bonfire_domain::metric::{Point, ROWS_COMPLETE, measures_time};
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
+use bonfire_domain::model::checkpoint::{Checkpoint, CheckpointManifest};
+use bonfire_domain::model::metric::{Point, ROWS_COMPLETE, measures_time};
 use bonfire_domain::spec::Spec;
 use bonfire_runtime::protocol::frames::{
     Begin, LocalBlob, LocalCheckpoint, LocalData, WrittenCheckpoint,
@@ -100,7 +100,8 @@ impl Training {
         }
     }
 
-    /// Starts an attempt that trains to `until` epochs and writes its checkpoints to the folder `spool`.
+    /// Starts an attempt that trains to `until` epochs and writes its checkpoints to the folder
+    /// `spool`.
     fn begin(&self, spool: &str, until: u64, from: Option<&WrittenCheckpoint>) {
         let checkpoint: Option<Checkpoint> = from.map(published);
         let mut order = start_order(1, &self.spec, until, checkpoint);
@@ -223,7 +224,8 @@ pub fn checkpoint_is_written_before_the_end() {
 
 pub fn non_finite_loss_ends_the_trial() {
     let mut training = Training::new(SPEC);
-    // The weights grow by a factor of ten thousand in each step. A valid spec cannot have this value.
+    // The weights grow by a factor of ten thousand in each step. A valid spec cannot have this
+    // value.
     training.change_spec = |spec| spec.optimizer.weight_decay = 1e6;
     let events = training.train("spool", 4, None);
     let end = events.end_text();

@@ -1,4 +1,5 @@
-//! Notices workers that train on while the coordinator of their fleet is stopped. They cannot find the coordinator of a command.
+//! Notices workers that train on while the coordinator of their fleet is stopped. They cannot find
+//! the coordinator of a command.
 
 use std::fs;
 

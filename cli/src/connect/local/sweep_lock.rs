@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use bonfire_store::Lock;
 
-/// Folder in a data directory with a file for each sweep that a command such as `run` runs. The command keeps the file locked, so that
-/// other commands do not pause the sweep when they start workers.
+/// Folder in a data directory with a file for each sweep that a command such as `run` runs. The
+/// command keeps the file locked, so that other commands do not pause the sweep when they start
+/// workers.
 const SWEEP_LOCKS: &str = "sweep-locks";
 
 /// Shows other commands that this one runs a sweep.

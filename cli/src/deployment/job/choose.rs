@@ -5,7 +5,7 @@ use bonfire_client::dataset::name::derived_name;
 use bonfire_client::{Client, Error, documents};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::glob;
-use bonfire_domain::retraining::{Data, JobResult, NextSweep};
+use bonfire_domain::leader::retraining::{Data, JobResult, NextSweep};
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
 use bonfire_domain::validate::{Rows, complete, feature_columns, validate};
 use bonfire_proto::bodies::{Deployment, Retrain};
@@ -27,12 +27,14 @@ pub(super) async fn choose(
             "the deployment no longer has monitor.on_drift",
         ));
     };
+
     let mut spec = Spec::from_canonical(spec)
         .map_err(|_| Error::failed("the spec for retraining is from a later version"))?;
     let newest = documents::version_manifest(&client.fleet, name, None).await?;
     let mut joined_name = name.clone();
     let mut all = newest.clone();
     let is_program = spec.program.is_some() || served.is_program();
+
     if let Some(data) = &mut spec.data {
         if data.split.by == SplitBy::Time {
             // The requests for a model of an earlier version need not have the time.
@@ -46,12 +48,17 @@ pub(super) async fn choose(
             (joined_name, all) = feature::join(client, name, &newest, data).await?;
         }
     }
-    let given_up = spec.data.iter().flat_map(|data| data.drop.clone());
-    let given_up: Vec<String> = given_up.collect();
+
+    let given_up: Vec<String> = spec
+        .data
+        .iter()
+        .flat_map(|data| data.drop.clone())
+        .collect();
     let small_categories = spec.train.small_categories;
     let mut spec = complete(&spec, &all.columns, all.rows);
     // That was chosen with the deployment, for the workers of the fleet.
     spec.train.small_categories = small_categories;
+
     if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
         keep_columns_of(served, data, &given_up, &newest, &all)?;
         // A column that is not used may be gone.
@@ -60,13 +67,17 @@ pub(super) async fn choose(
             data.drop.remove(gone);
         }
     }
+
     // Other problems need not stop the trials.
-    let problems = validate(&spec, &all.columns, Rows::All(all.rows)).err();
-    let mut problems = problems.into_iter().flatten();
+    let mut problems = validate(&spec, &all.columns, Rows::All(all.rows))
+        .err()
+        .into_iter()
+        .flatten();
     if let Some(problem) = problems.find(|problem| problem.path == "data.positive") {
         let text = format!("the spec does not fit the newest rows: {problem}");
         return Err(Error::invalid(text));
     }
+
     let split = match spec.data.as_ref().filter(|_| !is_program) {
         Some(data) => {
             let of_served = with_features_of(client, served, name, &newest, data).await?;
@@ -76,6 +87,7 @@ pub(super) async fn choose(
         }
         None => Err("bonfire cannot evaluate the model of a program".to_owned()),
     };
+
     let (training, version) = match &split {
         Ok(split) => (&split.training.0, split.training.1.version),
         Err(_) => (&joined_name, all.version),
@@ -86,12 +98,14 @@ pub(super) async fn choose(
             limit_validation(data, share);
         }
     }
+
     let held_out = split.as_ref().ok().map(|split| &split.held_out);
     let of_served = split
         .as_ref()
         .ok()
         .and_then(|split| split.held_out_of_served.as_ref());
     let label = |(name, rows): &(String, DatasetManifest)| format!("{name}@{}", rows.version.hex());
+
     Ok(JobResult::Chosen {
         data: Data {
             dataset: format!("{name}@{}", newest.version.hex()),
@@ -112,7 +126,8 @@ pub(super) async fn choose(
     })
 }
 
-/// The newest rows with the views of the served model, unless the new one has the same. Two views may give different features one name.
+/// The newest rows with the views of the served model, unless the new one has the same. Two views
+/// may give different features one name.
 async fn with_features_of(
     client: &Client,
     served: &TrainedModel,
@@ -133,8 +148,8 @@ async fn with_features_of(
     Ok(Some(joined.1))
 }
 
-/// Refuses a new column that has the name of a view's feature. The join then calls that feature `VIEW.NAME`, so both models would read the
-/// new column in its place.
+/// Refuses a new column that has the name of a view's feature. The join then calls that feature
+/// `VIEW.NAME`, so both models would read the new column in its place.
 ///
 /// - `newest`, `joined`: the rows without and with the features of the served model's views.
 async fn refuse_hidden_features(
@@ -168,7 +183,8 @@ fn has(columns: &[Column], name: &str) -> bool {
     columns.iter().any(|column| column.name == name)
 }
 
-/// Makes a split by time keep at most this share of the rows from training. The held-out rows take the place of its test rows.
+/// Makes a split by time keep at most this share of the rows from training. The held-out rows take
+/// the place of its test rows.
 fn limit_validation(data: &mut DataSpec, share: f64) {
     let split = &mut data.split;
     if data.valid.is_none() && (split.folds > 0 || split.valid + split.test > share) {
@@ -185,10 +201,12 @@ fn limit_validation(data: &mut DataSpec, share: f64) {
     }
 }
 
-/// Makes the new model read the columns of the served one, so that it answers the same requests. Others count only if the spec lists them: by
-/// name in `data.features` or `data.embed`, or as a further view in `data.join`.
+/// Makes the new model read the columns of the served one, so that it answers the same requests.
+/// Others count only if the spec lists them: by name in `data.features` or `data.embed`, or as a
+/// further view in `data.join`.
 ///
-/// - `given_up`: `data.drop` as it was applied, without the columns that have become unusable since.
+/// - `given_up`: `data.drop` as it was applied, without the columns that have become unusable
+///   since.
 /// - `newest`, `all`: the rows without and with the features of views.
 fn keep_columns_of(
     served: &TrainedModel,
@@ -200,6 +218,7 @@ fn keep_columns_of(
     if data.image.is_some() || data.text.is_some() {
         return Ok(()); // the spec names the only column
     }
+
     let columns = served.columns()?;
     let views = served.description.joined_views();
     let reads: Vec<&str> = columns.columns().iter().map(|(name, _)| *name).collect();
@@ -223,6 +242,7 @@ fn keep_columns_of(
         };
         return Err(Error::invalid(text).hint(hint));
     }
+
     let mut empty = all.columns.iter().filter(|column| column.nulls == all.rows);
     if let Some(Column { name, .. }) =
         empty.find(|column| reads.contains(&column.name.as_str()) && !is_given_up(&column.name))
@@ -232,6 +252,7 @@ fn keep_columns_of(
         let hint = "update its dataset or view, or put it in data.drop and apply the deployment";
         return Err(Error::invalid(text).hint(hint));
     }
+
     let has_new_view = data.join.iter().any(|view| !views.contains(view));
     let listed = data.features.clone();
     let embedded = data.embed.clone();
@@ -243,12 +264,16 @@ fn keep_columns_of(
                 .any(|entry| entry == name || *entry == glob::escape(name))
             || (has_new_view && !has(&newest.columns, name))
     };
+
     if let Some(dates) = &mut data.dates {
         dates.retain(|name| is_kept(name));
     }
+
     let features = feature_columns(data, &all.columns).into_iter();
-    let others = features.filter(|column| !is_kept(&column.name));
-    let others: Vec<String> = others.map(|column| glob::escape(&column.name)).collect();
+    let others: Vec<String> = features
+        .filter(|column| !is_kept(&column.name))
+        .map(|column| glob::escape(&column.name))
+        .collect();
     data.drop.extend(others);
     Ok(())
 }

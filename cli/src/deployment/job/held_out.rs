@@ -1,4 +1,5 @@
-//! Holds out the newest labelled rows that the served model has not trained on, for the comparison with the new one.
+//! Holds out the newest labelled rows that the served model has not trained on, for the comparison
+//! with the new one.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
@@ -51,6 +52,7 @@ pub(super) async fn split(
     let Ok(model) = served.labelled_columns() else {
         return Ok(Err("a language model has no labels".to_owned()));
     };
+
     let inputs = model.columns();
     if data.image.is_some() || inputs.iter().any(|(_, kind)| *kind == ColumnKind::Image) {
         return Ok(Err("rows with images are not held out".to_owned()));
@@ -58,10 +60,12 @@ pub(super) async fn split(
     let Some(label) = data.label.as_deref().filter(|_| data.label == model.label) else {
         return Ok(Err("the served version has another label".to_owned()));
     };
+
     let has = |name: &&str| of_served.columns.iter().any(|column| column.name == *name);
     if let Some((missing, _)) = inputs.iter().find(|(name, _)| !has(name)) {
         return Ok(Err(format!("the newest rows have no column {missing:?}")));
     }
+
     let split_by = |by| data.split.column.as_deref().filter(|_| data.split.by == by);
     let split_time = split_by(SplitBy::Time);
     let classes = model.output.classes();
@@ -73,19 +77,23 @@ pub(super) async fn split(
         group: split_by(SplitBy::Group),
         weight: data.weight.as_deref(),
     };
+
     let (scratch, _lock) = client.scratch()?;
     let folder = scratch.path();
     let mut rows = read(client, of_served, &columns, folder).await?;
     let Some(versions) = training_versions(client, served).await? else {
         return Ok(Err("the rows of the served version were deleted".to_owned()));
     };
+
     let mut seen = Vec::new();
     for version in &versions {
         seen.push(read(client, version, &columns, folder).await?);
     }
+
     if columns.group.is_none() {
         group_copies(&mut rows, &mut seen);
     }
+
     let new = unseen(rows.clone(), seen);
     let held_out = match hold_out(rows.len(), &new) {
         Ok(held_out) => held_out,
@@ -102,6 +110,7 @@ pub(super) async fn split(
             return Ok(Err(why));
         }
     };
+
     files::fetch(client, all, folder).await?;
     let others: RowIndices = (0..all.rows)
         .filter(|row| !held_out.contains(row))
@@ -113,6 +122,7 @@ pub(super) async fn split(
         import::register(client, &name, &rows, folder).await?;
         Ok::<_, Error>((name, rows))
     };
+
     Ok(Ok(Split {
         held_out_of_served: if of_served.version == all.version {
             None
@@ -143,7 +153,8 @@ pub async fn never_comparable(client: &Client, served: &TrainedModel) -> Option<
         .then_some("its training rows were deleted")
 }
 
-/// The versions with the training and validation rows of a model. `None` if one of them was deleted.
+/// The versions with the training and validation rows of a model. `None` if one of them was
+/// deleted.
 pub(super) async fn training_versions(
     client: &Client,
     model: &TrainedModel,
@@ -171,10 +182,16 @@ async fn read(
     files::fetch(client, dataset, folder).await?;
     let has = |name: &&str| dataset.columns.iter().any(|column| column.name == *name);
     let optional = [columns.time, columns.group, columns.weight].into_iter();
-    let names = columns.inputs.iter().copied().chain([columns.label]);
-    let names = names.chain(optional.flatten().filter(has));
-    let names: Vec<String> = names.map(str::to_owned).collect();
+    let names: Vec<String> = columns
+        .inputs
+        .iter()
+        .copied()
+        .chain([columns.label])
+        .chain(optional.flatten().filter(has))
+        .map(str::to_owned)
+        .collect();
     let mut rows = Vec::new();
+
     let mut index = 0;
     let blob = |digest: &Digest| files::path(folder, digest);
     bonfire_data::rows(dataset, &names, &blob, &mut |table| {
@@ -203,6 +220,7 @@ async fn read(
         }
         Ok(())
     })?;
+
     Ok(rows)
 }
 

@@ -1,9 +1,10 @@
-//! Evaluates the served and the new model on the rows that were held out, and prepares the refit on all rows.
+//! Evaluates the served and the new model on the rows that were held out, and prepares the refit on
+//! all rows.
 
 use bonfire_client::dataset::{files, manifest_of};
 use bonfire_client::{Client, Error};
 use bonfire_data::TableWriter;
-use bonfire_domain::retraining::{Comparison, JobResult, NextSweep, Retraining};
+use bonfire_domain::leader::retraining::{Comparison, JobResult, NextSweep, Retraining};
 use bonfire_domain::scoring::Metric;
 use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Objective;
@@ -59,8 +60,9 @@ async fn evaluate_on(
     Ok(evaluate_written_rows(model, &file))
 }
 
-/// Compares by the objective of the search. If it does not mean the same for both models, or is exactly equal, compares by the
-/// accuracy or the RMSE. For example, all models have an F1 score of 0 on rows without the positive class.
+/// Compares by the objective of the search. If it does not mean the same for both models, or is
+/// exactly equal, compares by the accuracy or the RMSE. For example, all models have an F1 score of
+/// 0 on rows without the positive class.
 fn compare(
     objective: &Objective,
     served: &Evaluation,

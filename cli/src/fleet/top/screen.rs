@@ -18,7 +18,8 @@ struct GpuRow<'a> {
     gpu: &'a GpuCell,
 }
 
-/// If the GPUs need more than `height` lines, each GPU is one character, and only the idle GPUs also get a line.
+/// If the GPUs need more than `height` lines, each GPU is one character, and only the idle GPUs
+/// also get a line.
 pub(super) fn lines(fleet: &Fleet, width: u16, height: usize) -> Vec<String> {
     let mut gpus = Vec::new();
     for machine in &fleet.machines {
@@ -66,6 +67,7 @@ fn summary(fleet: &Fleet, gpus: &[GpuRow<'_>]) -> String {
     for row in gpus {
         *counts.entry(row.gpu.state).or_default() += 1;
     }
+
     let states: Vec<String> = counts
         .iter()
         .map(|(state, count)| format!("{} {count} {}", mark(*state), state.name()))
@@ -85,6 +87,7 @@ fn summary(fleet: &Fleet, gpus: &[GpuRow<'_>]) -> String {
             states.join("   ")
         )
     };
+
     let trials: BTreeSet<_> = fleet.queue.running.iter().map(|one| &one.trial).collect();
     format!(
         "{}, {} running, {} waiting\n{used}\n",

@@ -1,4 +1,5 @@
-//! The table of the best trials, with a column for each parameter in which they differ. Nothing in it is cut.
+//! The table of the best trials, with a column for each parameter in which they differ. Nothing in
+//! it is cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,8 @@ struct TrialColumn {
     is_number: bool,
 }
 
-/// A table of trials, best first. Parameters that do not fit are shortened, or else continue in further tables. Those that all trials
-/// share are named once.
+/// A table of trials, best first. Parameters that do not fit are shortened, or else continue in
+/// further tables. Those that all trials share are named once.
 pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
     let (whole, is_split) = tables(rows, metrics);
     let short: Vec<TrialRow> = rows.iter().map(|row| shortened(row)).collect();
@@ -26,7 +27,8 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// The row with three digits of each real parameter, and with `hidden[0]` and `hidden[1]` as one parameter `hidden[]`.
+/// The row with three digits of each real parameter, and with `hidden[0]` and `hidden[1]` as one
+/// parameter `hidden[]`.
 fn shortened(row: &TrialRow) -> TrialRow {
     let mut parameters = BTreeMap::new();
     let mut lists: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -76,11 +78,13 @@ fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
             values(t, metrics).swap_remove(index)
         }));
     }
+
     let unit = unit(rows.iter().copied());
     first.push(column(unit, true, &|_, t| length(t, unit)));
     first.push(column("state", false, &|_, t| state(t)));
     let mut tables = vec![first];
     let mut shared = Vec::new();
+
     for (name, title) in titles(rows) {
         let value = |t: &TrialRow| text::value(t.parameters.get(name).unwrap_or(&Value::Null));
         if rows.len() > 1
@@ -91,11 +95,13 @@ fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
             shared.push(format!("{title}={}", value(rows[0])));
             continue;
         }
+
         let is_number = rows
             .iter()
             .filter_map(|t| t.parameters.get(name))
             .all(Value::is_number);
         let next = column(title, is_number, &|_, t| value(t));
+
         let fits = |table: &&mut Vec<TrialColumn>| {
             table
                 .iter()
@@ -104,11 +110,13 @@ fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
                 .sum::<usize>()
                 <= WIDTH.into()
         };
+
         match tables.last_mut().filter(fits) {
             Some(table) => table.push(next),
             None => tables.push(vec![rank.clone(), next]),
         }
     }
+
     let mut parts: Vec<String> = tables.iter().map(|table| lines(table)).collect();
     if !shared.is_empty() {
         parts.push(format!(
@@ -116,6 +124,7 @@ fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
             text::visible(&shared.join(" "))
         ));
     }
+
     (parts.join("\n"), tables.len() > 1)
 }
 
@@ -135,10 +144,14 @@ pub(super) fn length(row: &TrialRow, unit: &str) -> String {
         .to_string()
 }
 
-/// The parameters of all trials, each with the last part of its path, or all of it if two would look the same.
+/// The parameters of all trials, each with the last part of its path, or all of it if two would
+/// look the same.
 fn titles<'a>(rows: &[&'a TrialRow]) -> Vec<(&'a str, &'a str)> {
-    let names = rows.iter().flat_map(|t| t.parameters.keys());
-    let names: BTreeSet<&str> = names.map(String::as_str).collect();
+    let names: BTreeSet<&str> = rows
+        .iter()
+        .flat_map(|t| t.parameters.keys())
+        .map(String::as_str)
+        .collect();
     let short = |name: &'a str| name.rsplit('.').next().unwrap_or(name);
     let mut uses: BTreeMap<&str, u32> = BTreeMap::new();
     for name in &names {

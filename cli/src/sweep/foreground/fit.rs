@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bonfire_client::{Error, ErrorKind, documents};
-use bonfire_domain::admit::fit;
-use bonfire_domain::placement::Skip;
+use bonfire_domain::admission::fit;
+use bonfire_domain::model::unschedulable::Unschedulable;
 use bonfire_domain::spec::{DeviceSpec, Spec};
 use bonfire_domain::view::{FleetDocument, PoolDocument};
 use bonfire_launch::container::runtime::Engine;
@@ -20,8 +20,9 @@ const JOIN_MAX: Duration = Duration::from_secs(10);
 const JOIN_WITH_GPUS_MAX: Duration = Duration::from_secs(300);
 
 impl Foreground {
-    /// Checks that a worker of the fleet can run a program, a custom model or a model that needs LibTorch. A fleet without workers may get
-    /// them later. Other models are only checked against local workers, and wait otherwise.
+    /// Checks that a worker of the fleet can run a program, a custom model or a model that needs
+    /// LibTorch. A fleet without workers may get them later. Other models are only checked against
+    /// local workers, and wait otherwise.
     ///
     /// # Errors
     /// What the workers lack.
@@ -29,6 +30,7 @@ impl Foreground {
         if self.pools.is_some() {
             return self.check_own_pools(spec).await;
         }
+
         // The workers of this command would wait for the engine.
         if self.workers.is_some() && spec.has_image() {
             let found = tokio::task::spawn_blocking(Engine::connect).await;
@@ -37,10 +39,12 @@ impl Foreground {
                 .flatten()
                 .map_err(Error::failed)?;
         }
+
         let spec = &mut spec.clone();
         if let Some(program) = &mut spec.program {
             program.account = self.link.fleet.hello().await?.account;
         }
+
         let resources = &spec.resources;
         let needs_special_worker = fit::needs_special_worker(spec);
         let runs_anywhere = resources.gpu == 0.0
@@ -52,6 +56,7 @@ impl Foreground {
         if runs_anywhere || (self.workers.is_none() && !needs_special_worker) {
             return Ok(());
         }
+
         let began = Instant::now();
         let join_max = if resources.gpu > 0.0 {
             JOIN_WITH_GPUS_MAX
@@ -62,27 +67,32 @@ impl Foreground {
             Some(_) => usize::from(self.local.workers.unwrap_or(1)),
             None => 0,
         };
+
         loop {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
-            let Some(fits) = fit::room_on_workers(spec, &fleet) else {
+            let Some(fits) = fit::capacity_on_workers(spec, &fleet) else {
                 return Ok(());
             };
             if self.workers.is_none() && fit::fits_when_all_are_back(spec, &fleet) {
                 return Ok(());
             }
+
             let possible: usize = fits.iter().flatten().sum();
             let wanted = usize::from(resources.workers);
             if possible >= wanted {
                 return Ok(());
             }
+
             if fits.len() < local_workers && began.elapsed() < join_max {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
+
             let wanted = usize::from(resources.min_workers());
             if possible >= wanted {
                 return Ok(());
             }
+
             if possible > 0 {
                 let text = format!(
                     "resources.workers: a trial needs {wanted} workers at once, but there is only room for {possible}"
@@ -90,21 +100,27 @@ impl Foreground {
                 return Err(Error::invalid(text)
                     .hint("use fewer workers, or a fleet that has more (--coordinator ADDR)"));
             }
+
             if let Some(skip) = fit::lack(fits) {
                 let hint = match &skip {
-                    Skip::NoWorkerWithModel { .. } => {
+                    Unschedulable::NoWorkerWithModel { .. } => {
                         "run the program that contains this model instead of bonfire"
                     }
-                    Skip::UnusableGpu { .. } => "bonfire worker check tests the GPUs of a machine",
-                    Skip::NoWorkerWithFolder { .. } => {
+                    Unschedulable::UnusableGpu { .. } => {
+                        "bonfire worker check tests the GPUs of a machine"
+                    }
+                    Unschedulable::NoWorkerWithFolder { .. } => {
                         "work on a disk that the workers share, or run in a copy, without --here"
                     }
-                    Skip::NoWorkerWithAccounts | Skip::NoAccount => "ask the operator of the fleet",
-                    Skip::NoWorkerWithTorch => "build bonfire with --features torch",
+                    Unschedulable::NoWorkerWithAccounts | Unschedulable::NoAccount => {
+                        "ask the operator of the fleet"
+                    }
+                    Unschedulable::NoWorkerWithTorch => "build bonfire with --features torch",
                     _ => {
                         "change resources or train.device, or use a fleet that has them (--coordinator ADDR)"
                     }
                 };
+
                 let text = format!("no worker here can run it: {skip}");
                 let mut holds = fleet.workers.iter().flat_map(|worker| &worker.set_aside);
                 let driver = holds.find(|hold| hold.state == "no-driver" && resources.gpu > 0.0);
@@ -113,11 +129,13 @@ impl Foreground {
                     .unwrap_or(hint);
                 return Err(Error::invalid(text).hint(hint));
             }
+
             return Ok(());
         }
     }
 
-    /// Says which build could train a built-in network on this machine's GPU, if the workers of this command cannot.
+    /// Says which build could train a built-in network on this machine's GPU, if the workers of
+    /// this command cannot.
     pub async fn advise_on_build(&self, spec: &Spec) {
         let trains_here = self.workers.is_some() && self.pools.is_none();
         // Programs, custom models and LibTorch have builds of their own, and trees use no GPU.
@@ -130,7 +148,8 @@ impl Foreground {
         }
     }
 
-    /// Checks that a pool of this command offers what the spec needs, and can use its cluster. One that is only busy is waited for.
+    /// Checks that a pool of this command offers what the spec needs, and can use its cluster. One
+    /// that is only busy is waited for.
     async fn check_own_pools(&self, spec: &Spec) -> Result<(), Error> {
         loop {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;

@@ -1,4 +1,5 @@
-//! Continues a sweep in the pools with which it has run, so that it does not train on the login node of a cluster.
+//! Continues a sweep in the pools with which it has run, so that it does not train on the login
+//! node of a cluster.
 
 use bonfire_client::{Error, documents};
 use bonfire_domain::view::FleetDocument;
@@ -8,8 +9,9 @@ use crate::connect::local::Owner;
 use crate::output::note;
 
 impl Foreground {
-    /// Gets workers from the pools of a sweep from now on, if it has any. Must be called before a command adds work to the sweep.
-    /// `--pool`, `--workers` and `--slots` come first, and a fleet has its own workers.
+    /// Gets workers from the pools of a sweep from now on, if it has any. Must be called before a
+    /// command adds work to the sweep. `--pool`, `--workers` and `--slots` come first, and a fleet
+    /// has its own workers.
     ///
     /// # Errors
     /// The file of the pools cannot be read, or another command has a coordinator without pools.

@@ -1,15 +1,17 @@
-//! A command that runs a program of a Cargo project. The program is built once in the project, and neither in the copy nor in each trial.
+//! A command that runs a program of a Cargo project. The program is built once in the project, and
+//! neither in the copy nor in each trial.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bonfire_client::Error;
-use bonfire_domain::arguments::shell_line;
+use bonfire_domain::model::arguments::shell_line;
 
 use super::page::{Page, quoted};
 use crate::output::note;
 
-/// With this runner, `cargo run` builds the program, and prints its path and its arguments instead of starting the program.
+/// With this runner, `cargo run` builds the program, and prints its path and its arguments instead
+/// of starting the program.
 const PRINTING_RUNNER: &str = r#"target.'cfg(all())'.runner=['printf', '%s\0']"#;
 
 pub(super) struct CargoProgram {
@@ -47,13 +49,15 @@ impl CargoProgram {
             .args(&words[1..=verb])
             .args(["--config", PRINTING_RUNNER])
             .args(&words[verb + 1..]);
-        let output = cargo.stderr(Stdio::inherit()).output();
-        let output =
-            output.map_err(|error| Error::invalid(format!("cannot run {}: {error}", words[0])))?;
+        let output = cargo
+            .stderr(Stdio::inherit())
+            .output()
+            .map_err(|error| Error::invalid(format!("cannot run {}: {error}", words[0])))?;
         if !output.status.success() {
             let problem = format!("the build has failed ({})", output.status);
             return Err(Error::failed(problem).hint("make it run by hand first"));
         }
+
         let printed = String::from_utf8_lossy(&output.stdout);
         // A runner in the project's own configuration wins over ours.
         let printed = printed.strip_suffix('\0').ok_or_else(|| {
@@ -61,6 +65,7 @@ impl CargoProgram {
                 .hint("name the binary itself: bonfire init -- target/release/NAME")
         })?;
         let command: Vec<String> = printed.split('\0').map(str::to_owned).collect();
+
         // The program's arguments are the last words, with or without `--` before them.
         let mut build = words.to_vec();
         build[verb] = "build".to_owned();

@@ -1,4 +1,5 @@
-//! `init -- COMMAND`: runs a command in a copy of the project, and writes down what the run has shown and what is open.
+//! `init -- COMMAND`: runs a command in a copy of the project, and writes down what the run has
+//! shown and what is open.
 
 use std::time::Duration;
 
@@ -33,9 +34,10 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner, and leaves the options unchecked",
         text::seconds(limit.as_secs_f64())
     ));
-    let first = observer.first_start(command, limit, has_shown_enough).await;
-    let first =
-        first.map_err(|error| Error::invalid(format!("cannot run {}: {error}", command[0])))?;
+    let first = observer
+        .first_start(command, limit, has_shown_enough)
+        .await
+        .map_err(|error| Error::invalid(format!("cannot run {}: {error}", command[0])))?;
     let survey = &first.survey;
     let saved = checkpoints::candidates(survey, true);
     let checkpoint = checkpoints::likeliest(&saved);

@@ -1,4 +1,5 @@
-//! The copy of a project in which `init` runs its command, and which of its ignored files the command has read.
+//! The copy of a project in which `init` runs its command, and which of its ignored files the
+//! command has read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, FileTimes};
@@ -9,7 +10,7 @@ use std::time::SystemTime;
 
 use bonfire_client::sweep::files::{IGNORE_FILE, is_environment, is_excluded};
 use bonfire_client::text;
-use bonfire_domain::outputs::is_credentials;
+use bonfire_domain::model::outputs::is_credentials;
 use ignore::WalkBuilder;
 
 use super::page::{Page, list};
@@ -36,13 +37,15 @@ pub(super) struct ProjectCopy {
 }
 
 impl ProjectCopy {
-    /// Copies the current folder. `is_built`: whether the program is a finished binary of Cargo, so that `target` is not needed.
+    /// Copies the current folder. `is_built`: whether the program is a finished binary of Cargo, so
+    /// that `target` is not needed.
     pub fn make(work: PathBuf, is_built: bool) -> io::Result<ProjectCopy> {
         let root = std::env::current_dir()?;
         let scratch = work.parent().unwrap_or(&work);
         let mut sizes = BTreeMap::new();
         let mut left_out = Vec::new();
         let mut room = BYTES_MAX;
+
         for (path, found) in walk(&root, scratch, false) {
             if is_built && path.starts_with("target") {
                 continue;
@@ -53,17 +56,21 @@ impl ProjectCopy {
                 sizes.insert(path, found.len());
             }
         }
+
         for entry in fs::read_dir(&root)?
             .flatten()
             .filter(|entry| is_environment(&entry.path()))
         {
             symlink(entry.path(), work.join(entry.file_name()))?;
         }
+
         let sent: BTreeSet<_> = walk(&root, scratch, true)
             .filter(|(_, found)| found.is_file())
             .map(|(path, _)| path)
             .collect();
-        // Python resolves the link of a script, and would then work beside the original. So sources come first.
+
+        // Python resolves the link of a script, and would then work beside the original. So sources
+        // come first.
         let mut files: Vec<_> = sizes.iter().collect();
         files.sort_by_cached_key(|(path, bytes)| {
             (
@@ -73,6 +80,7 @@ impl ProjectCopy {
                 **bytes,
             )
         });
+
         for (path, &bytes) in files {
             let from = root.join(path);
             let to = work.join(path);
@@ -94,6 +102,7 @@ impl ProjectCopy {
                 left_out.push(path.clone());
             }
         }
+
         let mut launcher = Vec::new();
         if !left_out.is_empty()
             && let Some(words) = super::views::link(&left_out, &work)?
@@ -101,6 +110,7 @@ impl ProjectCopy {
             launcher = words;
             left_out = Vec::new();
         }
+
         Ok(ProjectCopy {
             launcher,
             made: work.metadata()?.modified()?,
@@ -120,6 +130,7 @@ impl ProjectCopy {
             .max()
             .copied()
             .unwrap_or(0);
+
         for entry in WalkBuilder::new(&self.work)
             .standard_filters(false)
             .build()
@@ -154,22 +165,27 @@ impl ProjectCopy {
             .filter(|path| !(survey.written.contains_key(*path) && looks_like_weights(path)))
             .map(Path::new)
             .collect();
+
         let is_secret = |path: &Path| {
             path.ancestors().any(is_credentials)
                 || path
                     .iter()
                     .any(|name| looks_secret(&name.to_string_lossy()))
         };
-        // A later epoch may read other files of the same folder, but a folder with anything private is not sent whole.
+
+        // A later epoch may read other files of the same folder, but a folder with anything private
+        // is not sent whole.
         let private = self.sizes.keys().filter(|path| {
             is_secret(path)
                 || (!read.contains(path.as_path()) && looks_like_weights(&path.to_string_lossy()))
         });
+
         let mixed: BTreeSet<_> = private
             .flat_map(|path| path.ancestors().skip(1))
             .chain([Path::new("")])
             .collect();
         let mut entries = BTreeSet::new();
+
         for path in read
             .iter()
             .filter(|path| !self.sent.contains(**path) && self.sizes.contains_key(**path))
@@ -184,6 +200,7 @@ impl ProjectCopy {
                 );
             }
         }
+
         let mut sizes = BTreeMap::<_, u64>::new();
         for (path, bytes) in self.sizes.iter().filter(|(path, _)| {
             self.sent.contains(*path) || path.ancestors().any(|above| entries.contains(above))
@@ -192,6 +209,7 @@ impl ProjectCopy {
                 .entry(path.iter().next().unwrap_or_default())
                 .or_default() += bytes;
         }
+
         if let Some((name, bytes)) = sizes
             .iter()
             .max_by_key(|(_, bytes)| **bytes)
@@ -202,6 +220,7 @@ impl ProjectCopy {
             let size = text::bytes(*bytes);
             page.todo(format!("{name} has {size}, too much for files. Give the script its absolute path on a shared disk and list it in {IGNORE_FILE}, or set data.files and read $BONFIRE_DATA"));
         }
+
         if !entries.is_empty() {
             let names = entries
                 .iter()
@@ -212,6 +231,7 @@ impl ProjectCopy {
                 "the script has read ignored files there",
             );
         }
+
         if entries.len() > NAMED_MAX {
             page.todo(format!(
                 "add to files {} more ignored files or folders that the script has read",
@@ -230,7 +250,8 @@ pub(super) fn looks_secret(name: &str) -> bool {
         )
 }
 
-/// The entries of a project by their relative paths, with what their links lead to. `scratch` may be within the project.
+/// The entries of a project by their relative paths, with what their links lead to. `scratch` may
+/// be within the project.
 fn walk(
     root: &Path,
     scratch: &Path,

@@ -24,10 +24,12 @@ pub(super) fn describe(all: &[Metric], saves: usize, page: &mut Page) {
         }
         return page.line("# metrics: { loss: 'loss (\\S+)' }\n# search:\n  # objective: { metric: loss, goal: minimize }");
     };
+
     let others: Vec<_> = others
         .iter()
         .filter(|one| !one.repeats(objective) || one.channel == objective.channel)
         .collect();
+
     // Any number is a candidate, but trials only record those that look like results.
     let is_read = |one: &Metric| {
         one.channel == objective.channel
@@ -35,6 +37,7 @@ pub(super) fn describe(all: &[Metric], saves: usize, page: &mut Page) {
                 || one.may_be_validation
                 || goal_by_name(&one.name).is_some())
     };
+
     match objective.channel.as_str() {
         "" => {
             page.line("metrics:");
@@ -50,6 +53,7 @@ pub(super) fn describe(all: &[Metric], saves: usize, page: &mut Page) {
         "tensorboard" | "wandb" => page.line(source_of(objective)),
         _ => {}
     }
+
     page.line("search:");
     let rivals: Vec<_> = others
         .iter()
@@ -81,6 +85,7 @@ pub(super) fn describe(all: &[Metric], saves: usize, page: &mut Page) {
     if !doubts.is_empty() {
         page.todo(format!("choose the objective: {}", doubts.join("; ")));
     }
+
     page.seen(format!("  {}", line_of(objective)), &seen_of(objective));
     for other in others {
         page.seen(format!("  # {}", line_of(other)), &seen_of(other));
@@ -88,6 +93,7 @@ pub(super) fn describe(all: &[Metric], saves: usize, page: &mut Page) {
             page.line(format!("  #   with {}", source_of(other)));
         }
     }
+
     let rest: Vec<_> = all
         .iter()
         .skip(SHOWN_MAX)

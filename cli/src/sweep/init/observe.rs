@@ -1,4 +1,5 @@
-//! Starts the user's command in a copy of the project, and follows the command until it has shown enough.
+//! Starts the user's command in a copy of the project, and follows the command until it has shown
+//! enough.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -144,6 +145,7 @@ impl Observer {
         survey.folder.clone_from(&self.copy.work);
         let mut next_search = Instant::now();
         let mut halt_by = None;
+
         let status = loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let status = child.try_wait()?;
@@ -182,11 +184,13 @@ impl Observer {
                 next_search = Instant::now() + now.elapsed() * 10;
             }
         };
+
         self.scratch.kill_all();
         let _ = child.kill().and_then(|()| child.wait());
         for name in ["output", "notes", "halt"] {
             let _ = fs::remove_file(path(name));
         }
+
         Ok(Observed { survey, status })
     }
 
@@ -202,11 +206,13 @@ impl Observer {
         if self.is_built {
             command[self.copy.launcher.len()] = std::path::absolute(&words[0])?.into();
         }
+
         let scratch = &self.scratch.path;
         let work = scratch.join("work");
         let mut variables = Variables(worker_variables());
         variables.0.retain(|name, _| !name.starts_with("BONFIRE_"));
         variables.add_import_path(scratch);
+
         let create = |name| {
             File::options()
                 .append(true)
@@ -223,6 +229,7 @@ impl Observer {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
+
         // Half a run does not belong in the team's trackers.
         child.envs([
             ("WANDB_MODE", "offline"),

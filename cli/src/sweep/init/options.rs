@@ -137,11 +137,13 @@ pub(super) fn item_yaml(item: &[String]) -> String {
     }
 }
 
-/// All settings that the run has shown: in parsers, in the command itself, and in the files that the script has read.
+/// All settings that the run has shown: in parsers, in the command itself, and in the files that
+/// the script has read.
 pub(super) fn settings(command: &[String], survey: &Survey) -> Vec<Setting> {
     let mut all = survey.settings.clone();
     all.retain(|one| !one.name.starts_with("hydra.") && !one.flags.is_empty());
-    // The command's own number comes before one that was found in the script, which may be a default or a scaled value.
+    // The command's own number comes before one that was found in the script, which may be a
+    // default or a scaled value.
     all.extend(written_in(command, survey));
     all.sort_by_key(|one| one.way);
     let mut flags = std::collections::BTreeSet::new();

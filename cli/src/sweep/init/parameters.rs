@@ -1,9 +1,10 @@
-//! Finds the settings that are worth a search, by starting the script with other values, and writes `search.parameters`.
+//! Finds the settings that are worth a search, by starting the script with other values, and writes
+//! `search.parameters`.
 
 use std::collections::BTreeMap;
 use std::fs;
 
-use bonfire_domain::arguments::json_for_yaml;
+use bonfire_domain::model::arguments::json_for_yaml;
 use bonfire_launch::parameter_file::ParameterFile;
 use serde_json::{Value, json};
 
@@ -55,6 +56,7 @@ pub(super) async fn check<'a>(observer: &mut Observer, first: &FirstRun<'a>) -> 
         first,
         is_repeatable: None,
     };
+
     // Where the optimiser is seen, one start up to its first step confirms most parameters.
     let likeliest: Vec<_> = all
         .iter()
@@ -67,6 +69,7 @@ pub(super) async fn check<'a>(observer: &mut Observer, first: &FirstRun<'a>) -> 
         None
     };
     let mut found = Parameters::default();
+
     for candidates in all {
         for (index, mut one) in candidates.into_iter().enumerate() {
             let has_other_file = one.setting.way == Way::File
@@ -81,6 +84,7 @@ pub(super) async fn check<'a>(observer: &mut Observer, first: &FirstRun<'a>) -> 
             {
                 continue;
             }
+
             let seen = joint
                 .as_ref()
                 .filter(|_| index == 0)
@@ -102,6 +106,7 @@ pub(super) async fn check<'a>(observer: &mut Observer, first: &FirstRun<'a>) -> 
             }
         }
     }
+
     found
 }
 
@@ -113,14 +118,17 @@ impl Checks<'_, '_> {
             .first
             .objective
             .ok_or("not tried, since there is no objective")?;
+
         if one.setting.way == Way::Configure {
             return Ok(format!("the program has given {} to configure", one.value));
         }
+
         let values = |survey: &Survey| objective.in_run(survey).values();
         let earlier: Vec<_> = values(first)
             .into_iter()
             .take(COMPARED_VALUES_MAX)
             .collect();
+
         let differs = |survey: &Survey| {
             values(survey)
                 .iter()
@@ -128,12 +136,14 @@ impl Checks<'_, '_> {
                 .any(|(new, old)| new.total_cmp(old).is_ne())
         };
         let is_decided = |survey: &Survey| differs(survey) || values(survey).len() >= earlier.len();
+
         // The batch size of the validation also changes a mean a little.
         let has_same_batch = |survey: &Survey| {
             one.kind == Batch
                 && !first.used(Batch).is_empty()
                 && survey.used(Batch) == first.used(Batch)
         };
+
         let second = self
             .start(&[one], false, |survey| {
                 one.seen_in(first, survey).is_some() || has_same_batch(survey) || is_decided(survey)
@@ -145,9 +155,11 @@ impl Checks<'_, '_> {
         if has_same_batch(&second) || !differs(&second) {
             return Err(format!("with {}, the training began as before", one.other));
         }
+
         if self.is_repeatable.is_none() {
             self.is_repeatable = Some(!differs(&self.start(&[], false, is_decided).await?));
         }
+
         if self.is_repeatable == Some(true) {
             Ok(format!(
                 "with {}, {} had other values",
@@ -181,6 +193,7 @@ impl Checks<'_, '_> {
                 names.join(" ")
             }
         ));
+
         let mut arguments = Arguments::new(self.first.command);
         let mut for_wandb = Vec::new();
         for Parameter { setting, other, .. } in changed {
@@ -207,6 +220,7 @@ impl Checks<'_, '_> {
                     .map_err(|error| error.to_string())?;
             }
         }
+
         if !for_wandb.is_empty() {
             let path = self.observer.copy.work.with_file_name("wandb.yaml");
             fs::write(&path, for_wandb.concat()).map_err(|error| error.to_string())?;
@@ -214,6 +228,7 @@ impl Checks<'_, '_> {
                 .variables
                 .push(("WANDB_SWEEP_PARAM_PATH", path));
         }
+
         let observed = self
             .observer
             .check(&arguments.words(), halts, is_enough)
@@ -233,6 +248,7 @@ impl<'a> Parameter<'a> {
             other: times(0.3),
             evidence: String::new(),
         };
+
         match kind {
             Lr | WeightDecay => {}
             Dropout if value < 1.0 => {
@@ -257,6 +273,7 @@ impl<'a> Parameter<'a> {
             }
             _ => return None,
         }
+
         (value > 0.0).then_some(one)
     }
 
@@ -300,6 +317,7 @@ fn candidates<'a>(kind: Hyperparameter, first: &FirstRun<'a>) -> Vec<Parameter<'
         });
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort_by_key(|(rank, _)| *rank);
+
     ranked
         .into_iter()
         .map(|(_, one)| one)
@@ -334,6 +352,7 @@ impl Parameters<'_> {
         if !has_rate {
             page.todo("no option for the learning rate was seen to change the training. Choose the parameters, and pass each in command, as in \"--lr={lr}\"");
         }
+
         page.line(format!(
             "  {off}limit: {{ trials: {TRIALS} }}\n  {off}parameters:"
         ));
@@ -343,12 +362,14 @@ impl Parameters<'_> {
                 &one.evidence,
             );
         }
+
         let is_known = |setting: &&Setting| {
             self.searched
                 .iter()
                 .chain(&self.doubtful)
                 .any(|one| one.setting.name == setting.name)
         };
+
         let mut untried: Vec<_> = first
             .settings
             .iter()
@@ -377,6 +398,7 @@ impl Parameters<'_> {
             })
             .collect();
         untried.sort_by_key(|(rank, _)| *rank);
+
         for one in self
             .doubtful
             .iter()
@@ -396,6 +418,7 @@ impl Parameters<'_> {
                 &format!("{}: {}  # {needs}{}", quoted(name), one.range, one.evidence),
             );
         }
+
         if !self.searched.is_empty() {
             let values: Vec<_> = self
                 .searched

@@ -1,4 +1,5 @@
-//! Finds out how a script continues, by starting the script again with a checkpoint, and writes `checkpoint.files`.
+//! Finds out how a script continues, by starting the script again with a checkpoint, and writes
+//! `checkpoint.files`.
 
 use std::fs::{self, File, FileTimes};
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +26,8 @@ type ResumeOption<'a> = (&'a Setting, Vec<String>);
 #[derive(Default)]
 pub(super) struct Restart<'a> {
     option: Option<ResumeOption<'a>>,
-    /// The checkpoint that a restart has read, and patterns for the other written files that it has read.
+    /// The checkpoint that a restart has read, and patterns for the other written files that it has
+    /// read.
     read: Option<&'a Series>,
     further: Vec<String>,
     doubt: Option<String>,
@@ -42,11 +44,14 @@ pub(super) async fn check<'a>(
     let Some(series) = likeliest(saved).filter(|one| !one.pattern.starts_with('/')) else {
         return restart;
     };
-    // A start without an option comes last, since a script that begins anew may delete its checkpoints.
+
+    // A start without an option comes last, since a script that begins anew may delete its
+    // checkpoints.
     for option in options(first).into_iter().map(Some).chain([None]) {
         let Some(path) = checkpoint_to_try(series, first.survey) else {
             break;
         };
+
         let mut arguments = Arguments::new(first.command);
         let shown = option
             .as_ref()
@@ -60,11 +65,13 @@ pub(super) async fn check<'a>(
             };
             arguments.add(setting, item.iter().map(filled).collect());
         }
+
         if observer.check_time().is_ok() {
             note(&format!(
                 "checking whether the script continues with {shown}"
             ));
         }
+
         let started = start(observer, first, &arguments.words())
             .await
             .and_then(|second| {
@@ -136,6 +143,7 @@ async fn start(
                 .symlink_metadata()
                 .is_ok_and(|file| file.is_file())
     });
+
     let marked: Vec<_> = own
         .filter_map(|path| {
             let file = File::open(work.join(path)).ok()?;
@@ -144,6 +152,7 @@ async fn start(
             Some((path, file.metadata().ok()?.modified().ok()))
         })
         .collect();
+
     let has_value = |survey: &Survey| {
         first.survey.first_step.is_none()
             && first
@@ -151,6 +160,7 @@ async fn start(
                 .is_some_and(|one| !one.in_run(survey).readings.is_empty())
     };
     let mut second = observer.check(command, true, has_value).await?;
+
     for (path, modified) in marked {
         if work
             .join(path)
@@ -160,10 +170,12 @@ async fn start(
             second.survey.read.insert(path.clone());
         }
     }
+
     Ok(second)
 }
 
-/// Downloads and caches are also read again, but they are written once, before the training, and away from the checkpoints.
+/// Downloads and caches are also read again, but they are written once, before the training, and
+/// away from the checkpoints.
 fn further_patterns(checkpoint: &Series, first: &Survey, second: &Survey) -> Vec<String> {
     let is_beside = |path: &str| {
         path.rsplit_once('/').is_some_and(|(folder, _)| {
@@ -192,6 +204,7 @@ fn options<'a>(first: &FirstRun<'a>) -> Vec<ResumeOption<'a>> {
         .collect::<String>()
         .replace(' ', "")
         .replace('"', "'");
+
     let option = |setting: &'a Setting| {
         let Setting {
             name,
@@ -204,7 +217,8 @@ fn options<'a>(first: &FirstRun<'a>) -> Vec<ResumeOption<'a>> {
         if value.is_string() && source.contains(&format!("{name}=='resume'")) {
             return Some((0, (setting, vec![format!("{{resume?{flag}=resume}}")])));
         }
-        // An option that already has a path may say where to save. One that is on needs no argument.
+        // An option that already has a path may say where to save. One that is on needs no
+        // argument.
         let is_free = value.is_null()
             || value == false
             || value
@@ -229,6 +243,7 @@ fn options<'a>(first: &FirstRun<'a>) -> Vec<ResumeOption<'a>> {
             (setting, item),
         ))
     };
+
     let mut ranked: Vec<_> = first
         .settings
         .iter()
@@ -260,17 +275,20 @@ impl Restart<'_> {
                 chosen.push(pattern.clone());
             }
         }
+
         let is_certain = first.is_some_and(|first| first.content == Content::Weights);
         let is_other = |one: &&Series| {
             one.content > Content::Other
                 && first.is_none_or(|first| one.pattern != first.pattern && one.rivals(first))
         };
         let others: Vec<_> = saved.iter().filter(is_other).take(OTHERS_MAX).collect();
+
         match first {
             None => page.todo("no file with weights was seen, so an interrupted trial begins again: let the script save, and set checkpoint.files"),
             Some(first) if first.pattern.starts_with('/') => return page.todo(format!("all trials would overwrite {}: let the script save to a relative path, and set checkpoint.files", first.pattern)),
             Some(first) => {
-                // A restart confirms a file, unless it also reads a rival, such as the optimiser's state.
+                // A restart confirms a file, unless it also reads a rival, such as the optimiser's
+                // state.
                 let is_open = match self.read {
                     Some(_) => others.iter().any(|one| self.further.contains(&one.pattern)),
                     None => first.content < Content::Tensors || !others.is_empty(),
@@ -279,6 +297,7 @@ impl Restart<'_> {
                 page.seen(format!("checkpoint: {{ files: {} }}", list(&chosen)), &first.describe());
             }
         }
+
         for other in others {
             page.seen(
                 format!(
@@ -288,12 +307,14 @@ impl Restart<'_> {
                 &other.describe(),
             );
         }
+
         if first.is_some() && self.read.is_none() {
             page.todo("no restart has continued from the checkpoint. Add to command what makes the script continue, such as [--resume, \"{resume}\"], or write \"{resume}\" as a value in parameter_file");
             self.tried
                 .iter()
                 .for_each(|tried| page.comment("", &format!("with {tried}")));
         }
+
         self.doubt.iter().for_each(|doubt| page.todo(doubt));
     }
 }

@@ -1,6 +1,8 @@
-//! Read-only views of files that are too large to copy. Through a plain link, a script could overwrite the original.
+//! Read-only views of files that are too large to copy. Through a plain link, a script could
+//! overwrite the original.
 //!
-//! The views are bind mounts in a namespace of the command. Outside that namespace, their folders are empty.
+//! The views are bind mounts in a namespace of the command. Outside that namespace, their folders
+//! are empty.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,7 +17,8 @@ const MOUNT: &str = r#"while [ "$1" != -- ]; do
   mount --rbind "$1" "$2" && mount -o remount,bind,ro "$2" || exit; shift 2
 done; shift; exec "$@""#;
 
-/// Links these files of the current folder into `work`, and returns the words that must precede a command that reads the links.
+/// Links these files of the current folder into `work`, and returns the words that must precede a
+/// command that reads the links.
 /// Links nothing, and returns `None`, if this machine allows no such namespace.
 pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsString>>> {
     // A view is read-only down to the next mount point, so each mount gets a view of its own.
@@ -29,11 +32,13 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
         while !original.starts_with(&root) && root.pop() {}
         originals.push((original, mount));
     }
+
     let view = |(id, major, minor)| work.with_file_name(format!("view-{id}-{major}-{minor}"));
     let own = work.metadata()?;
     let is_root = own.uid() == 0;
     let flags = if is_root { "-m" } else { "-rm" };
     let mut words = Vec::from(["unshare", flags, "sh", "-c", MOUNT, "sh"].map(OsString::from));
+
     for (mount, root) in &roots {
         if root.is_dir() {
             fs::create_dir_all(view(*mount))?;
@@ -42,6 +47,7 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
         }
         words.extend([root.into(), view(*mount).into()]);
     }
+
     words.push("--".into());
     if !is_root {
         let own_ids = format!(
@@ -51,6 +57,7 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
         );
         words.extend(own_ids.split(' ').map(OsString::from));
     }
+
     let probe = Command::new(&words[0])
         .args(&words[1..])
         .arg("true")
@@ -58,10 +65,12 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
     if !probe.is_ok_and(|probe| probe.status.success()) {
         return Ok(None);
     }
+
     for (file, (original, mount)) in files.iter().zip(originals) {
         let mut target = view(mount);
         target.extend(original.iter().skip(roots[&mount].iter().count()));
         symlink(target, work.join(file))?;
     }
+
     Ok(Some(words))
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::sweep::job;
-use bonfire_domain::arguments::{json_for_yaml, python_text};
+use bonfire_domain::model::arguments::{json_for_yaml, python_text};
 use serde_json::{Map, Value, json};
 
 use super::page::{Page, list, quoted};
@@ -37,24 +37,29 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
                 .hint("for a script, use bonfire init -- python3 train.py"),
         );
     };
+
     let program = sweep["program"].as_str().unwrap_or("train.py");
     let mut page = Page::new(&job::name(&[program.to_owned()]));
     if !keys.contains_key("program") && !keys.contains_key("command") {
         page.todo("the file names no program: correct command");
     }
+
     let ranges: Vec<_> = parameters
         .iter()
         .map(|(name, settings)| (name, range_of(settings)))
         .collect();
     let command = command_of(&sweep["command"], program, parameters, &mut page);
     page.line(format!("command: {}\nmetrics: wandb", list(command)));
+
     if let Some(description) = sweep["description"].as_str() {
         page.line(format!("description: {}", quoted(description)));
     }
+
     page.todo("W&B's file says nothing about checkpoints: set checkpoint.files, or let bonfire init -- COMMAND find them");
     for key in keys.keys().filter(|key| !CONVERTED.contains(&key.as_str())) {
         page.todo(format!("{key} is not converted"));
     }
+
     page.line("search:");
     if let Some(name) = sweep["metric"]["name"].as_str() {
         let goal = quoted(sweep["metric"]["goal"].as_str().unwrap_or("minimize"));
@@ -70,17 +75,20 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
             "the best value counts; for the last one, as in W&B, add value: last",
         );
     }
+
     let method = sweep["method"]
         .as_str()
         .filter(|method| *method != "bayes")
         .unwrap_or("auto");
     page.line(format!("  sampler: {{ kind: {} }}", quoted(method)));
+
     if let Some(trials) = sweep["run_cap"]
         .as_u64()
         .or((method != "grid").then_some(TRIALS))
     {
         page.line(format!("  limit: {{ trials: {trials} }}"));
     }
+
     if let Some(early) = keys.get("early_terminate") {
         let number = |key: &str, default: &str| {
             early[key]
@@ -92,6 +100,7 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
         let eta = number("eta", "3");
         page.todo(format!("early_terminate counts logged values. With one in each epoch, it is scheduler: {{ kind: asha, min: {min}, max: {max}, eta: {eta} }}"));
     }
+
     page.line("  parameters:");
     for (name, range) in ranges {
         match range {
@@ -107,10 +116,12 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
             )),
         }
     }
+
     Ok(page)
 }
 
-/// The agent spells values as Python does. Only the parameters whose spelling differs need an argument of their own.
+/// The agent spells values as Python does. Only the parameters whose spelling differs need an
+/// argument of their own.
 fn command_of(
     written: &Value,
     program: &str,
@@ -143,6 +154,7 @@ fn command_of(
         own.chain([format!("{prefix}{{*}}")]).collect::<Vec<_>>()
     };
     let all = |prefix| arguments(prefix, false);
+
     let words = written.as_array().unwrap_or(&usual).iter().map(|word| {
         word.as_str()
             .map_or_else(|| word.to_string(), str::to_owned)
@@ -184,6 +196,7 @@ fn range_of(settings: &Value) -> Option<(String, bool)> {
             )
         });
     }
+
     let min = settings["min"].as_f64()?;
     let max = settings["max"].as_f64()?;
     let implied = if settings["min"].is_i64() && settings["max"].is_i64() {
@@ -199,9 +212,11 @@ fn range_of(settings: &Value) -> Option<(String, bool)> {
         "log_uniform" => (min.exp(), max.exp(), ", log: true"),
         _ => return None,
     };
+
     if !distribution.starts_with("q_") {
         return Some((format!("min: {min:?}, max: {max:?}{log}"), true));
     }
+
     let step = settings["q"].as_f64().unwrap_or(1.0);
     // Twelve digits drop the noise of the division.
     let [min, max] = [min, max].map(|end| {
@@ -209,6 +224,7 @@ fn range_of(settings: &Value) -> Option<(String, bool)> {
             .parse()
             .unwrap_or(end)
     });
+
     Some((
         format!("min: {min}, max: {max}, step: {step}"),
         log.is_empty(),

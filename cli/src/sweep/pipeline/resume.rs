@@ -1,4 +1,5 @@
-//! `run PIPELINE --resume`: decides which steps stay as they are, which continue, and which run again.
+//! `run PIPELINE --resume`: decides which steps stay as they are, which continue, and which run
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use bonfire_client::sweep::pipeline::{has_other_named_files, has_other_program};
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, documents};
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::command::SweepAction;
+use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::{SweepRow, SweepStatus};
 use bonfire_proto::client::Fleet;
 
@@ -29,7 +30,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Also gives each step the full names of its kept predecessors. So no sweep matches a step that follows a new step.
+    /// Also gives each step the full names of its kept predecessors. So no sweep matches a step
+    /// that follows a new step.
     pub async fn of(front: &mut Foreground, files: &mut [SpecFile]) -> Result<Plan, Error> {
         let rows = own::sweeps(&front.link.fleet).await?;
         let mut plan = Plan::default();
@@ -45,6 +47,7 @@ impl Plan {
             let earlier: Vec<SweepRow> = rows.iter().filter(is_namesake).cloned().collect();
             plan.replaced
                 .extend(waiting_copy(&front.link.fleet, file, &earlier).await?);
+
             let why = match resume::find_among(front, file, &earlier).await? {
                 Some(mut matched) => {
                     matched.row =
@@ -70,6 +73,7 @@ impl Plan {
             note(&format!("{name} runs anew: {why}"));
             new.insert(name.clone());
         }
+
         Ok(plan)
     }
 
@@ -86,7 +90,9 @@ impl Plan {
                 other.row.sweep == *name && other.row.state == SweepStatus::Completed
             })
         };
-        // A step has taken its inputs as soon as it has a hand-over job, which is a predecessor that its spec does not name.
+
+        // A step has taken its inputs as soon as it has a hand-over job, which is a predecessor
+        // that its spec does not name.
         let named: BTreeSet<&str> = file
             .spec
             .step
@@ -95,6 +101,7 @@ impl Plan {
             .map(|(_, name)| name)
             .collect();
         let has_inputs = !step.waits || step.predecessors.len() > named.len();
+
         // Other files in another folder are another project, and no edit of this project.
         let is_under_way =
             row.state.is_open() && row.trials > 0 && matched.spec.step.file == file.spec.step.file;
@@ -177,7 +184,8 @@ async fn go_on(fleet: &Fleet, sweep: &str, state: &SweepStatus) -> Result<(), Er
         .map_err(|error| Error::from(error).context(sweep))
 }
 
-/// The newest sweep of a step, if that sweep has no trials yet and came from the same file. It might wait for ever.
+/// The newest sweep of a step, if that sweep has no trials yet and came from the same file. It
+/// might wait for ever.
 async fn waiting_copy(
     fleet: &Fleet,
     file: &SpecFile,

@@ -47,6 +47,7 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
     let x = |value: f64| LEFT + (value - xs.0) / (xs.1 - xs.0) * (WIDTH - LEFT - RIGHT);
     let y = |value: f64| HEIGHT - BOTTOM - (value - ys.0) / (ys.1 - ys.0) * (HEIGHT - TOP - BOTTOM);
     canvas.text((LEFT, 22.0), Anchor::Start, &chart.title, TEXT);
+
     for tick in ticks(ys, 5) {
         canvas.line(&[(LEFT, y(tick)), (WIDTH - RIGHT, y(tick))], FAINT, 0.5);
         canvas.text(
@@ -56,6 +57,7 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
             TEXT,
         );
     }
+
     for tick in ticks(xs, 8) {
         canvas.text(
             (x(tick), HEIGHT - BOTTOM + 18.0),
@@ -64,12 +66,14 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
             TEXT,
         );
     }
+
     canvas.text(
         ((LEFT + WIDTH) / 2.0, HEIGHT - 10.0),
         Anchor::Middle,
         &chart.x,
         TEXT,
     );
+
     // Named lines come first in the list and are drawn last, on top of the others.
     for (index, line) in chart.lines.iter().enumerate().rev() {
         let (colour, width) = if line.name.is_empty() {
@@ -77,12 +81,15 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
         } else {
             (COLOURS[index % COLOURS.len()], 2.0)
         };
-        let points = line.points.iter().map(|point| (x(point.0), y(point.1)));
-        let points: Vec<_> = points
+        let points: Vec<_> = line
+            .points
+            .iter()
+            .map(|point| (x(point.0), y(point.1)))
             .filter(|(x, y)| x.is_finite() && y.is_finite())
             .collect();
         canvas.line(&points, colour, width);
     }
+
     let named = chart
         .lines
         .iter()

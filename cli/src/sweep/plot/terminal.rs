@@ -18,6 +18,7 @@ pub fn draw(chart: &Chart) -> String {
     let ys = chart.range(|p| p.1);
     let mut cells = vec![[(0u8, 0u8); WIDTH]; HEIGHT];
     let colours = std::io::IsTerminal::is_terminal(&std::io::stdout());
+
     // Named lines come first in the list and are drawn last, on top of the others.
     for (index, line) in chart.lines.iter().enumerate().rev() {
         let colour = if line.name.is_empty() {
@@ -47,6 +48,7 @@ pub fn draw(chart: &Chart) -> String {
             }
         }
     }
+
     let mut out = format!("{}\n", chart.title);
     let labels = ticks(ys, 4);
     for (row, cells) in cells.iter().enumerate() {
@@ -64,6 +66,7 @@ pub fn draw(chart: &Chart) -> String {
         }
         out.push('\n');
     }
+
     let first = number(xs.0);
     let last = number(xs.1);
     let room = WIDTH.saturating_sub(first.len() + last.len());
@@ -88,5 +91,6 @@ pub fn draw(chart: &Chart) -> String {
         };
         out.push_str(&format!("{:>MARGIN$}  {label} {} {value}\n", "", line.name));
     }
+
     out
 }

@@ -1,4 +1,5 @@
-//! What each start of a rehearsal has shown, and the checks that the rehearsal shares with `init`. No I/O.
+//! What each start of a rehearsal has shown, and the checks that the rehearsal shares with `init`.
+//! No I/O.
 
 use std::collections::BTreeMap;
 

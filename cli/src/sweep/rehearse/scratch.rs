@@ -12,7 +12,8 @@ const KILL_ROUNDS_MAX: usize = 100;
 
 pub struct Scratch {
     pub path: PathBuf,
-    /// The processes of the run have the path in this variable, also those that have left their group.
+    /// The processes of the run have the path in this variable, also those that have left their
+    /// group.
     variable: &'static str,
 }
 

@@ -16,7 +16,8 @@ const FORWARD: &str =
     "put the option before the script's plain arguments, and let a shell script pass \"$@\" on";
 const PASS: &str = "pass each parameter, as in \"--lr={lr}\" or with parameter_file, and check that the script does not overwrite it";
 
-/// From this checkpoint on, a worker can tell a script that begins anew from one that evaluates its checkpoint again.
+/// From this checkpoint on, a worker can tell a script that begins anew from one that evaluates its
+/// checkpoint again.
 pub(super) const SAVES_TO_TELL: usize = 3;
 
 #[derive(Serialize)]
@@ -206,16 +207,19 @@ fn continues(first: &Start, second: &Start) -> Finding {
             "if you trust all files that the script loads, add TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1 to env",
         );
     }
+
     // A further attempt has fallen back to an earlier checkpoint.
     if second.has_failed() || second.attempts > first.attempts + 1 {
         return second.lacks("the script has failed on its newest checkpoint", "correct the option that resumes, or add what the script misses to checkpoint.files or env");
     }
+
     if second.values.is_empty() && second.saved.is_empty() {
         return second.lacks(
             "nothing was reported after the restart",
             "let the script train for longer, and go on with the epoch after its checkpoint",
         );
     }
+
     let distance = |one: &OptimizerStepNote, other: &OptimizerStepNote| {
         one.weights
             .iter()
@@ -223,12 +227,13 @@ fn continues(first: &Start, second: &Start) -> Finding {
             .map(|(a, b)| (a - b).abs())
             .sum::<f64>()
     };
+
     let from = format!("from step {}", second.from_step);
     if let (Some((initial, saved)), Some(resumed)) =
         (first.notes.split_first(), second.notes.first())
     {
-        // How far the restart is from a saved state, as a share of the way from the initial weights to that state. Scripts may save
-        // fewer digits, or a moving average.
+        // How far the restart is from a saved state, as a share of the way from the initial weights
+        // to that state. Scripts may save fewer digits, or a moving average.
         let comparable = saved.iter().filter(|saved| {
             saved.weights.len() == resumed.weights.len() && distance(initial, saved) > 0.0
         });
@@ -247,13 +252,16 @@ fn continues(first: &Start, second: &Start) -> Finding {
             None => {}
         }
     }
+
     if !second.values.is_empty() && !second.differs_from(first) {
         return Failed(
             "after the restart, the values of the first epochs come again".to_owned(),
             LOAD,
         );
     }
-    // Without a seed, a script that begins anew only comes near its first value. That shows if the curve has had one direction.
+
+    // Without a seed, a script that begins anew only comes near its first value. That shows if the
+    // curve has had one direction.
     if let ([initial, next, _, ..], [resumed, ..]) = (&first.values[..], &second.values[..])
         && (first.values.is_sorted() || first.values.iter().rev().is_sorted())
         && (resumed - initial).abs() < (next - initial).abs() / 2.0
@@ -266,9 +274,11 @@ fn continues(first: &Start, second: &Start) -> Finding {
             LOAD,
         );
     }
+
     if first.saved.len() < SAVES_TO_TELL {
         return Failed("its weights were not seen, and its values cannot show that before the third checkpoint".to_owned(), MORE_TIME);
     }
+
     Passed(format!(
         "{from}, to judge by its values; its weights were not seen"
     ))
@@ -282,13 +292,16 @@ fn differs(first: &Start, other: &Start, moves_later: bool) -> Finding {
         .parameters
         .iter()
         .any(|(name, value)| is_rate(name) && first.parameters.get(name) != Some(value));
-    // Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials, but then that rate changes.
+
+    // Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials,
+    // but then that rate changes.
     let is_constant = first.notes.len() > 1
         && first
             .notes
             .iter()
             .chain(&other.notes)
             .all(|note| note.rates == first.notes[0].rates);
+
     match other.values.last() {
         None => other.lacks(
             &format!("{shown} has given no value"),

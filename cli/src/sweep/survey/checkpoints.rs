@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bonfire_client::text;
-use bonfire_domain::outputs::WEIGHTS;
+use bonfire_domain::model::outputs::WEIGHTS;
 
 use super::contents::{Content, glance, has_weights};
 use super::names::{has_word, words};
@@ -45,7 +45,8 @@ impl Series {
         has_word(name_of(&self.pattern), wanted)
     }
 
-    /// Whether this series may as well have the weights. A much smaller file cannot have them, unless they were seen there.
+    /// Whether this series may as well have the weights. A much smaller file cannot have them,
+    /// unless they were seen there.
     pub fn rivals(&self, first: &Series) -> bool {
         self.content == Content::Weights
             || (self.content >= first.content.min(Content::Tensors)
@@ -74,10 +75,12 @@ fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// All series, the likeliest checkpoint first. `searches`: whether to look for the weights in the files, which takes time.
+/// All series, the likeliest checkpoint first. `searches`: whether to look for the weights in the
+/// files, which takes time.
 pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
     const SEARCHED_FILES_MAX: usize = 8;
-    // What is written before the first step is a cache or a download, and what is renamed is a draft.
+    // What is written before the first step is a cache or a download, and what is renamed is a
+    // draft.
     let counts = |(path, file): &(&String, &Written)| {
         (survey.first_step.is_none() || file.steps.iter().any(|steps| *steps > 0))
             && (!file.is_moved || survey.folder.join(path).exists())
@@ -87,6 +90,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
                     || part.contains(".orbax-checkpoint-tmp")
             })
     };
+
     let mut files: Vec<_> = survey
         .written
         .iter()
@@ -100,6 +104,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
             .filter(|(.., found)| found.0 >= Content::Data)
             .map(|(path, ..)| *path),
     );
+
     let mut all = BTreeMap::<String, Series>::new();
     let mut searched = BTreeMap::<String, usize>::new();
     for (path, file, (content, bytes)) in files {
@@ -116,6 +121,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
         series
             .steps
             .extend(file.steps.iter().filter(|steps| **steps > 0));
+
         series.saves = if series.steps.is_empty() {
             series.saves.max(series.paths.len()).max(file.steps.len())
         } else {
@@ -125,6 +131,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
         series.content = series.content.max(content);
         let count = searched.entry(pattern_of(path)).or_default();
         *count += 1;
+
         if searches
             && content >= Content::Data
             && series.content < Content::Weights
@@ -134,6 +141,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
             series.content = Content::Weights;
         }
     }
+
     let mut all: Vec<_> = all.into_values().collect();
     let strongest = all
         .iter()
@@ -144,6 +152,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
             ..Series::default()
         })
         .unwrap_or_default();
+
     // Of two files with the weights, the larger one also has the optimiser.
     all.sort_by_key(|one| {
         (
@@ -158,6 +167,7 @@ pub fn candidates(survey: &Survey, searches: bool) -> Vec<Series> {
             Reverse(one.bytes),
         )
     });
+
     all
 }
 
@@ -171,7 +181,8 @@ pub fn likeliest(all: &[Series]) -> Option<&Series> {
 
 /// The patterns for a checkpoint, and for the other weights that the script may need at its end.
 pub fn patterns(first: &Series, all: &[Series]) -> Vec<String> {
-    // A restart gets all matches of further patterns, so a numbered series is left out, unless Lightning needs its best one.
+    // A restart gets all matches of further patterns, so a numbered series is left out, unless
+    // Lightning needs its best one.
     let is_needed = |one: &&Series| {
         one.is_named("best")
             || one.pattern.ends_with(".ckpt")

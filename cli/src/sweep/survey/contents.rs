@@ -57,6 +57,7 @@ pub fn glance(survey: &Survey, path: &str, file: &Written) -> (Content, u64) {
         .map_or(0, |found| found.len());
     let text = String::from_utf8_lossy(&head);
     let is_binary = head.iter().any(|byte| *byte < b'\t');
+
     let names_other_file = || {
         let name = text.trim().rsplit('/').next().unwrap_or_default();
         !name.is_empty()
@@ -65,6 +66,7 @@ pub fn glance(survey: &Survey, path: &str, file: &Written) -> (Content, u64) {
                 .keys()
                 .any(|other| other.split('/').any(|part| part == name))
     };
+
     let content = if file.is_weights {
         Content::Tensors
     } else if OTHER_FORMATS.iter().any(|mark| {

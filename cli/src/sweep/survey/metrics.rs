@@ -156,7 +156,8 @@ impl Metric {
                 .all(|(a, b)| (a.value - b.value).abs() <= 2e-3 * a.value.abs())
     }
 
-    /// Higher for a likelier objective. Logged values need no pattern that could break, and the shortest name is the total of several losses.
+    /// Higher for a likelier objective. Logged values need no pattern that could break, and the
+    /// shortest name is the total of several losses.
     fn rank(&self) -> impl Ord + use<> {
         let is = |wanted| has_word(&self.name, wanted);
         let is_quality = goal_by_name(&self.name).is_some();
@@ -211,14 +212,17 @@ pub fn candidates(survey: &Survey) -> Vec<Metric> {
             .batch_doubt(survey)
             .or_else(|| fold_doubt.clone().filter(|_| one.readings.len() > 1));
     }
+
     let named: Vec<_> = all
         .iter()
         .filter(|one| one.is_named_validation() && one.is_measure())
         .cloned()
         .collect();
     let evaluations = named.iter().map(Metric::evaluations).max();
+
     for one in all.iter_mut().filter(|one| one.is_measure()) {
-        // Beside a whole `val_loss`, `loss` is the training's. So is a number that comes far more often than any validation.
+        // Beside a whole `val_loss`, `loss` is the training's. So is a number that comes far more
+        // often than any validation.
         let has_twin = named.iter().any(|other| {
             other.doubt.is_none()
                 && other.readings.len() > 1
@@ -238,6 +242,7 @@ pub fn candidates(survey: &Survey) -> Vec<Metric> {
         one.may_be_validation = one.is_named_validation()
             || (is_in_step && !has_twin && !has_word(&one.name, "train training"));
     }
+
     all.sort_by_cached_key(|one| Reverse(one.rank()));
     let mut names = BTreeSet::from(["epoch", "step", "checkpoint", "shard"].map(str::to_owned));
     for (number, one) in all
@@ -254,6 +259,7 @@ pub fn candidates(survey: &Survey) -> Vec<Metric> {
             one.name += &format!("_{number}");
         }
     }
+
     all
 }
 
@@ -281,7 +287,8 @@ pub fn fold_doubt(survey: &Survey, all: &[Metric]) -> Option<String> {
     })
 }
 
-/// The printed `epoch` and `step` of an objective, as far as there are any. `saves`: how often the script has saved.
+/// The printed `epoch` and `step` of an objective, as far as there are any. `saves`: how often the
+/// script has saved.
 pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric> {
     let first_line = objective.readings[0].line;
     let is_beside = |one: &Metric| {
@@ -289,6 +296,7 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
             .iter()
             .any(|reading| reading.line == first_line)
     };
+
     // A heading such as `Train: 3` counts the epochs without their name.
     let is_like_epoch = |values: Vec<f64>| {
         values[0] <= 1.0
@@ -297,6 +305,7 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
                 .windows(2)
                 .all(|two| (two[1] - two[0] - 1.0).abs() < 1e-9)
     };
+
     // The epochs of a further fold begin with the first one again.
     let counts_up = |values: Vec<f64>| {
         values.len() > 1
@@ -304,6 +313,7 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
                 .windows(2)
                 .all(|two| two[0] < two[1] || two[1].total_cmp(&values[0]).is_eq())
     };
+
     let counters = || {
         all.iter().filter(|one| {
             one.channel.is_empty()
@@ -312,6 +322,7 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
                 && counts_up(one.changes())
         })
     };
+
     let epochs = counters().filter(|one| {
         one.is_called(EPOCHS) || (!one.is_called(STEPS) && is_like_epoch(one.changes()))
     });
@@ -326,6 +337,7 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
             || objective.evaluations()
                 <= epoch.changes().len() + usize::from(saves <= epoch.changes().len())
     });
+
     [("epoch", epoch), ("step", step)]
         .into_iter()
         .filter_map(|(name, found)| {

@@ -50,7 +50,8 @@ impl Hyperparameter {
     }
 }
 
-/// Looks for the last part of a dotted name, without its separators, among words with spaces between them.
+/// Looks for the last part of a dotted name, without its separators, among words with spaces
+/// between them.
 pub fn position_in(names: &str, name: &str) -> Option<usize> {
     let last = name
         .rsplit('.')

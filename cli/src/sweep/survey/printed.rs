@@ -114,7 +114,8 @@ pub fn read(survey: &Survey, pattern: &str) -> Vec<Reading> {
     readings.collect()
 }
 
-/// Replaces a pattern that also reads other numbers by one with more of the line before the number. Returns whether the pattern is exact now.
+/// Replaces a pattern that also reads other numbers by one with more of the line before the number.
+/// Returns whether the pattern is exact now.
 pub(super) fn narrow(survey: &Survey, metric: &mut Metric) -> bool {
     let is_exact = |pattern: &str| {
         read(survey, pattern)
@@ -122,18 +123,22 @@ pub(super) fn narrow(survey: &Survey, metric: &mut Metric) -> bool {
             .map(|one| (one.line, one.column))
             .eq(metric.readings.iter().map(|one| (one.line, one.column)))
     };
+
     if is_exact(&metric.pattern) {
         return true;
     }
+
     let first = &metric.readings[0];
-    let tokens = TOKEN.captures_iter(&survey.lines[first.line].text[..first.column]);
-    let tokens = tokens.map(|token| {
-        if token.get(1).is_some() {
-            r"[-+\d.e]+".to_owned()
-        } else {
-            escape(&token[0])
-        }
-    });
+    let tokens = TOKEN
+        .captures_iter(&survey.lines[first.line].text[..first.column])
+        .map(|token| {
+            if token.get(1).is_some() {
+                r"[-+\d.e]+".to_owned()
+            } else {
+                escape(&token[0])
+            }
+        });
+
     let tokens: Vec<_> = ["^".to_owned()]
         .into_iter()
         .chain(tokens)
@@ -177,7 +182,8 @@ fn labelled(line: &str) -> impl Iterator<Item = Found> {
     LABELLED.captures_iter(line).filter_map(move |found| {
         let label = &found[1];
         let before = &line[..found.get(0)?.start()];
-        // An earlier word of the line tells it from other lines with this label, such as those of the training or a summary.
+        // An earlier word of the line tells it from other lines with this label, such as those of
+        // the training or a summary.
         let earlier = || {
             before
                 .split(|c: char| !c.is_alphanumeric() && c != '_')

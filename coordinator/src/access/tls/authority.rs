@@ -1,5 +1,5 @@
-//! The fleet's certificate authority, which signs the certificates of coordinators. It never changes, because tokens contain its
-//! fingerprint.
+//! The fleet's certificate authority, which signs the certificates of coordinators. It never
+//! changes, because tokens contain its fingerprint.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,8 +24,8 @@ use crate::config::error::StartError;
 pub const AUTHORITY: &str = "authority.pem";
 pub(crate) const AUTHORITY_KEY: &str = "authority.key";
 
-/// A certificate is valid for this long before and after it is issued, so that clients with a wrong clock accept it. Apple's systems allow
-/// 825 days in total (<https://support.apple.com/103769>).
+/// A certificate is valid for this long before and after it is issued, so that clients with a wrong
+/// clock accept it. Apple's systems allow 825 days in total (<https://support.apple.com/103769>).
 const VALID_EACH_WAY: Duration = Duration::from_secs(365 * 86_400);
 /// Age at which a certificate is renewed.
 const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
@@ -65,7 +65,8 @@ impl Authority {
         } else {
             let key = KeyPair::generate().map_err(failed)?;
             let certificate = parameters.self_signed(&key).map_err(failed)?;
-            // The certificate is written last. If it is missing after a crash, the next start creates both again.
+            // The certificate is written last. If it is missing after a crash, the next start
+            // creates both again.
             write_private(&key_path, key.serialize_pem().as_bytes())?;
             write_private(&path, certificate.pem().as_bytes())?;
             key
@@ -96,14 +97,15 @@ impl Authority {
         server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let epoch = date_time_ymd(1970, 1, 1);
-        let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH);
-        let since_epoch = since_epoch.unwrap_or_default();
+        let since_epoch = now
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         server.not_before = epoch + since_epoch.saturating_sub(VALID_EACH_WAY);
         server.not_after = epoch + since_epoch + VALID_EACH_WAY;
         let key = KeyPair::generate().map_err(failed)?;
         let signed = server.signed_by(&key, &self.issuer).map_err(failed)?;
-        let key = PrivateKeyDer::try_from(key.serialize_der());
-        let key = key.map_err(|e| unusable(&self.path, &e))?;
+        let key =
+            PrivateKeyDer::try_from(key.serialize_der()).map_err(|e| unusable(&self.path, &e))?;
         // Workers and commands find the authority in the chain, by its fingerprint.
         let chain = vec![signed.der().clone(), self.certificate.clone()];
         let key = CertifiedKey::from_der(chain, key, &ring::default_provider());
@@ -115,8 +117,8 @@ impl Authority {
     }
 }
 
-/// Parameters of the authority's certificate. They must not change: new certificates refer to them, and have to match
-/// the stored certificate of an older authority.
+/// Parameters of the authority's certificate. They must not change: new certificates refer to them,
+/// and have to match the stored certificate of an older authority.
 fn parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters

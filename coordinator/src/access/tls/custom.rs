@@ -1,4 +1,5 @@
-//! The operator's own certificate, for browsers and other programs. Its files are read again when they change.
+//! The operator's own certificate, for browsers and other programs. Its files are read again when
+//! they change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,8 @@ impl CustomCertificate {
         Arc::clone(&self.current)
     }
 
-    /// Reads the files again. Keeps the current certificate if they cannot be used, for example because only one of them is replaced yet.
+    /// Reads the files again. Keeps the current certificate if they cannot be used, for example
+    /// because only one of them is replaced yet.
     pub(super) fn reload(&mut self) {
         match read(&self.files.0, &self.files.1) {
             Ok(found) => {

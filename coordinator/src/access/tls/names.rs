@@ -27,7 +27,8 @@ impl Names {
         }
     }
 
-    /// The configured names, the name of this machine, and the addresses on which the coordinator listens at present.
+    /// The configured names, the name of this machine, and the addresses on which the coordinator
+    /// listens at present.
     pub(super) fn own(&self) -> BTreeSet<String> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let addresses = if self.listen.is_unspecified() {
@@ -40,7 +41,8 @@ impl Names {
         names.chain([host.trim().to_owned()]).collect()
     }
 
-    /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the others are for browsers and other programs.
+    /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the others are
+    /// for browsers and other programs.
     pub(super) fn all(&self) -> BTreeSet<String> {
         let mut names = self.own();
         names.extend([SERVER_NAME, "localhost", "127.0.0.1"].map(str::to_owned));
@@ -50,12 +52,15 @@ impl Names {
     }
 }
 
-/// The addresses of this machine. Link-local ones of IPv6 are left out: they come and go with containers, and browsers cannot use them.
+/// The addresses of this machine. Link-local ones of IPv6 are left out: they come and go with
+/// containers, and browsers cannot use them.
 fn interface_addresses() -> Vec<IpAddr> {
     let ip = |interface: InterfaceAddress| {
         let address = interface.address?;
-        let v6 = address.as_sockaddr_in6().map(|at| at.ip());
-        let v6 = v6.filter(|ip| !ip.is_unicast_link_local());
+        let v6 = address
+            .as_sockaddr_in6()
+            .map(|at| at.ip())
+            .filter(|ip| !ip.is_unicast_link_local());
         let v4 = address.as_sockaddr_in().map(|at| IpAddr::from(at.ip()));
         v4.or(v6.map(IpAddr::from))
     };

@@ -1,4 +1,5 @@
-//! The tokens that a running coordinator accepts. `bonfire token` changes their files without telling the coordinator, so it watches them.
+//! The tokens that a running coordinator accepts. `bonfire token` changes their files without
+//! telling the coordinator, so it watches them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::limits::UserLimits;
+use bonfire_domain::admission::user_limits::UserLimits;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use subtle::ConstantTimeEq;
@@ -69,7 +70,8 @@ impl Valid {
 }
 
 impl Tokens {
-    /// Reads the tokens of a data directory, and follows their changes in a task until all clones are dropped.
+    /// Reads the tokens of a data directory, and follows their changes in a task until all clones
+    /// are dropped.
     ///
     /// - `fleet`: the fleet's token. Its fingerprint stays, whatever the file says.
     pub(crate) fn watch(data: &Path, fleet: Token) -> Tokens {
@@ -152,7 +154,8 @@ impl Tokens {
         self.wait_invalid(token.expose().into()).await;
     }
 
-    /// Reads what has changed in the files. If one of them cannot be read, its earlier tokens stay valid.
+    /// Reads what has changed in the files. If one of them cannot be read, its earlier tokens stay
+    /// valid.
     pub(crate) fn update(&self, now: WallMs) {
         let TokensInner { data, files, valid } = &*self.0;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -166,6 +169,7 @@ impl Tokens {
             }
             Err(error) => problem = error.to_string(),
         }
+
         let metadata = fs::metadata(data.join(FILE)).ok();
         let version = metadata.map(|file| (file.ino(), file.len(), file.modified().ok()));
         if version != files.version {
@@ -177,18 +181,26 @@ impl Tokens {
                 Err(error) => problem = error.to_string(),
             }
         }
+
         if !problem.is_empty() && problem != files.problem {
             let text = "cannot read a file of tokens; its last readable version stays in effect";
             tracing::error!(error = problem, "{text}");
         }
+
         files.problem = problem;
-        let named = files.named.iter().filter(|token| token.is_valid(now));
-        let named = named.map(|t| (t.digest, Holder::Named(t.name.clone(), t.role)));
-        let named = named.collect();
-        let submitters = files.named.iter().filter(|t| t.role == Role::Submitter);
-        let submitters = submitters
+        let named = files
+            .named
+            .iter()
+            .filter(|token| token.is_valid(now))
+            .map(|t| (t.digest, Holder::Named(t.name.clone(), t.role)))
+            .collect();
+        let submitters = files
+            .named
+            .iter()
+            .filter(|t| t.role == Role::Submitter)
             .map(|t| (t.name.clone(), t.limits.unwrap_or_default()))
             .collect();
+
         let found = Valid {
             accounts: files
                 .named
@@ -199,6 +211,7 @@ impl Tokens {
             named,
             submitters,
         };
+
         // Each open stream waits for changes, so they are only sent if there are any.
         if *valid.borrow() != found {
             valid.send_replace(found);
@@ -261,8 +274,8 @@ mod tests {
     fn a_token_works_until_it_expires() {
         let dir = tempfile::tempdir().unwrap();
         let tokens = open(dir.path());
-        let token = create_token(dir.path(), "ann", Role::User, WallMs(5), Some(WallMs(9)));
-        let token = token.unwrap();
+        let token =
+            create_token(dir.path(), "ann", Role::User, WallMs(5), Some(WallMs(9))).unwrap();
         assert!(is_valid(&tokens, &token, 8));
         assert!(!is_valid(&tokens, &token, 9));
     }

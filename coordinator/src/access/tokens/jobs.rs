@@ -1,5 +1,5 @@
-//! The tokens of the jobs of pools. A token is stored before its job is asked for, and revoked when the job is gone. So the valid ones are
-//! also the list of jobs that a new leader has to look for.
+//! The tokens of the jobs of pools. A token is stored before its job is asked for, and revoked when
+//! the job is gone. So the valid ones are also the list of jobs that a new leader has to look for.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -42,14 +42,16 @@ pub(crate) fn stored(data: &Path) -> Result<Vec<(String, bool)>, TokensError> {
 
 /// The jobs that may belong to the fleet of which this one is a copy. They must not be stopped.
 pub(crate) fn inherited(data: &Path) -> Result<BTreeSet<String>, TokensError> {
-    let tokens = all(data)?.into_iter();
-    let tokens = tokens.filter(|token| token.is_inherited && token.revoked.is_none());
+    let tokens = all(data)?
+        .into_iter()
+        .filter(|token| token.is_inherited && token.revoked.is_none());
     Ok(tokens
         .filter_map(|token| job_of(&token.name).map(str::to_owned))
         .collect())
 }
 
-/// Marks all jobs of a copied or restored data directory, so that it only stops those whose workers connect to it. Returns their names.
+/// Marks all jobs of a copied or restored data directory, so that it only stops those whose workers
+/// connect to it. Returns their names.
 ///
 /// # Errors
 /// The file of tokens cannot be changed.
@@ -76,7 +78,8 @@ pub(crate) fn inherit_if_copied(data: &DataDir) -> Result<(), TokensError> {
     Ok(write_private(&path, identity.as_bytes())?)
 }
 
-/// Returns the new tokens without a fingerprint, each with what is stored of it, in the order of `changes.created`.
+/// Returns the new tokens without a fingerprint, each with what is stored of it, in the order of
+/// `changes.created`.
 pub(crate) fn store(
     data: &Path,
     changes: &JobChanges,
@@ -100,6 +103,7 @@ pub(crate) fn store(
         };
         created.push((token, named));
     }
+
     change(data, |tokens| {
         for token in tokens.iter_mut().filter(|token| token.revoked.is_none()) {
             match job_of(&token.name) {
@@ -150,6 +154,7 @@ mod tests {
             }),
             [(job(), false)]
         );
+
         assert_eq!(
             stored_there(JobChanges {
                 joined: [job()].into(),
@@ -164,6 +169,7 @@ mod tests {
             }),
             []
         );
+
         store(leader.path(), &none(), WallMs(now.0 + 2 * REVOKED_KEPT_MS)).unwrap();
         assert_eq!(all(leader.path()).unwrap(), []);
     }

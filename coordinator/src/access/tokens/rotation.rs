@@ -1,7 +1,8 @@
 //! Replaces the fleet's own token.
 //!
-//! A coordinator that has the new token sends it to the others, and authenticates with the replaced one, which they still accept. They
-//! cannot fetch it instead: everybody with the replaced token could then do so, too.
+//! A coordinator that has the new token sends it to the others, and authenticates with the replaced
+//! one, which they still accept. They cannot fetch it instead: everybody with the replaced token
+//! could then do so, too.
 
 use std::path::Path;
 use std::{fs, io};
@@ -60,7 +61,8 @@ pub fn rotate_token(data: &Path) -> Result<(), TokensError> {
     Ok(store(data, random_token(&data.join(TOKEN))?, replaced)?)
 }
 
-/// Stores the token that another coordinator has sent, if it replaces the one of this data directory.
+/// Stores the token that another coordinator has sent, if it replaces the one of this data
+/// directory.
 pub(crate) fn adopt(data: &Path, received: Rotation) -> Result<(), StartError> {
     let _lock = lock(data)?;
     match Token::parse(&received.current) {

@@ -1,13 +1,15 @@
-//! Data for the charts of the web interface: a metric of all trials with fewer points, and the importance of parameters.
+//! Data for the charts of the web interface: a metric of all trials with fewer points, and the
+//! importance of parameters.
 
 use std::collections::BTreeSet;
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::importance::importance;
-use bonfire_domain::metric::Point;
+use bonfire_domain::model::metric::Point;
 use bonfire_domain::spec::DataSpec;
 use bonfire_domain::view;
-use bonfire_domain::{SweepId, TrialId, select};
+use bonfire_domain::view::importance::importance;
+use bonfire_domain::view::selector;
+use bonfire_domain::{SweepId, TrialId};
 use bonfire_proto::wire::Document;
 use serde::Serialize;
 use serde_json::json;
@@ -57,11 +59,12 @@ pub(super) async fn curves(
 ) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(&name).await?;
     let revision = cluster.applied().0;
-    let id = select::sweep(&cluster, &name)?;
+    let id = selector::sweep(&cluster, &name)?;
     let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
     let sweep = cluster.sweep(id).ok_or_else(deleted)?;
     let key = key.unwrap_or_else(|| sweep.spec.objective.metric.clone());
     let mut numbers: Vec<u32> = (0..sweep.next).collect();
+
     if is_sample {
         let cluster = cluster.clone();
         let wall = context.clock.wall();
@@ -73,12 +76,14 @@ pub(super) async fn curves(
         };
         numbers = on_blocking_thread(sample).await?;
     }
+
     let mut result = Curves {
         key,
         keys: BTreeSet::new(),
         thinned: false,
         trials: Vec::with_capacity(numbers.len()),
     };
+
     if is_external(&cluster, id) {
         add_reported_values(&cluster, id, &mut result);
         result
@@ -95,6 +100,7 @@ pub(super) async fn curves(
             result = read(context, chains, points_max, result).await?;
         }
     }
+
     let json = on_blocking_thread(move || encode(&result)).await?;
     Ok(Document { json, revision })
 }
@@ -169,7 +175,7 @@ pub(crate) async fn history(
     key: &str,
 ) -> Result<Vec<Point>, DocumentError> {
     let read = context.app.read(move |view| {
-        let id = select::trial(view.cluster, &trial)?;
+        let id = selector::trial(view.cluster, &trial)?;
         Ok::<_, DocumentError>(chain(view.cluster, id))
     });
     let (trials, last_step): (Vec<TrialId>, Vec<_>) = read.await??.into_iter().unzip();
@@ -208,23 +214,27 @@ pub(super) async fn importances(
     let wall = context.clock.wall();
     on_blocking_thread(move || {
         let revision = cluster.applied().0;
-        let id = select::sweep(&cluster, &name)?;
+        let id = selector::sweep(&cluster, &name)?;
         let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
         let sweep = cluster.sweep(id).ok_or_else(deleted)?;
         let trials = view::sweep(&cluster, id, wall).ok_or_else(deleted)?.trials;
-        let found = importance(&sweep.spec, &trials);
-        let found = found.map_err(|error| DocumentError::InvalidRequest(error.to_string()))?;
+        let found = importance(&sweep.spec, &trials)
+            .map_err(|error| DocumentError::InvalidRequest(error.to_string()))?;
         let json = encode(&found.importances.parameters)?;
         Ok(Document { json, revision })
     })
     .await
 }
 
-/// `/v1/datasets/NAME/sweeps`: the sweeps that used any of its versions, newest first. If a sweep used it through `data.join`, `dataset`
-/// and `version` are those of the joined rows.
+/// `/v1/datasets/NAME/sweeps`: the sweeps that used any of its versions, newest first. If a sweep
+/// used it through `data.join`, `dataset` and `version` are those of the joined rows.
 pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Value {
-    let versions = cluster.library().datasets().get(name);
-    let versions = versions.map(Vec::as_slice).unwrap_or_default();
+    let versions = cluster
+        .library()
+        .datasets()
+        .get(name)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let mut sweeps: Vec<_> = cluster.sweeps().collect();
     sweeps.reverse();
     let used = sweeps.into_iter().filter_map(|sweep| {
@@ -232,8 +242,11 @@ pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Va
         let dataset = if versions.contains(&version) {
             name
         } else {
-            let data = sweep.spec.data.as_ref();
-            let data = data.filter(|data| is_joined(data, name))?;
+            let data = sweep
+                .spec
+                .data
+                .as_ref()
+                .filter(|data| is_joined(data, name))?;
             data.dataset.split('@').next()?
         };
         Some(json!({ "sweep": sweep.name, "version": version.hex(), "dataset": dataset }))

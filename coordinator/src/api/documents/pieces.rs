@@ -1,13 +1,15 @@
 //! Creates documents in pieces, so that long lists need little memory.
 //!
-//! Each piece of a long list is a list with its next entries. Other documents consist of a single piece.
+//! Each piece of a long list is a list with its next entries. Other documents consist of a single
+//! piece.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::metric::{Point, is_system};
-use bonfire_domain::{SweepId, TrialId, select, view};
+use bonfire_domain::model::metric::{Point, is_system};
+use bonfire_domain::view::{self, selector};
+use bonfire_domain::{SweepId, TrialId};
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde_json::json;
@@ -24,8 +26,8 @@ const PIECE_TRIALS: u32 = 1_000;
 /// Maximum length of a [`Chain`]: a trial and its ancestors.
 const CHAIN_MAX: usize = 64;
 
-/// A trial and its ancestors, from which it was forked. The trial itself comes first. Of each ancestor, only the steps up to the given one
-/// are valid.
+/// A trial and its ancestors, from which it was forked. The trial itself comes first. Of each
+/// ancestor, only the steps up to the given one are valid.
 pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
 
 /// The next piece of a list; `None` at its end.
@@ -74,7 +76,8 @@ impl StreamedDocument {
     /// Opens the document at a path.
     ///
     /// # Errors
-    /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some errors only appear with the first piece.
+    /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some
+    /// errors only appear with the first piece.
     pub(crate) async fn open(
         context: &Context,
         path: &str,
@@ -85,7 +88,7 @@ impl StreamedDocument {
             Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
             Request::SweepMetrics(name) => {
                 let cluster = context.app.snapshot_of(&name).await?;
-                let sweep = select::sweep(&cluster, &name)?;
+                let sweep = selector::sweep(&cluster, &name)?;
                 let trials = 0..cluster.sweep(sweep).map_or(0, |s| s.next);
                 let revision = cluster.applied().0;
                 let cluster = Box::new(cluster);
@@ -112,7 +115,8 @@ impl StreamedDocument {
     /// The next piece; `None` at the end.
     ///
     /// # Errors
-    /// [`DocumentError::InvalidRequest`] for an unknown metric; [`DocumentError::Failed`] if the disk cannot be read.
+    /// [`DocumentError::InvalidRequest`] for an unknown metric; [`DocumentError::Failed`] if the
+    /// disk cannot be read.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, DocumentError> {
         match std::mem::replace(&mut self.rest, Rest::Nothing) {
             Rest::Nothing => Ok(None),
@@ -153,7 +157,8 @@ impl StreamedDocument {
         Ok(json)
     }
 
-    /// Joins pieces until the document is complete or larger than `bytes_max`. Returns whether it is complete.
+    /// Joins pieces until the document is complete or larger than `bytes_max`. Returns whether it
+    /// is complete.
     ///
     /// # Errors
     /// As [`StreamedDocument::next`].
@@ -199,9 +204,11 @@ impl StreamedDocument {
     }
 }
 
-/// Reads the metrics of a trial, slightly ahead of the receiver, until they end or the receiver is dropped.
+/// Reads the metrics of a trial, slightly ahead of the receiver, until they end or the receiver is
+/// dropped.
 ///
-/// One thread reads all pieces. With a pool, the allocator would keep the memory of a segment for each of its threads.
+/// One thread reads all pieces. With a pool, the allocator would keep the memory of a segment for
+/// each of its threads.
 fn read_points(
     open: impl FnOnce() -> Result<Points, DocumentError> + Send + 'static,
 ) -> Result<mpsc::Receiver<Piece>, DocumentError> {
@@ -243,8 +250,8 @@ pub(super) async fn find(
     context.tracker.find(trials).await.map_err(failed)
 }
 
-/// Prepares to read the metrics of a trial. External trials have their metrics in the replicated state, all others in the tracker. The
-/// metrics of a fork begin with those of its parent.
+/// Prepares to read the metrics of a trial. External trials have their metrics in the replicated
+/// state, all others in the tracker. The metrics of a fork begin with those of its parent.
 async fn trial_metrics(
     context: &Context,
     name: String,
@@ -252,7 +259,7 @@ async fn trial_metrics(
 ) -> Result<(Rest, u64), DocumentError> {
     let read = context.app.read(move |view| {
         let cluster = view.cluster;
-        let id = select::trial(cluster, &name)?;
+        let id = selector::trial(cluster, &name)?;
         let rest = if is_external(cluster, id.sweep) {
             let mut reported = view::reported_values(cluster, id);
             reported
@@ -329,6 +336,7 @@ async fn last_values(
     };
     let series: BTreeMap<TrialId, Series> = trials.into_iter().zip(found).collect();
     let series_of = move |id: &TrialId| series.get(id).cloned().unwrap_or_default();
+
     on_blocking_thread(move || {
         let name = cluster.sweep(sweep).map_or("", |sweep| &sweep.name);
         let mut entries = Vec::with_capacity(chains.len());

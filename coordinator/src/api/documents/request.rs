@@ -91,11 +91,13 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
             path.len()
         )));
     }
+
     let rest = path.strip_prefix("/v1/").ok_or_else(unknown)?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let decoded: Vec<String> = rest.split('/').map(decode).collect();
     let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
     let trial = |name: &str, number: &str| format!("{name}/{number}");
+
     Ok(match parts.as_slice() {
         ["sweeps"] if query == "own" => Request::OwnSweeps,
         ["sweeps"] => Request::Sweeps,
@@ -121,8 +123,9 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
         ["trials", name, number, "metrics"] => {
             let keys = query
                 .split('&')
-                .filter_map(|part| part.strip_prefix("key="));
-            let keys = keys.map(decode).collect();
+                .filter_map(|part| part.strip_prefix("key="))
+                .map(decode)
+                .collect();
             let trial = trial(name, number);
             Request::TrialMetrics { trial, keys }
         }

@@ -1,8 +1,9 @@
-//! `/v1/curves`: the metrics of one run or trial in one document, with few enough points for charts.
+//! `/v1/curves`: the metrics of one run or trial in one document, with few enough points for
+//! charts.
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::select;
+use bonfire_domain::view::selector;
 use bonfire_domain::view::{reported_values, time_of};
 use bonfire_records::{self as runs, RunsError};
 use rusqlite::Connection;
@@ -32,9 +33,10 @@ pub(crate) struct Wanted {
 impl Wanted {
     /// The wanted ones of the `available` keys, and the number of points for each.
     fn choose<'a>(&self, available: impl Iterator<Item = &'a str>) -> (Vec<String>, usize) {
-        let keys = available.map(str::to_owned);
-        let keys = keys.filter(|key| self.keys.is_empty() || self.keys.contains(key));
-        let keys: Vec<String> = keys.collect();
+        let keys: Vec<String> = available
+            .map(str::to_owned)
+            .filter(|key| self.keys.is_empty() || self.keys.contains(key))
+            .collect();
         let share = DOCUMENT_POINTS / keys.len().max(1);
         let points = share.min(self.points.unwrap_or(share));
         (keys, points.clamp(CURVE_POINTS_MIN, CURVE_POINTS_MAX))
@@ -65,8 +67,8 @@ pub(crate) struct RunCurve {
 pub(crate) type RunCurves = BTreeMap<String, RunCurve>;
 
 impl RunCurve {
-    /// Of a step that was logged several times, the latest value counts. If all values have the same step, the program has given no steps,
-    /// and they are numbered instead.
+    /// Of a step that was logged several times, the latest value counts. If all values have the
+    /// same step, the program has given no steps, and they are numbered instead.
     fn of(mut samples: Vec<RunPoint>, points_max: usize) -> RunCurve {
         samples.sort_by_key(|sample| (sample.step, sample.time));
         if let [first, .., last] = samples[..]
@@ -126,7 +128,7 @@ pub(crate) async fn of_trial(
 ) -> Result<RunCurves, DocumentError> {
     let trial = super::selectors::trial(context, trial, true).await?;
     let cluster = context.app.snapshot_of(sweep_of_trial(&trial)).await?;
-    let id = select::trial(&cluster, &trial)?;
+    let id = selector::trial(&cluster, &trial)?;
     if is_external(&cluster, id.sweep) {
         return Ok(of_reports(&reported_values(&cluster, id), &wanted));
     }

@@ -1,6 +1,6 @@
 //! Resolves the names in the path of a document.
 
-use bonfire_domain::select::{self, Asker, depends_on_user};
+use bonfire_domain::view::selector::{self, Asker, depends_on_user};
 use bonfire_domain::{Cluster, Digest};
 
 use super::{DocumentError, Request};
@@ -54,6 +54,7 @@ pub(super) async fn resolve(
         | Request::Machines
         | Request::Hours { .. } => {}
     }
+
     Ok(())
 }
 
@@ -76,12 +77,13 @@ fn asker(only_reads: bool) -> Asker {
     Asker { user, only_reads }
 }
 
-/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version select an older version.
+/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version
+/// select an older version.
 pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
     let (name, version) = text
         .split_once('@')
         .map_or((text, None), |(n, v)| (n, Some(v)));
-    let name = select::dataset(cluster, name)?;
+    let name = selector::dataset(cluster, name)?;
     let versions = cluster
         .library()
         .datasets()
@@ -92,7 +94,8 @@ pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest),
         None => versions.last().copied(),
         Some(wanted) => {
             let hexes: Vec<String> = versions.iter().map(Digest::hex).collect();
-            let hex = select::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
+            let hex =
+                selector::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
             Digest::parse(hex)
         }
     };

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::metric::Usage;
-use bonfire_domain::{TrialId, select};
+use bonfire_domain::TrialId;
+use bonfire_domain::model::metric::Usage;
+use bonfire_domain::view::selector;
 use bonfire_proto::wire::Document;
 
 use super::pieces::find;
@@ -16,9 +17,12 @@ const TRIALS_MAX: u32 = 256;
 
 /// `/v1/trials/NAME/NUMBER/system`
 pub(super) async fn of_trial(context: &Context, text: String) -> Result<Document, DocumentError> {
-    let read = context
-        .app
-        .read(move |view| (select::trial(view.cluster, &text), view.cluster.applied().0));
+    let read = context.app.read(move |view| {
+        (
+            selector::trial(view.cluster, &text),
+            view.cluster.applied().0,
+        )
+    });
     let (trial, revision) = read.await?;
     summarize(context, vec![trial?], revision).await
 }
@@ -26,7 +30,7 @@ pub(super) async fn of_trial(context: &Context, text: String) -> Result<Document
 /// `/v1/sweeps/NAME/system`
 pub(super) async fn of_sweep(context: &Context, name: String) -> Result<Document, DocumentError> {
     let read = context.app.read(move |view| {
-        let sweep = select::sweep(view.cluster, &name)?;
+        let sweep = selector::sweep(view.cluster, &name)?;
         let next = view.cluster.sweep(sweep).map_or(0, |sweep| sweep.next);
         Ok::<_, DocumentError>((sweep, next, view.cluster.applied().0))
     });

@@ -25,6 +25,7 @@ fn paths_are_parsed() {
         keys: keys.iter().map(|key| (*key).to_owned()).collect(),
     };
     check("/v1/trials/a-k2f/17/metrics", metrics(&[]));
+
     let two = "/v1/trials/a-k2f/17/metrics?key=train%2Eloss&key=a%26b";
     check(two, metrics(&["train.loss", "a&b"]));
     check("/v1/sweeps/a-k2f/metrics", Request::SweepMetrics(a()));
@@ -37,6 +38,7 @@ fn paths_are_parsed() {
         "/v1/trials/a-k2f/17/why",
         Request::TrialWhy("a-k2f/17".into()),
     );
+
     check(
         "/v1/checkpoints/a-k2f/17@1200",
         Request::Checkpoint {
@@ -51,6 +53,7 @@ fn paths_are_parsed() {
             best: true,
         },
     );
+
     check(
         "/v1/datasets/digits@ab12",
         Request::Dataset("digits@ab12".into()),

@@ -1,7 +1,7 @@
 //! Reduces the points of a curve for a chart, without losing its ends and peaks.
 
-/// Reduces a curve to about `points_max` points: its ends, and the lowest and the highest point of each section. The first
-/// value of a section that is NaN or infinite is kept in addition.
+/// Reduces a curve to about `points_max` points: its ends, and the lowest and the highest point of
+/// each section. The first value of a section that is NaN or infinite is kept in addition.
 pub(super) fn thin_out<P, S: Ord>(
     points: &[P],
     points_max: usize,

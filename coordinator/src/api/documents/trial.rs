@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_domain::WallMs;
+use bonfire_domain::view::selector;
 use bonfire_domain::view::{self, ArtifactDocument};
-use bonfire_domain::{WallMs, select};
 use bonfire_proto::wire::Document;
 use bonfire_records::{RunsError, files_of_run};
 
@@ -11,12 +12,13 @@ use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
 use crate::access::caller::submitter;
 use crate::api::context::Context;
 
-/// Creates the document of a trial. Its artifacts include the files that the trial has logged through MLflow's client.
+/// Creates the document of a trial. Its artifacts include the files that the trial has logged
+/// through MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let revision = cluster.applied().0;
     let submitter = submitter();
-    let find = move || Ok((select::trial(&cluster, &text)?, cluster, text));
+    let find = move || Ok((selector::trial(&cluster, &text)?, cluster, text));
     let (id, cluster, text) = on_blocking_thread(find).await?;
     let mut manifests = BTreeMap::new();
     let mut unlisted = Vec::new();
@@ -35,6 +37,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             )),
         }
     }
+
     let document = on_blocking_thread(move || {
         let deleted = || DocumentError::NotFound(format!("{text} was deleted"));
         let mut document = view::trial(&cluster, id).ok_or_else(deleted)?;
@@ -57,6 +60,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         Err(RunsError::Refused(_)) => Vec::new(),
         Err(error) => return Err(failed(error)),
     };
+
     let artifacts = &mut document.artifacts;
     artifacts.extend(logged.into_iter().map(|file| ArtifactDocument {
         name: file.name,
@@ -64,7 +68,9 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         digest: file.digest,
         added: view::time_text(WallMs(file.time)),
     }));
-    // If an attached file and a logged file have the same name, the attached one comes first and is kept.
+
+    // If an attached file and a logged file have the same name, the attached one comes first and is
+    // kept.
     artifacts.sort_by(|a, b| a.name.cmp(&b.name));
     artifacts.dedup_by(|a, b| a.name == b.name);
     Ok(Document {

@@ -1,13 +1,16 @@
-//! Why sweeps and trials wait: the reasons of the leader, and the conditions of the coordinator itself.
+//! Why sweeps and trials wait: the reasons of the leader, and the conditions of the coordinator
+//! itself.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::time_use::TimeUse;
+use bonfire_domain::model::pace;
+use bonfire_domain::model::time_use::TimeUse;
+use bonfire_domain::view::{self, selector};
 use bonfire_domain::view::{LoadingDocument, PoolDocument, StepDocument, TrialRow, TrialStatus};
-use bonfire_domain::{SweepId, TrialId, pace, select, view};
+use bonfire_domain::{SweepId, TrialId};
 use bonfire_proto::wire::Document;
 use serde_json::json;
 
@@ -99,7 +102,7 @@ pub(super) async fn waiting_reasons(
     let conditions = Conditions::of(context);
     let read = context.app.read(move |view| {
         let cluster = view.cluster;
-        let mut sweeps: Vec<&Sweep> = match name.map(|name| select::sweep(cluster, &name)) {
+        let mut sweeps: Vec<&Sweep> = match name.map(|name| selector::sweep(cluster, &name)) {
             Some(id) => id
                 .ok()
                 .and_then(|id| cluster.sweep(id))
@@ -113,8 +116,10 @@ pub(super) async fn waiting_reasons(
             .iter()
             .filter_map(|sweep| Some((sweep.id, steps.get(&sweep.id)?.reason()?)))
             .collect();
-        let loading = view.leader.map(|leader| leader.loading_of_sweeps(cluster));
-        let loading = loading.unwrap_or_default();
+        let loading = view
+            .leader
+            .map(|leader| leader.loading_of_sweeps(cluster))
+            .unwrap_or_default();
         let epochs_trained = view
             .leader
             .map(|leader| leader.epochs_trained(cluster))
@@ -128,8 +133,10 @@ pub(super) async fn waiting_reasons(
                 epochs_trained,
             };
         }
-        let reasons = view.leader.map(|leader| leader.why_sweeps(cluster, sweeps));
-        let mut reasons = reasons.unwrap_or_default();
+        let mut reasons = view
+            .leader
+            .map(|leader| leader.why_sweeps(cluster, sweeps))
+            .unwrap_or_default();
         let notices = conditions.notices(view);
         for (id, reason) in &mut reasons {
             let waiting = cluster
@@ -161,7 +168,7 @@ pub(super) async fn waiting_reasons(
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let conditions = Conditions::of(context);
     let read = context.app.read(move |view| {
-        let id = select::trial(view.cluster, &text)?;
+        let id = selector::trial(view.cluster, &text)?;
         let document = view::trial(view.cluster, id)
             .ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
         let mut reasons = match view.leader {
@@ -190,6 +197,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         Ok::<_, DocumentError>((document, reasons, loading, built_in, revision))
     });
     let (document, mut reasons, loading, built_in, revision) = read.await??;
+
     // The other reasons are useful even if the metrics cannot be read.
     let usage = match built_in {
         Some(id) => system::usage(context, vec![id]).await.ok(),
@@ -197,23 +205,28 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     };
     let slow_member = usage.as_ref().and_then(pace::slow_member);
     reasons.extend(slow_member.clone());
+
     let mut document = json!({
         "trial": document.row.trial,
         "state": document.row.state,
         "reasons": reasons,
         "attempts": document.attempt_history,
     });
+
     if let Some(loading) = loading.filter(|loading| !loading.is_empty()) {
         document["loading"] = json!(loading);
     }
+
     if let Some(time) = usage.as_ref().and_then(TimeUse::of) {
         document["time"] = json!(time);
         document["time_shares"] = time.to_string().into();
         document["threads"] = time.threads().into();
     }
+
     if let Some(text) = slow_member {
         document["slow_member"] = text.into();
     }
+
     Ok(Document {
         json: encode(&document)?,
         revision,

@@ -1,10 +1,11 @@
-//! Joins the stream of a client to one that the worker of its trial opens. The bytes are neither read nor stored.
+//! Joins the stream of a client to one that the worker of its trial opens. The bytes are neither
+//! read nor stored.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bonfire_domain::order::Order;
+use bonfire_domain::messages::order::Order;
 use bonfire_proto::pb::Passage;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -12,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use crate::api::context::Context;
-use crate::api::{owners, personal};
+use crate::api::{owners, personal_sweeps};
 use crate::app::Input;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +34,7 @@ impl Attachments {
         mut from_client: Streaming<Passage>,
     ) -> Result<Response<Outgoing>, Status> {
         let trial = owners::find_trial(context, first(&mut from_client).await?.trial).await?;
-        personal::check_owner(context, trial.sweep, "attach to it").await?;
+        personal_sweeps::check_owner(context, trial.sweep, "attach to it").await?;
         let found = context.app.read(move |view| {
             let (sweep, trial) = view
                 .cluster
@@ -65,6 +66,7 @@ impl Attachments {
             }
         });
         let (id, worker) = found.await?.map_err(Status::failed_precondition)?;
+
         let request = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
         let (waiting, answer) = oneshot::channel();
         self.lock().retain(|_, other| !other.is_closed());
@@ -83,6 +85,7 @@ impl Attachments {
         let (from_worker, to_worker) = answer.ok_or_else(|| {
             Status::failed_precondition("the worker of the trial has not answered")
         })?;
+
         let (to_client, outgoing) = mpsc::channel(QUEUE_MAX);
         let stop = context.stop.clone();
         tokio::spawn(async move {
@@ -99,6 +102,7 @@ impl Attachments {
                 () = stop.cancelled() => {}
             }
         });
+
         Ok(Response::new(outgoing.into()))
     }
 

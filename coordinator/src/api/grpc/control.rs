@@ -16,11 +16,12 @@ use super::attach::{Attachments, Outgoing};
 use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, StreamedDocument};
-use crate::api::{asks, changes, closures, commands};
+use crate::api::{asks, changes, commands, cordons};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// A watched document is also read after this time, because the reasons why sweeps wait change without a log entry.
+/// A watched document is also read after this time, because the reasons why sweeps wait change
+/// without a log entry.
 const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause is at least this many times as long as it takes to create the document.
 const WATCH_PAUSE_FACTOR: u32 = 10;
@@ -70,7 +71,7 @@ impl Control for ControlService {
         _: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloReply>, Status> {
         Ok(Response::new(pb::HelloReply {
-            account: crate::api::personal::account(&self.context).unwrap_or_default(),
+            account: crate::api::personal_sweeps::account(&self.context).unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.context.node(),
             restore: self.context.restore_mark.0,
@@ -171,7 +172,7 @@ impl Control for ControlService {
     ) -> Result<Response<pb::Named>, Status> {
         let request = request.into_inner().try_into()?;
         Ok(name_response(
-            closures::set_admission(&self.context, request).await?,
+            cordons::set_admission(&self.context, request).await?,
         ))
     }
 
@@ -216,7 +217,8 @@ impl Control for ControlService {
     }
 }
 
-/// Sends a document whenever it has changed. Ends when the client disconnects, the document no longer exists, or the coordinator stops.
+/// Sends a document whenever it has changed. Ends when the client disconnects, the document no
+/// longer exists, or the coordinator stops.
 async fn send_changes(
     context: Context,
     path: String,
@@ -236,11 +238,13 @@ async fn send_changes(
                 return;
             }
         }
+
         tokio::select! {
             () = documents.closed() => return,
             () = context.stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
+
         tokio::select! {
             () = documents.closed() => return,
             () = context.stop.cancelled() => return,
@@ -248,6 +252,7 @@ async fn send_changes(
             changed = reported.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(WATCH_PAUSE_MAX) => {}
         }
+
         let start = Instant::now();
         match documents::get(&context, &path).await {
             Ok(document) if document.json != sent => {
@@ -257,6 +262,7 @@ async fn send_changes(
             Ok(_) => {}
             Err(error) => next = Some(Err(error.into())),
         }
+
         pause = WATCH_PAUSE_MIN.max(start.elapsed() * WATCH_PAUSE_FACTOR);
     }
 }

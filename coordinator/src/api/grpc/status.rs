@@ -1,13 +1,14 @@
 //! Converts errors to gRPC statuses. Clients derive their exit code from the status.
 
-use bonfire_domain::effect::Refusal;
+use bonfire_domain::messages::effect::Refusal;
 use tonic::Status;
 
 use crate::api::commands::CommandError;
 use crate::api::documents::DocumentError;
 use crate::app::AppError;
 
-/// Maximum length of the problems of a spec. A status travels in a header, where each of these bytes may take three.
+/// Maximum length of the problems of a spec. A status travels in a header, where each of these
+/// bytes may take three.
 const PROBLEMS_BYTES_MAX: usize = 2_500;
 
 impl From<AppError> for Status {

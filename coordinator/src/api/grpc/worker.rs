@@ -10,11 +10,11 @@ use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bonfire_domain::cluster::Progress;
-use bonfire_domain::job::JOB_LABEL;
-use bonfire_domain::lease::{LeaseDemand, LeaseRequest, Leases};
-use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
-use bonfire_domain::restore::RestoreMark;
+use bonfire_domain::leader::lease::{LeaseDemand, LeaseRequest, Leases};
+use bonfire_domain::messages::restore_mark::RestoreMark;
+use bonfire_domain::model::allocation::JOB_LABEL;
+use bonfire_domain::model::metric::{REPORT_POINTS_MAX, ReportBatch};
+use bonfire_domain::model::observation::Progress;
 use bonfire_domain::{AttemptId, Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
@@ -74,31 +74,36 @@ impl Worker for WorkerService {
         request: Request<Streaming<pb::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let mut inbound = request.into_inner();
-        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await;
-        let first = first
+        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message())
+            .await
             .map_err(|_| Status::deadline_exceeded("the worker did not send hello in time"))??;
         let first = FromWorker::try_from(first.ok_or_else(|| WireError::missing("hello"))?)?;
+
         let FromWorker::Hello {
             info,
-            abilities,
+            capabilities,
             mut status,
         } = first
         else {
             return Err(WireError::new("message", "the first message must be hello").into());
         };
+
         if let Some(job) = caller().as_deref().and_then(job_of)
             && info.labels.get(JOB_LABEL).is_none_or(|label| label != job)
         {
             let text = format!("this token is only for the worker of the job {job}");
             return Err(Status::permission_denied(text));
         }
-        // A leader that was stopped for a while may not know yet that it is replaced. It would stop the attempts of its successor.
+
+        // A leader that was stopped for a while may not know yet that it is replaced. It would stop
+        // the attempts of its successor.
         self.context.app.read(|_| ()).await?;
         let mark = self.context.restore_mark;
         mark.status(&mut status);
         let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
         let replaced = CancellationToken::new();
+
         let session = Session {
             context: self.context.clone(),
             worker: info.worker,
@@ -106,6 +111,7 @@ impl Worker for WorkerService {
             orders: orders.clone(),
             replaced: replaced.clone(),
         };
+
         // Always the first message on the stream, because the queue is empty.
         let _ = orders.try_send(ToWorker::Welcome(Welcome {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -118,6 +124,7 @@ impl Worker for WorkerService {
                 .flat_map(|nodes| nodes.addresses.values().cloned())
                 .collect(),
         }));
+
         let stream = Stream {
             number,
             orders,
@@ -127,11 +134,12 @@ impl Worker for WorkerService {
             .app
             .send(Input::Connected {
                 info,
-                abilities,
+                capabilities,
                 status,
                 stream,
             })
             .await?;
+
         tokio::spawn(session.receive(inbound));
         let stop = Box::pin(self.context.stop.clone().cancelled_owned());
         Ok(Response::new(Orders {
@@ -204,8 +212,8 @@ impl Worker for WorkerService {
         request: Request<pb::Digests>,
     ) -> Result<Response<pb::Digests>, Status> {
         let blobs = Vec::<Digest>::try_from(request.into_inner())?;
-        // Nothing refers to these blobs yet, but they may be about to be used. So workers only ask about blobs that they have not used for
-        // a while.
+        // Nothing refers to these blobs yet, but they may be about to be used. So workers only ask
+        // about blobs that they have not used for a while.
         let read = self.context.app.read(move |view| {
             let references = view.cluster.library().blobs();
             let is_unused = |blob: &Digest| !references.is_referenced(blob);
@@ -230,7 +238,8 @@ fn digest(request: &pb::DigestRequest) -> Result<Digest, Status> {
         .map_err(|_| WireError::new("digest", "must have 32 bytes").into())
 }
 
-/// The stream of messages to a worker. Ends with a farewell when the coordinator stops or no longer leads.
+/// The stream of messages to a worker. Ends with a farewell when the coordinator stops or no longer
+/// leads.
 pub(super) struct Orders {
     queue: mpsc::Receiver<ToWorker>,
     mark: RestoreMark,
@@ -275,19 +284,21 @@ struct Session {
 }
 
 impl Session {
-    /// Receives messages until the stream ends. Must not stop reading before, because an unread stream blocks other streams of the
-    /// connection.
+    /// Receives messages until the stream ends. Must not stop reading before, because an unread
+    /// stream blocks other streams of the connection.
     async fn receive(self, mut inbound: Streaming<pb::FromWorker>) {
         let worker = self.worker;
         let mut checks = EventChecks::default();
         loop {
             let next = tokio::select! {
                 next = inbound.message() => next,
-                // The worker has closed its receiving side. Its client does not end the sending side by itself.
+                // The worker has closed its receiving side. Its client does not end the sending
+                // side by itself.
                 () = self.orders.closed() => break,
                 () = self.replaced.cancelled() => return,
                 () = self.context.stop.cancelled() => return,
             };
+
             let message = match next {
                 Ok(Some(message)) => message,
                 Ok(None) => break,
@@ -296,6 +307,7 @@ impl Session {
                     break;
                 }
             };
+
             match FromWorker::try_from(message).map(|m| unmark(self.context.restore_mark, m)) {
                 Ok(FromWorker::Heartbeat(status)) => {
                     checks.forget_before(status.first_unacknowledged);
@@ -313,6 +325,7 @@ impl Session {
                 }
             }
         }
+
         let closed = self.input(leader::Input::Disconnected { worker });
         // Fails only while the coordinator stops.
         let _ = self.context.app.send(closed).await;
@@ -326,8 +339,8 @@ impl Session {
         }
     }
 
-    /// Passes a message to the main loop, or drops it if the loop is too busy. That is safe: heartbeats are regular, and workers repeat
-    /// events until they are acknowledged.
+    /// Passes a message to the main loop, or drops it if the loop is too busy. That is safe:
+    /// heartbeats are regular, and workers repeat events until they are acknowledged.
     fn pass_on(&self, message: leader::Input) {
         if let Err(error) = self.context.app.try_send(self.input(message)) {
             tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
@@ -346,10 +359,12 @@ fn unmark(mark: RestoreMark, mut message: FromWorker) -> FromWorker {
     message
 }
 
-/// The acknowledgement of a batch, and a signal that the batch is stored. `None` for batches that are ignored.
+/// The acknowledgement of a batch, and a signal that the batch is stored. `None` for batches that
+/// are ignored.
 type Pending = (Ack, Option<oneshot::Receiver<()>>);
 
-/// Passes batches to the tracker. Stops reading while too many of them wait, which only affects this connection.
+/// Passes batches to the tracker. Stops reading while too many of them wait, which only affects
+/// this connection.
 async fn receive_reports(
     context: Context,
     mut inbound: Streaming<pb::ReportBatch>,
@@ -386,7 +401,8 @@ async fn receive_reports(
                     Err(error) => break Status::unavailable(error.to_string()),
                 }
             }
-            // A batch of an outdated attempt is ignored. It is acknowledged, so that the worker does not repeat it.
+            // A batch of an outdated attempt is ignored. It is acknowledged, so that the worker
+            // does not repeat it.
             Ok(false) => {
                 context.metrics.report_batches_fenced.inc();
                 None
@@ -443,8 +459,8 @@ async fn is_current(context: &Context, batch: &ReportBatch) -> Result<bool, Stat
     Ok(latest == Some(batch.attempt.without_member()))
 }
 
-/// Sends acknowledgements in the order of the batches. If a batch cannot be stored, the stream ends, and the worker sends the batch again
-/// on a new stream.
+/// Sends acknowledgements in the order of the batches. If a batch cannot be stored, the stream
+/// ends, and the worker sends the batch again on a new stream.
 async fn acknowledge(
     mut pending: mpsc::Receiver<Pending>,
     responses: mpsc::Sender<Result<pb::ReportAck, Status>>,

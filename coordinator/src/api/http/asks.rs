@@ -1,10 +1,10 @@
-//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume` and `/cancel`, and `POST /v1/trials/NAME/NUMBER/tell`. Requests and responses
-//! are JSON.
+//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume` and `/cancel`, and
+//! `POST /v1/trials/NAME/NUMBER/tell`. Requests and responses are JSON.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use bonfire_domain::command::SweepAction;
-use bonfire_domain::effect::Refusal;
+use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::messages::effect::Refusal;
 use bonfire_proto::bodies::{EditBody, Edited, ErrorBody, ProblemBody};
 use bonfire_proto::wire::{self, Ask, ControlSweep, Tell};
 use bytes::Bytes;
@@ -26,7 +26,8 @@ pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct AskBody {
-    /// A random number of the client. Repeating the request with the same number returns the same trial.
+    /// A random number of the client. Repeating the request with the same number returns the same
+    /// trial.
     request: Option<u64>,
 }
 

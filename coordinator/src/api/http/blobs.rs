@@ -1,4 +1,5 @@
-//! `PUT`, `GET` and `HEAD /v1/blobs/DIGEST`. Interrupted uploads can be continued, and `GET` supports a range.
+//! `PUT`, `GET` and `HEAD /v1/blobs/DIGEST`. Interrupted uploads can be continued, and `GET`
+//! supports a range.
 
 use std::fs::File;
 use std::io::SeekFrom;
@@ -72,9 +73,9 @@ impl FromRef<Context> for BlobState {
 }
 
 impl BlobState {
-    fn is_condemned(&self, digest: Digest) -> bool {
+    fn is_marked_for_deletion(&self, digest: Digest) -> bool {
         let app = self.app.as_ref();
-        app.is_some_and(|app| app.is_condemned(digest))
+        app.is_some_and(|app| app.is_marked_for_deletion(digest))
     }
 
     /// Copies a blob to the other coordinators. Returns whether a majority has it.
@@ -169,9 +170,10 @@ async fn receive(
     headers: &HeaderMap,
     body: Body,
 ) -> Response {
-    if state.is_condemned(digest) {
+    if state.is_marked_for_deletion(digest) {
         return being_deleted();
     }
+
     let bytes_max = state.limits.blob_bytes_max;
     let content_length = headers
         .get(header::CONTENT_LENGTH)
@@ -179,12 +181,13 @@ async fn receive(
     if query.offset.saturating_add(content_length.unwrap_or(0)) > bytes_max {
         return too_large(bytes_max);
     }
+
     let blobs = state.blobs.clone();
     let offset = query.offset;
     let stored = if content_length.is_some_and(|bytes| bytes <= SMALL_BLOB_BYTES_MAX) {
         // Small bodies are received completely before a blocking thread is used.
         let (bytes, end) = read_small_body(body).await;
-        if state.is_condemned(digest) {
+        if state.is_marked_for_deletion(digest) {
             return being_deleted();
         }
         let fill = move |writer: &mut BlobWriter| writer.write(&bytes).map(|()| end);
@@ -193,6 +196,7 @@ async fn receive(
         let fill = move |writer: &mut BlobWriter| write_body(body, writer, bytes_max);
         spawn_blocking(move || write_blob(&blobs, digest, offset, fill)).await
     };
+
     match stored {
         Ok(Ok((Upload::AlreadyStored, bytes))) => response(StatusCode::OK, bytes, "already stored"),
         Ok(Ok((Upload::Complete, bytes))) => {
@@ -210,7 +214,8 @@ async fn receive(
         Ok(Ok((Upload::TooLarge, _))) => too_large(bytes_max),
         Ok(Err(error)) => {
             if matches!(error, StoreError::Busy { .. }) {
-                // Not logged: another client uploads the same blob, so this client finds it when it tries again.
+                // Not logged: another client uploads the same blob, so this client finds it when it
+                // tries again.
             } else if !error.is_full() {
                 tracing::warn!(%error, "cannot store a blob");
             } else if !state.is_full.swap(true, Ordering::Relaxed) {
@@ -267,7 +272,8 @@ fn write_blob(
     Ok((end, bytes))
 }
 
-/// The size of a blob that a client is about to use, if it is stored and intact. A damaged one is set aside and counts as missing.
+/// The size of a blob that a client is about to use, if it is stored and intact. A damaged one is
+/// set aside and counts as missing.
 async fn intact_size(state: &BlobState, digest: Digest) -> Option<u64> {
     let blobs = state.blobs.clone();
     let size = spawn_blocking(move || intact_size_blocking(&blobs, digest)).await;
@@ -333,9 +339,10 @@ pub(super) async fn download_blob(
     let Some(digest) = Digest::parse(&digest) else {
         return invalid_digest();
     };
-    if state.is_condemned(digest) {
+    if state.is_marked_for_deletion(digest) {
         return response(StatusCode::NOT_FOUND, 0, "the blob is being deleted");
     }
+
     // The client is about to use the blob, so a majority of the coordinators must have it.
     if method == Method::HEAD
         && intact_size(&state, digest).await.is_some()
@@ -343,11 +350,14 @@ pub(super) async fn download_blob(
     {
         return no_majority();
     }
-    // `HEAD` must not find files of runs, because clients do not upload blobs that it finds. Files of runs may be deleted at any time.
+
+    // `HEAD` must not find files of runs, because clients do not upload blobs that it finds. Files
+    // of runs may be deleted at any time.
     let blobs = match &state.files {
         Some(files) if method == Method::GET && state.blobs.size(digest).is_none() => files,
         _ => &state.blobs,
     };
+
     let file = match blobs.file(digest) {
         Ok(file) => file,
         Err(StoreError::Missing { .. }) => {
@@ -360,6 +370,7 @@ pub(super) async fn download_blob(
         }
         Err(error) => return error_response(&error),
     };
+
     let length = match file.metadata() {
         Ok(meta) => meta.len(),
         Err(error) => return response(StatusCode::INTERNAL_SERVER_ERROR, 0, error),
@@ -368,11 +379,13 @@ pub(super) async fn download_blob(
     let Ok(part) = parse_range(range_header, length) else {
         return range_outside(length);
     };
+
     let (from, bytes) = part.unwrap_or((0, length));
     let mut file = tokio::fs::File::from_std(file);
     if let Err(error) = file.seek(SeekFrom::Start(from)).await {
         return response(StatusCode::INTERNAL_SERVER_ERROR, 0, error);
     }
+
     let body = if method == Method::HEAD {
         Body::empty()
     } else {
@@ -417,7 +430,8 @@ pub(super) fn content_response(
     (StatusCode::PARTIAL_CONTENT, range, headers, body).into_response()
 }
 
-/// Verifies the digest of a blob while it is sent. The client does that, too, but here a damaged blob is set aside and not sent again.
+/// Verifies the digest of a blob while it is sent. The client does that, too, but here a damaged
+/// blob is set aside and not sent again.
 struct VerifyingStream {
     stream: ReaderStream<Take<tokio::fs::File>>,
     check: Option<Check>,
@@ -443,7 +457,8 @@ impl Stream for VerifyingStream {
     }
 }
 
-/// Parses `bytes=a-b`, `bytes=a-` or `bytes=-n`. Returns the first byte and the number of bytes; `None` for anything else, which means all.
+/// Parses `bytes=a-b`, `bytes=a-` or `bytes=-n`. Returns the first byte and the number of bytes;
+/// `None` for anything else, which means all.
 ///
 /// # Errors
 /// The range is outside the blob.

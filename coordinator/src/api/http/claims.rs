@@ -1,4 +1,5 @@
-//! Passes the claims of uploads to the leader, which then keeps their blobs (`crates/domain/src/leader/garbage.rs`).
+//! Passes the claims of uploads to the leader, which then keeps their blobs
+//! (`crates/domain/src/leader/garbage_collection.rs`).
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -43,5 +44,5 @@ pub(super) async fn is_deleting(context: &Context, digest: Digest) -> bool {
     read.await
         .ok()
         .flatten()
-        .unwrap_or_else(|| context.app.is_condemned(digest))
+        .unwrap_or_else(|| context.app.is_marked_for_deletion(digest))
 }

@@ -8,7 +8,7 @@ use http::StatusCode;
 
 use super::error_response;
 use crate::api::context::Context;
-use crate::duties::membership;
+use crate::controllers::membership;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/coordinators/{address}", delete(remove))

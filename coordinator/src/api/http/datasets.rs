@@ -1,4 +1,5 @@
-//! `DELETE /v1/datasets/NAME[@VERSION]` and `DELETE /v1/features/NAME`: deletes what nothing uses, or names the users.
+//! `DELETE /v1/datasets/NAME[@VERSION]` and `DELETE /v1/features/NAME`: deletes what nothing uses,
+//! or names the users.
 
 mod users;
 
@@ -7,8 +8,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
 use axum::{Json, Router};
 use bonfire_domain::Digest;
-use bonfire_domain::command::Command;
-use bonfire_domain::select::{self, SelectError};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::view::selector::{self, SelectError};
 use bonfire_proto::bodies::{DeletedDataset, ErrorBody};
 use bonfire_records::{self as runs, DataWrite, Deployment, RunsError, Write};
 use http::StatusCode;
@@ -52,8 +53,11 @@ pub(super) enum DeleteError {
 }
 
 fn describe(users: &[DatasetDependent]) -> String {
-    let named = users.iter().take(NAMED_MAX);
-    let mut named: Vec<String> = named.map(ToString::to_string).collect();
+    let mut named: Vec<String> = users
+        .iter()
+        .take(NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
     if users.len() > NAMED_MAX {
         named.push(format!("and {} more", users.len() - NAMED_MAX));
     }
@@ -107,26 +111,31 @@ async fn delete_dataset(
     let cluster = context.app.snapshot().await?;
     let sources = context.runs.read(runs::sources).await?;
     let all = cluster.library().datasets().get(name);
+
     // An interrupted import or deletion may have left only the source.
     // Such a source has no owner, so a submitter does not get to see it.
     let claim = Claim::of(&context, name).await?;
     if let Claim::Taken(refusal) = claim {
         return Err(DeleteError::Forbidden(refusal));
     }
+
     if all.is_none() && (!sources.contains_key(name) || claim == Claim::Free) {
         let kind = "dataset";
         let text = name.to_owned();
         return Err(SelectError::None { kind, text }.into());
     }
+
     let all = all.map_or(&[][..], Vec::as_slice);
     let versions = match prefix {
         Some(prefix) => {
             let hexes: Vec<String> = all.iter().map(Digest::hex).collect();
-            let hex = select::choose("dataset version", prefix, hexes.iter().map(String::as_str))?;
+            let hex =
+                selector::choose("dataset version", prefix, hexes.iter().map(String::as_str))?;
             Digest::parse(hex).into_iter().collect()
         }
         None => all.to_vec(),
     };
+
     let deletion = Deletion {
         name,
         versions: &versions,
@@ -138,6 +147,7 @@ async fn delete_dataset(
     if deletion.is_whole && source.is_some_and(runs::is_view) {
         users.extend(models_joining(&context, name.to_owned()).await?);
     }
+
     for deployment in deployments.into_iter().filter(|one| one.retrain.is_some()) {
         let user = DatasetDependent::Deployment(deployment.name.clone());
         if !users.contains(&user) {
@@ -147,18 +157,22 @@ async fn delete_dataset(
             }
         }
     }
+
     if !users.is_empty() {
         return Err(DeleteError::InUse { selector, users });
     }
+
     let command = Command::DeleteDataset {
         name: name.to_owned(),
         versions: versions.clone(),
     };
     context.app.propose(command).await?;
+
     if deletion.is_whole && source.is_some() {
         let write = Write::Data(DataWrite::Delete(name.to_owned()));
         context.runs.write(write).await?;
     }
+
     Ok(Json(DeletedDataset {
         name: name.to_owned(),
         versions: versions.iter().map(Digest::hex).collect(),
@@ -178,7 +192,8 @@ async fn models_joining(
         .collect())
 }
 
-/// The rows that a deployment's versions have trained on. Without them, a retraining cannot tell which rows are new.
+/// The rows that a deployment's versions have trained on. Without them, a retraining cannot tell
+/// which rows are new.
 async fn rows_for_comparison(
     context: &Context,
     deployment: Deployment,

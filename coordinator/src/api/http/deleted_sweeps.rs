@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
-use bonfire_domain::ability::FRESH_MANIFESTS;
-use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::model::capability::FRESH_MANIFESTS;
 use bonfire_domain::spec::{self, Spec};
 use bonfire_domain::{Cluster, Digest};
 use bonfire_store::{LocalBlobs, SegmentReader, StoreError, segment};
@@ -22,14 +22,15 @@ use crate::replication::replicator::BlobStore;
 /// Maximum number of keys in a command.
 const KEYS_MAX: usize = 1_000;
 
-/// The name of a connected worker that would not notice the deletion of prepared rows. It would train the next sweep on the copy in its
-/// cache, and the fleet would lack the preprocessing for the models of that sweep.
+/// The name of a connected worker that would not notice the deletion of prepared rows. It would
+/// train the next sweep on the copy in its cache, and the fleet would lack the preprocessing for
+/// the models of that sweep.
 pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, DocumentError> {
     let found = context.app.read(|view| {
         let leader = view.leader?;
         view.cluster.workers().find_map(|worker| {
             let contact = leader.contact(worker.id())?;
-            let is_older = contact.connected && !contact.abilities?.has(FRESH_MANIFESTS);
+            let is_older = contact.connected && !contact.capabilities?.has(FRESH_MANIFESTS);
             is_older.then(|| worker.info.name.clone())
         })
     });
@@ -38,9 +39,14 @@ pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, Do
 
 /// Deletes the prepared rows that no sweep or registered model needs. Returns their size.
 pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u64, Response> {
-    // The sweeps come first: a model is registered before its sweep is deleted, so one of the two is seen.
-    let cluster = context.app.snapshot().await;
-    let cluster = cluster.map_err(|error| document_error(error.into()))?;
+    // The sweeps come first: a model is registered before its sweep is deleted, so one of the two
+    // is seen.
+    let cluster = context
+        .app
+        .snapshot()
+        .await
+        .map_err(|error| document_error(error.into()))?;
+
     let descriptions = match descriptions(context, |_| true).await {
         Ok(descriptions) => descriptions,
         Err(DeleteError::Store(fault)) => {
@@ -49,6 +55,7 @@ pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u6
         }
         Err(error) => return Err(error.into_response()),
     };
+
     let newest = cluster.sweeps().map(|sweep| sweep.id).max();
     let unused = spawn_blocking(move || {
         let models = descriptions.iter().filter_map(|(_, one)| trained_on(one));
@@ -64,10 +71,12 @@ pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u6
             .await
             .map_err(|error| document_error(error.into()))?;
     }
+
     Ok(unused.bytes)
 }
 
-/// The dataset version and the spec in the description of a built-in model. `explain` and thresholds read its validation rows.
+/// The dataset version and the spec in the description of a built-in model. `explain` and
+/// thresholds read its validation rows.
 fn trained_on(description: &Value) -> Option<(Digest, Option<Spec>)> {
     description["prepared"].as_str()?;
     let version = Digest::parse(description["dataset_version"].as_str()?)?;
@@ -75,9 +84,11 @@ fn trained_on(description: &Value) -> Option<(Digest, Option<Spec>)> {
     Some((version, spec.ok()))
 }
 
-/// Writes the journals and segments again that have reports of deleted sweeps. Returns the size of these reports.
+/// Writes the journals and segments again that have reports of deleted sweeps. Returns the size of
+/// these reports.
 pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64, DocumentError> {
-    // A sweep is in the log before its reports are. So one that a segment of this state names is deleted if the state lacks it.
+    // A sweep is in the log before its reports are. So one that a segment of this state names is
+    // deleted if the state lacks it.
     let cluster = Arc::new(context.app.snapshot().await?);
     let mut bytes = 0;
     for (&journal, before) in cluster.library().segments() {
@@ -87,7 +98,8 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
         let written = spawn_blocking(move || without_deleted(&cluster, &blobs, before, dry_run));
         let (deleted_bytes, blob) = match written.await.map_err(failed)? {
             Ok(written) => written,
-            // The disk may be full, or another `gc` has replaced it. The other segments can still be freed.
+            // The disk may be full, or another `gc` has replaced it. The other segments can still
+            // be freed.
             Err(error) => {
                 tracing::warn!(%error, "a segment of metrics stays as it is");
                 continue;
@@ -106,7 +118,8 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
             .map_err(failed)?)
 }
 
-/// The bytes that deleted sweeps have in a segment, and a new segment without them if there are any.
+/// The bytes that deleted sweeps have in a segment, and a new segment without them if there are
+/// any.
 fn without_deleted(
     cluster: &Cluster,
     blobs: &LocalBlobs,

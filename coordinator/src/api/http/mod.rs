@@ -73,7 +73,8 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .route("/v1/{*path}", get(document).merge(post_routes))
 }
 
-/// Responds with 404 to unknown paths. Must be added after all routers are merged, because tonic's own fallback responds with 200.
+/// Responds with 404 to unknown paths. Must be added after all routers are merged, because tonic's
+/// own fallback responds with 200.
 pub(crate) async fn not_found(headers: HeaderMap) -> Response {
     if is_grpc(&headers) {
         return Status::unimplemented("no such service").into_http();
@@ -81,7 +82,8 @@ pub(crate) async fn not_found(headers: HeaderMap) -> Response {
     (StatusCode::NOT_FOUND, "no such page\n").into_response()
 }
 
-/// The response of a coordinator that knows no leader. `None` if it should close the connection, so that the client tries another one.
+/// The response of a coordinator that knows no leader. `None` if it should close the connection, so
+/// that the client tries another one.
 pub(crate) fn without_leader(request: &Request) -> Option<Response> {
     let is_check = matches!(request.uri().path(), "/healthz" | "/readyz");
     (is_check || is_grpc(request.headers()))
@@ -166,7 +168,8 @@ fn document_error(error: DocumentError) -> Response {
     error_response(code, error)
 }
 
-/// The body of a document, and the log index of the state that it shows. Long lists are created while they are sent.
+/// The body of a document, and the log index of the state that it shows. Long lists are created
+/// while they are sent.
 async fn body(context: &Context, path: &str) -> Result<(u64, Body), DocumentError> {
     let mut pieces = StreamedDocument::open(context, path).await?;
     let revision = pieces.revision;

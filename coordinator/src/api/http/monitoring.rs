@@ -1,4 +1,5 @@
-//! `GET` and `POST /v1/monitoring/MODEL`: statistics of the data that a model gets in production, and alerts if it changes too much.
+//! `GET` and `POST /v1/monitoring/MODEL`: statistics of the data that a model gets in production,
+//! and alerts if it changes too much.
 
 use axum::extract::{Path, Query, State};
 use axum::routing::get;
@@ -13,8 +14,8 @@ use serde_json::{Value, json};
 
 use super::HttpError;
 use crate::api::context::Context;
-use crate::duties::notify;
-use crate::duties::retrain::Stored;
+use crate::controllers::notifications;
+use crate::controllers::retraining::Stored;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -86,6 +87,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
     let Some(monitor) = &deployment.spec.monitor else {
         return Vec::new();
     };
+
     // The predictions of a program are not counted, because its training data has no known label.
     let counted = found.predictions.as_ref().or(found.columns.first());
     let rows = counted.map_or(0, |column| column.rows);
@@ -95,6 +97,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         "version": found.version,
         "rows": rows,
     });
+
     let message = |event: &str, limit: f64, more: Value| {
         let text = format!(
             "{event} alert for the deployment {}: see bonfire model monitor {}",
@@ -108,6 +111,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         }
         body
     };
+
     let mut messages = Vec::new();
     if let Some(limit) = monitor.drift
         && rows >= ALERT_ROWS_MIN
@@ -117,6 +121,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
             json!({ "column": column, "psi": psi, "columns": changed_columns(found, limit) });
         messages.push(message("drift", limit, more));
     }
+
     if let (Some(limit), Some(accuracy)) = (monitor.accuracy, found.accuracy)
         && found.labelled >= ALERT_ROWS_MIN
         && accuracy < limit
@@ -124,13 +129,17 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         let more = json!({ "accuracy": accuracy, "labelled": found.labelled });
         messages.push(message("quality", limit, more));
     }
+
     messages
 }
 
-/// The input columns whose PSI is above a limit, with what has changed. Those that have changed most come first.
+/// The input columns whose PSI is above a limit, with what has changed. Those that have changed
+/// most come first.
 fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
-    let columns = found.columns.iter();
-    let columns = columns.filter_map(|column| Some((column, column.drift?.psi)));
+    let columns = found
+        .columns
+        .iter()
+        .filter_map(|column| Some((column, column.drift?.psi)));
     let mut changed: Vec<_> = columns.filter(|(_, psi)| *psi > limit).collect();
     changed.sort_by(|a, b| b.1.total_cmp(&a.1));
     let changed = changed.into_iter().take(ALERT_COLUMNS_MAX);
@@ -147,7 +156,8 @@ fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
     described.collect()
 }
 
-/// Sends an alert for each threshold that was passed in the last hour. Also retrains the model if the deployment asks for that.
+/// Sends an alert for each threshold that was passed in the last hour. Also retrains the model if
+/// the deployment asks for that.
 async fn check_thresholds(context: &Context, model: String, time: i64) -> Result<(), RunsError> {
     let found = context.runs.read(move |db| {
         let mut watched = runs::deployments(db)?;
@@ -160,8 +170,11 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
         Ok(find_alerts(watched, report))
     });
     for (deployment, messages) in found.await? {
-        let cause = messages.last().and_then(|body| body["event"].as_str());
-        let cause = cause.unwrap_or_default().to_owned();
+        let cause = messages
+            .last()
+            .and_then(|body| body["event"].as_str())
+            .unwrap_or_default()
+            .to_owned();
         for body in messages {
             let event = body["event"].as_str().unwrap_or_default();
             if record(context, &deployment, event, time).await? {
@@ -176,7 +189,8 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
     Ok(())
 }
 
-/// Starts a retraining, except during another one or a rollout. If it is still needed afterwards, a later check starts it.
+/// Starts a retraining, except during another one or a rollout. If it is still needed afterwards, a
+/// later check starts it.
 async fn retrain(
     context: &Context,
     deployment: Deployment,
@@ -223,9 +237,9 @@ fn send(deployment: &Deployment, body: Value) {
         on: Vec::new(),
     };
     if !notify.is_off()
-        && let Some(http) = notify::client()
+        && let Some(http) = notifications::client()
     {
-        tokio::spawn(notify::send(http, notify, body));
+        tokio::spawn(notifications::send(http, notify, body));
     }
 }
 

@@ -1,4 +1,5 @@
-//! The routes by which workers store the outputs of programs ([`bonfire_domain::outputs`]), and the download of files from manifests.
+//! The routes by which workers store the outputs of programs ([`bonfire_domain::model::outputs`]),
+//! and the download of files from manifests.
 
 use std::time::Instant;
 
@@ -9,9 +10,9 @@ use axum::routing::{post, put};
 use axum::{Json, Router};
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::{ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX, check_artifact_name};
-use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::{Delivery, FILES_MAX, FileSet, Inquiry, OutputPolicy};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::model::outputs::{Delivery, FILES_MAX, FileSet, Inquiry, OutputPolicy};
 use http::{HeaderMap, Method, header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -115,6 +116,7 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
             .all(|packed| packed.manifest.bytes <= MANIFEST_BYTES_MAX);
         is_valid && is_readable && set.entries.len() <= ARTIFACTS_MAX && set.files() <= FILES_MAX
     };
+
     let is_short = |notes: &[String]| {
         notes.len() <= NOT_KEPT_NOTES_MAX && notes.iter().all(|note| note.len() <= NOTE_BYTES_MAX)
     };
@@ -126,6 +128,7 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
         let text = "the delivery has an invalid name, or too many files or notes";
         return Err(CommandError::InvalidRequest(text.to_owned()));
     }
+
     let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, delivery.blobs().collect()).await?;
     let delivery = Box::new(delivery);
@@ -137,7 +140,8 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
     Ok(())
 }
 
-/// The response with a file of a manifest, by the digest of that file. So clients fetch all artifacts as if each were a blob.
+/// The response with a file of a manifest, by the digest of that file. So clients fetch all
+/// artifacts as if each were a blob.
 pub(super) async fn packed_file(
     context: &Context,
     digest: Digest,
@@ -155,10 +159,12 @@ pub(super) async fn packed_file(
     let range = headers
         .get(header::RANGE)
         .and_then(|text| text.to_str().ok());
+
     let length = file.content.bytes;
     let Ok(part) = parse_range(range, length) else {
         return Some(range_outside(length));
     };
+
     let (from, bytes) = part.unwrap_or((0, length));
     let spans = manifest.spans(file.offset.saturating_add(from), bytes);
     let (sender, pieces) = mpsc::channel(1);
@@ -176,6 +182,7 @@ pub(super) async fn packed_file(
             }
         }
     });
+
     Some(content_response(
         digest,
         length,

@@ -60,8 +60,8 @@ const FILES: &[(&str, &str)] = &files![
 ];
 const INDEX_HTML: &str = include_str!("../pages/index.html");
 
-/// `index.html` names the files with this folder, which changes with their contents. So browsers can keep them, and still get new ones
-/// after an upgrade.
+/// `index.html` names the files with this folder, which changes with their contents. So browsers
+/// can keep them, and still get new ones after an upgrade.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let contents: String = FILES.iter().map(|(_, content)| *content).collect();
     Digest::of(contents.as_bytes()).short()
@@ -180,6 +180,7 @@ async fn show_file(
             file.map(stream).map(Body::from_stream)
         }
     };
+
     let body = match (body, Digest::parse(&digest)) {
         (None, Some(digest)) => {
             let packed =
@@ -188,9 +189,11 @@ async fn show_file(
         }
         (body, _) => body,
     };
+
     let Some(body) = body else {
         return (StatusCode::NOT_FOUND, "there is no such file\n").into_response();
     };
+
     let headers = [
         (header::CONTENT_TYPE, content_type(&name)),
         (header::CONTENT_SECURITY_POLICY, FILE_POLICY),

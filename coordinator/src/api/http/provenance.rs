@@ -1,4 +1,5 @@
-//! What has made a trial: its provenance, its stored files, how they differ from those of another trial, and its repeat.
+//! What has made a trial: its provenance, its stored files, how they differ from those of another
+//! trial, and its repeat.
 
 mod archive;
 
@@ -6,12 +7,14 @@ use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use bonfire_domain::admit::Notices;
+use bonfire_domain::admission::Notices;
+use bonfire_domain::cluster::repeat;
 use bonfire_domain::cluster::{Sweep, Trial};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::origin::Origin;
+use bonfire_domain::model::origin::Origin;
+use bonfire_domain::view::selector;
 use bonfire_domain::view::{self, CodeDiff, Provenance, StoredFile};
-use bonfire_domain::{Digest, TrialId, repeat, select};
+use bonfire_domain::{Digest, TrialId};
 use bonfire_proto::bodies::Submitted;
 use bonfire_proto::wire::Submit;
 use http::StatusCode;
@@ -69,7 +72,7 @@ impl Found {
             .app
             .snapshot_of(text.rsplit_once('/').map_or("last", |(sweep, _)| sweep))
             .await?;
-        let id = select::trial(&cluster, &text)?;
+        let id = selector::trial(&cluster, &text)?;
         let found = cluster
             .sweep(id.sweep)
             .and_then(|sweep| Some((sweep, sweep.trial(id.number)?)));
@@ -216,21 +219,25 @@ async fn repeat(
     if let Some(why) = repeat::obstacle(sweep, trial, found.is_hidden) {
         return Err(found.refuse(why));
     }
+
     let Some(mut spec) = repeat::spec(sweep, trial) else {
         let text =
             "its search no longer allows its parameters: add them to search.start of a new sweep";
         return Err(found.refuse(format!("{}: {text}", found.label())));
     };
+
     if sweep.owner() != user().as_deref() {
         spec.resources.priority = spec.resources.priority.min(0);
         spec.resources.preempt = false;
     }
+
     let mut origin = found.origin.clone().unwrap_or_default();
     env!("CARGO_PKG_VERSION").clone_into(&mut origin.version);
     origin
         .git
         .iter_mut()
         .for_each(|git| git.dirty |= sweep.has_replaced_program());
+
     let request = Submit {
         request_id: getrandom::u64().map_err(failed)?,
         name: spec.name.clone(),
@@ -239,6 +246,7 @@ async fn repeat(
         fixed_name: false,
         origin,
     };
+
     let notices = Notices {
         warnings: repeat::warning(sweep, trial).into_iter().collect(),
         notes: Vec::new(),

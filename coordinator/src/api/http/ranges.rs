@@ -1,4 +1,5 @@
-//! `/v1/ranges`: what workers need to read pieces of datasets straight from a bucket. See `bonfire_proto::blobs::ranges`.
+//! `/v1/ranges`: what workers need to read pieces of datasets straight from a bucket. See
+//! `bonfire_proto::blobs::ranges`.
 
 use std::time::Duration;
 

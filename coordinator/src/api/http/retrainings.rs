@@ -4,14 +4,14 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use bonfire_domain::retraining::{JobResult, Retraining};
+use bonfire_domain::leader::retraining::{JobResult, Retraining};
 use bonfire_records::{self as runs, Code, Refusal, RunsError};
 use http::StatusCode;
 use serde_json::json;
 
 use super::{HttpError, error_response};
 use crate::api::context::Context;
-use crate::duties::retrain::Stored;
+use crate::controllers::retraining::Stored;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -44,7 +44,8 @@ async fn start(
                 "{name} has no spec for retraining: add monitor: {{ on_drift: {{ run: SPEC }} }} to its file, and apply it"
             )));
         }
-        let is_open = |rollout: &&bonfire_domain::retraining::Rollout| rollout.end.is_none();
+        let is_open =
+            |rollout: &&bonfire_domain::leader::retraining::Rollout| rollout.end.is_none();
         if let Some(rollout) = rollout
             .filter(is_open)
             .filter(|_| deployment.spec.selector().is_some())
@@ -69,8 +70,9 @@ async fn report(
     Path((name, number)): Path<(String, u32)>,
     Json(result): Json<JobResult>,
 ) -> Result<Response, HttpError> {
-    // The store may be the reason, whatever the error says. The job then does its work again. A notice is not enough for that,
-    // because it also stays while deletions are refused, or one client has a problem.
+    // The store may be the reason, whatever the error says. The job then does its work again. A
+    // notice is not enough for that, because it also stays while deletions are refused, or one
+    // client has a problem.
     if matches!(result, JobResult::Failed(_))
         && let Some(store) = &context.blobs.store
         && !store.is_reachable().await

@@ -150,24 +150,33 @@ async fn remove_garbage(
         let allowed = require(Group::Administer, "freeing the files of backups");
         allowed.map_err(|error| error.response(true))?;
     }
+
     let failed = |error| HttpError(error).into_response();
     // This marks the trials of deleted sweeps as deleted.
     let updated = context.trial_runs.update(Duration::ZERO).await;
     updated.map_err(failed)?;
-    let cluster = context.app.snapshot().await;
-    let cluster = cluster.map_err(|error| document_error(error.into()))?;
+    let cluster = context
+        .app
+        .snapshot()
+        .await
+        .map_err(|error| document_error(error.into()))?;
     let sweeps: Vec<String> = cluster.sweeps().map(|sweep| sweep.name.clone()).collect();
     let age_ms = query.older_than_seconds.saturating_mul(1_000);
     let before = context.milliseconds().saturating_sub_unsigned(age_ms);
+
     let names = sweeps.clone();
     let uploaded = context.janitor.uploads_finished();
-    let garbage = context.runs.read(move |db| {
-        let mut garbage = runs::garbage(db, before, &names)?;
-        let of_models = runs::unused_model_files(db, uploaded)?;
-        garbage.bytes += of_models.iter().map(|(_, bytes)| bytes).sum::<u64>();
-        Ok(garbage)
-    });
-    let garbage = garbage.await.map_err(failed)?;
+    let garbage = context
+        .runs
+        .read(move |db| {
+            let mut garbage = runs::garbage(db, before, &names)?;
+            let of_models = runs::unused_model_files(db, uploaded)?;
+            garbage.bytes += of_models.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            Ok(garbage)
+        })
+        .await
+        .map_err(failed)?;
+
     if !query.dry_run {
         let uploaded_before = Some(uploaded);
         let write = Write::RemoveGarbage {
@@ -180,14 +189,17 @@ async fn remove_garbage(
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
-    let older_worker = deleted_sweeps::older_worker(&context).await;
-    let older_worker = older_worker.map_err(document_error)?;
+
+    let older_worker = deleted_sweeps::older_worker(&context)
+        .await
+        .map_err(document_error)?;
     let prepared_bytes = match older_worker {
         Some(_) => 0,
         None => deleted_sweeps::free_prepared(&context, query.dry_run).await?,
     };
-    let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run).await;
-    let report_bytes = report_bytes.map_err(document_error)?;
+    let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run)
+        .await
+        .map_err(document_error)?;
     let mut backups = None;
     if let Some(store) = &context.blobs.store {
         let give_up = query.backups.then(|| {
@@ -209,6 +221,7 @@ async fn remove_garbage(
             context.janitor.collect().await;
         }
     }
+
     Ok(Json(Removed {
         garbage,
         backups,

@@ -1,4 +1,5 @@
-//! `/v1/deployments`: deployed models. `/serve/NAME/...` forwards requests to one of the servers of a deployment.
+//! `/v1/deployments`: deployed models. `/serve/NAME/...` forwards requests to one of the servers of
+//! a deployment.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +9,11 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
-use bonfire_domain::deployment::Wanted;
+use bonfire_domain::AttemptId;
 use bonfire_domain::leader::Review;
-use bonfire_domain::retraining::Retraining;
-use bonfire_domain::{AttemptId, select};
+use bonfire_domain::leader::deployment::DesiredReplicas;
+use bonfire_domain::leader::retraining::Retraining;
+use bonfire_domain::view::selector;
 use bonfire_proto::bodies::{Announcement, DeploymentDocument, ServerDocument};
 use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
 use bytes::Bytes;
@@ -32,8 +34,8 @@ use crate::api::context::Context;
 use crate::api::hidden_addresses;
 use crate::blobs::references;
 use crate::blobs::store::Area;
-use crate::duties::replicas::{Replica, Route};
-use crate::duties::{deployments, retrain};
+use crate::controllers::replicas::{Replica, Route};
+use crate::controllers::{deployments, retraining};
 
 /// Maximum size of a request. The servers have the same limit.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -73,33 +75,38 @@ pub(super) fn routes() -> Router<Context> {
 async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDocument {
     let name = deployment.name.clone();
     let now = context.clock.now().now.0;
-    let review = match Wanted::read(&name, &deployment.spec) {
+    let review = match DesiredReplicas::read(&name, &deployment.spec) {
         Ok(wanted) => deployments::review(&context.app, &context.replicas, name, Some(wanted))
             .await
             .map_err(|e| e.to_string()),
         Err(problem) => Err(problem),
     };
+
     let review = review.unwrap_or_else(|problem| {
         let mut review = Review::default();
         review.status.problem = Some(problem);
         review
     });
+
     // Whoever has the fleet's own token can also read the data directory.
     if require(Group::Administer, "reading addresses").is_err() {
         hidden_addresses::hide(&mut deployment);
     }
+
     if submitter().is_some() {
         hidden_addresses::hide_env(&mut deployment);
     }
-    if let Some(sweep) = retrain::current_sweep(&deployment) {
+    if let Some(sweep) = retraining::current_sweep(&deployment) {
         deployment.retraining = sweep;
     }
+
     let server = |replica: Replica| ServerDocument {
         address: replica.address,
         version: replica.version,
         trial: replica.trial,
         leaves: replica.leaves,
     };
+
     let replicas = context.replicas.running(&deployment.name, now);
     DeploymentDocument {
         deployment,
@@ -143,7 +150,8 @@ async fn put(
         let message = error.to_string();
         return Err(RunsError::from(Refusal { code, message }).into());
     }
-    // Clients send back the sweep of a retraining that the leader has a record of. It must not be taken for one of an earlier version.
+    // Clients send back the sweep of a retraining that the leader has a record of. It must not be
+    // taken for one of an earlier version.
     if let Ok(old) = find(&context, name.clone()).await {
         let records = Retraining::read_all(&old.retrainings);
         let is_sent = |one: &Retraining| one.sweep.as_ref() == Some(&new.retraining);
@@ -166,7 +174,7 @@ async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), Runs
         if known.contains(&digest) {
             continue;
         }
-        let is_there = !context.app.is_condemned(digest)
+        let is_there = !context.app.is_marked_for_deletion(digest)
             && match &context.blobs.store {
                 // If the store is away, nothing is deleted there either.
                 Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
@@ -201,7 +209,7 @@ async fn register(
 ) -> Json<Value> {
     let label = server.trial.clone();
     let attempt = context.app.read_local(move |view| {
-        let trial = select::trial(view.cluster, &label).ok()?;
+        let trial = selector::trial(view.cluster, &label).ok()?;
         let attempt = view.cluster.trial(trial)?.attempt;
         Some(AttemptId { trial, attempt })
     });
@@ -219,10 +227,12 @@ async fn register(
     Json(json!({}))
 }
 
-/// Forwards a request to one server after the other, until one responds. This is safe, because requests change nothing. A server that seems
-/// to hang keeps the request while the next one gets it too, so one that is only slow loses nothing.
+/// Forwards a request to one server after the other, until one responds. This is safe, because
+/// requests change nothing. A server that seems to hang keeps the request while the next one gets
+/// it too, so one that is only slow loses nothing.
 ///
-/// Labels belong to an earlier prediction, which only the server that made it knows. The others respond with 404, so they are skipped.
+/// Labels belong to an earlier prediction, which only the server that made it knows. The others
+/// respond with 404, so they are skipped.
 async fn forward(
     State(context): State<Context>,
     Path((name, _)): Path<(String, String)>,
@@ -238,6 +248,7 @@ async fn forward(
     if let Err(error) = find(&context, name.clone()).await {
         return HttpError::from(error).into_response();
     }
+
     // After `/serve/NAME/`, still encoded, because the name of a model may contain spaces.
     let path = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
     let is_for_labels = path == "v1/labels";
@@ -250,6 +261,7 @@ async fn forward(
     let now = || context.clock.now().now.0;
     let mut route = Route::new(&name, body.len());
     let mut open = JoinSet::new();
+
     // `last_resort` is passed on if no other server does better.
     let mut last_resort = None;
     let mut has_failed = false;
@@ -273,9 +285,11 @@ async fn forward(
             has_failed = false;
             sleep(RETRY_PAUSE).await;
         }
+
         let Ok(Some(Ok((address, result)))) = timeout(RETRY_PAUSE, open.join_next()).await else {
             continue;
         };
+
         route.close(&address);
         let response = match result {
             Ok(Ok(response)) => response,
@@ -296,9 +310,11 @@ async fn forward(
             last_resort = Some(response);
             continue;
         }
+
         if status.is_success() && !is_for_labels {
             replicas.record_answer(&route, &address, now());
         }
+
         return response;
     }
 }
@@ -345,8 +361,8 @@ async fn send(
     Ok((parts.status, headers, Body::from(body)).into_response())
 }
 
-/// The headers for passing on the response of a server. Browsers take it for a response of the coordinator, so it must not be a page or a
-/// script, set a cookie, or redirect.
+/// The headers for passing on the response of a server. Browsers take it for a response of the
+/// coordinator, so it must not be a page or a script, set a cookie, or redirect.
 fn response_headers(from_server: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for name in RESPONSE_HEADERS {
@@ -354,8 +370,9 @@ fn response_headers(from_server: &HeaderMap) -> HeaderMap {
             headers.insert(name, value.clone());
         }
     }
-    let sent = from_server.get(header::CONTENT_TYPE);
-    let sent = sent.and_then(|value| value.to_str().ok()?.split(';').next());
+    let sent = from_server
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     let known = RESPONSE_TYPES.into_iter().find(|kind| Some(*kind) == sent);
     for (name, value) in [
         (

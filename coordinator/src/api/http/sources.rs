@@ -1,4 +1,5 @@
-//! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from. `GET /v1/sources/DATASET/consent`: what users need to accept it.
+//! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from.
+//! `GET /v1/sources/DATASET/consent`: what users need to accept it.
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
@@ -73,7 +74,8 @@ fn is_result_of(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && runs::is_view(new) && new["view"] == old["view"]
 }
 
-/// Whether a feature view only gets one more entry in its list of joins. Everybody who trains with the view adds one.
+/// Whether a feature view only gets one more entry in its list of joins. Everybody who trains with
+/// the view adds one.
 fn only_records_join(new: &Value, old: &Value) -> bool {
     let split = |view: &Value| {
         let mut rest = view.as_object().cloned().unwrap_or_default();
@@ -91,7 +93,8 @@ fn only_records_join(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && new_rest == old_rest && keeps_joins
 }
 
-/// This is no field of the source, because an earlier coordinator returns any field that a user has stored.
+/// This is no field of the source, because an earlier coordinator returns any field that a user has
+/// stored.
 async fn consent(
     State(context): State<Context>,
     Path(dataset): Path<String>,
@@ -100,8 +103,9 @@ async fn consent(
     let may_read = matches!(Claim::of(&context, &dataset).await, Ok(Claim::Allowed));
     let unchanged = context
         .runs
-        .read(move |db| runs::unchanged_source(db, &dataset));
-    let unchanged = unchanged.await?.filter(|_| may_read);
+        .read(move |db| runs::unchanged_source(db, &dataset))
+        .await?
+        .filter(|_| may_read);
     Ok(Json(SourceConsent { fleet, unchanged }))
 }
 

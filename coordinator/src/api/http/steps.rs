@@ -1,4 +1,5 @@
-//! The routes of pipelines: for the client that submits the steps, for their hand-over jobs, and for workers that need their inputs.
+//! The routes of pipelines: for the client that submits the steps, for their hand-over jobs, and
+//! for workers that need their inputs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,12 +8,13 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use bonfire_domain::admit::Stage;
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::Refusal;
-use bonfire_domain::inputs::InputFolder;
+use bonfire_domain::TrialId;
+use bonfire_domain::admission::Stage;
+use bonfire_domain::cluster::input_folder::InputFolder;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::Refusal;
 use bonfire_domain::spec::{STEPS_MAX, Spec};
-use bonfire_domain::{TrialId, select};
+use bonfire_domain::view::selector;
 use bonfire_proto::bodies::{StepBody, StepRows};
 use bonfire_proto::wire::Submit;
 
@@ -22,7 +24,7 @@ use crate::api::context::Context;
 use crate::api::steps;
 use crate::app::AppError;
 use crate::config::store::StoreFault;
-use crate::duties::admit::admit;
+use crate::controllers::admission::admit;
 
 /// All steps become one entry of the log.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -76,12 +78,13 @@ async fn set_rows(
 ) -> Result<Json<()>, CommandError> {
     let found = find(&context, move |cluster| {
         Ok(cluster
-            .sweep(select::sweep(cluster, &name)?)
+            .sweep(selector::sweep(cluster, &name)?)
             .map(|sweep| (sweep.id, Arc::clone(&sweep.spec))))
     });
     let (sweep, stored) = found.await?.ok_or(NO_SUCH_SWEEP)?;
     let sent = Spec::from_canonical(&rows.spec)
         .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+
     // What the owner may ask for was checked at the submission, and stays.
     let spec = Spec {
         program: None,
@@ -92,6 +95,7 @@ async fn set_rows(
         step: stored.step.clone(),
         ..sent
     };
+
     let admitted = admit(
         &context.app,
         &context.pools,

@@ -1,5 +1,5 @@
-//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses, if there are any. Otherwise, the bytes pass
-//! through.
+//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses, if
+//! there are any. Otherwise, the bytes pass through.
 
 use axum::Router;
 use axum::body::Body;
@@ -74,7 +74,8 @@ fn note_problem(store: &Store, headers: &HeaderMap) {
     }
 }
 
-/// Notes why the bytes of a client pass through. Call it when they do, because otherwise the store may be away for everybody.
+/// Notes why the bytes of a client pass through. Call it when they do, because otherwise the store
+/// may be away for everybody.
 fn note_detour(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, DETOUR_HEADER) {
         store.note_detour(&header_text(problem));
@@ -101,14 +102,17 @@ async fn sign_piece(
     if query.bytes > context.limits.blob_bytes_max {
         return Err(too_large(context.limits.blob_bytes_max));
     }
+
     let checksum = text(&headers, CHECKSUM_HEADER).unwrap_or_default();
     if query.index >= piece_count(query.bytes) || checksum.len() != CHECKSUM_CHARS {
         let text = format!("expected the index of a piece, and its MD5 in {CHECKSUM_HEADER}");
         return Err(response(StatusCode::BAD_REQUEST, 0, text));
     }
+
     if is_deleting(&context, digest).await {
         return Err(being_deleted());
     }
+
     let copy = BlobCopy {
         digest,
         upload: query.upload,
@@ -143,6 +147,7 @@ pub(super) async fn upload(
         FaultKind::Damaged => response(StatusCode::UNPROCESSABLE_ENTITY, 0, fault),
         _ => fault_response(&store, &fault),
     };
+
     // Clients leave out the length of an empty body.
     let length = axum::body::HttpBody::size_hint(&body).exact();
     let length = length.or_else(|| text(&headers, "content-length")?.parse().ok());
@@ -150,26 +155,34 @@ pub(super) async fn upload(
         let text = "an upload to a fleet with a store needs the header content-length";
         return Err(response(StatusCode::LENGTH_REQUIRED, 0, text));
     };
+
     if bytes > context.limits.blob_bytes_max {
         return Err(too_large(context.limits.blob_bytes_max));
     }
+
     if query.offset > 0 {
         let text = "this upload cannot be continued: send the whole blob";
         return Err(response(StatusCode::CONFLICT, 0, text));
     }
+
     if is_deleting(&context, digest).await {
         return Err(being_deleted());
     }
+
     let found = store.find_for_use(Area::Blobs, digest).await;
     if !matches!(found, Ok(None)) && bytes <= SMALL_BLOB_BYTES_MAX {
         // Otherwise the connection would be closed.
         while next_chunk(&mut body).await.is_ok() {}
     }
+
     if let Some(copy) = found.map_err(failed)? {
         return Ok(response(StatusCode::OK, copy.bytes, "already stored"));
     }
-    let writer = store.writer(Area::Blobs, BlobRef { digest, bytes }).await;
-    let mut writer = writer.map_err(failed)?;
+
+    let mut writer = store
+        .writer(Area::Blobs, BlobRef { digest, bytes })
+        .await
+        .map_err(failed)?;
     loop {
         match next_chunk(&mut body).await {
             Ok(chunk) => writer.write(&chunk).await.map_err(failed)?,
@@ -180,6 +193,7 @@ pub(super) async fn upload(
             }
         }
     }
+
     writer.finish().await.map_err(failed)?;
     note_detour(&store, &headers);
     context.metrics.blob_received.inc_by(bytes);
@@ -205,6 +219,7 @@ async fn download(
         let found = store.find_for_use(Area::Blobs, digest).await;
         found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
     };
+
     let Some((area, copy)) = found else {
         if method == Method::GET
             && let Some(packed) = super::outputs::packed_file(&context, digest, &headers).await
@@ -214,12 +229,14 @@ async fn download(
         let text = format!("there is no blob {} in the store", digest.short());
         return Err(response(StatusCode::NOT_FOUND, 0, text));
     };
-    let part = parse_range(text(&headers, "range"), copy.bytes);
-    let part = part.map_err(|()| range_outside(copy.bytes))?;
+
+    let part =
+        parse_range(text(&headers, "range"), copy.bytes).map_err(|()| range_outside(copy.bytes))?;
     let (from, bytes) = part.unwrap_or((0, copy.bytes));
     if method == Method::HEAD {
         return Ok(content_response(digest, copy.bytes, part, Body::empty()));
     }
+
     let address = if headers.contains_key(DIRECT_HEADER) {
         store.sign_download(area, copy, from / PIECE_BYTES).await
     } else {
@@ -232,8 +249,10 @@ async fn download(
         ];
         return Ok((StatusCode::TEMPORARY_REDIRECT, headers).into_response());
     }
-    let body = body(store.reader(area, copy, from..from + bytes)).await;
-    let body = body.map_err(failed)?;
+
+    let body = body(store.reader(area, copy, from..from + bytes))
+        .await
+        .map_err(failed)?;
     note_detour(&store, &headers);
     context.metrics.blob_sent.inc_by(bytes);
     Ok(content_response(digest, copy.bytes, part, body))

@@ -1,9 +1,9 @@
-//! `POST /v1/sweeps`: submits a spec as a user has written it. The body is the spec, or a tar archive with the spec and the files of its
-//! program.
+//! `POST /v1/sweeps`: submits a spec as a user has written it. The body is the spec, or a tar
+//! archive with the spec and the files of its program.
 
 mod archive;
+mod raw_spec;
 mod select;
-mod written;
 
 use std::fs::File;
 use std::io;
@@ -14,9 +14,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, FromRef, Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::Digest;
-use bonfire_domain::admit::{Admitted, Notices, Stage, fit};
+use bonfire_domain::admission::{Admitted, Notices, Stage, fit};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::origin::Origin;
+use bonfire_domain::model::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec, TEXT_BYTES_MAX, check, place};
 use bonfire_proto::bodies::Submitted;
 use bonfire_proto::wire::Submit;
@@ -34,7 +34,7 @@ use crate::api::commands::{self, CommandError, no_random_bytes};
 use crate::api::context::Context;
 use crate::api::documents::fleet_document;
 use crate::app::AppError;
-use crate::duties::admit::admit;
+use crate::controllers::admission::admit;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -99,12 +99,14 @@ async fn submit(
             "request is empty: give it a text that identifies this request, or leave it out",
         ));
     }
+
     let mut received = receive(context, options.spec, body).await?;
     let request_id = request_id(options.request.as_deref(), &received.spec)?;
     if let Some(sweep) = commands::requested_sweep(context, request_id).await? {
         let notices = Notices::default();
         return Ok((StatusCode::OK, Submitted { sweep, notices }));
     }
+
     let (Admitted { spec, mut notices }, dataset) = admit_received(context, &mut received).await?;
     notices.warnings.extend(received.notices.warnings);
     notices.notes.splice(..0, received.notices.notes);
@@ -116,12 +118,14 @@ async fn submit(
         fixed_name: false,
         origin: Origin::default(),
     };
+
     let mut blobs = Vec::new();
     if let Some((blob, file)) = received.files {
         commands::try_sweep(context, &submit).await?;
         store(context, blob, file).await?;
         blobs.push(blob);
     }
+
     let _check = context.blobs.checks.begin().await;
     commands::check_blobs_exist(context, blobs).await?;
     let sweep = commands::create_sweep(context, submit).await?;
@@ -176,9 +180,10 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         }
         CommandError::Problems(problems)
     })?;
-    let mut problems = written::needs_of_client(&spec);
+    let mut problems = raw_spec::needs_of_client(&spec);
     let mut notices = Notices::default();
     let mut files = None;
+
     match (&mut spec.program, archive) {
         (Some(program), Some(mut archive)) => {
             let selection = select::select(&mut archive, program);
@@ -193,6 +198,7 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         }
         _ => {}
     }
+
     Ok(Received {
         text,
         spec,
@@ -202,8 +208,8 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
     })
 }
 
-/// The number by which a repeated request is recognised. It depends on all that the sweep is made of, so a text that is used again for
-/// something else never returns the wrong sweep.
+/// The number by which a repeated request is recognised. It depends on all that the sweep is made
+/// of, so a text that is used again for something else never returns the wrong sweep.
 fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
     let Some(request) = request else {
         return getrandom::u64().map_err(no_random_bytes);
@@ -221,9 +227,9 @@ async fn admit_received(
     let mut spec = received.spec.clone();
     spec.program
         .iter_mut()
-        .for_each(|program| program.account = crate::api::personal::account(context));
+        .for_each(|program| program.account = crate::api::personal_sweeps::account(context));
     let read = context.app.read(move |view| {
-        let found = written::name_versions(&mut spec, view.cluster.library());
+        let found = raw_spec::name_versions(&mut spec, view.cluster.library());
         (spec, found)
     });
     let (spec, found) = read.await?;
@@ -252,8 +258,9 @@ async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Proble
         return Ok(None);
     }
     let (fleet, _) = fleet_document(context).await?;
-    let lack = fit::room_on_workers(spec, &fleet).and_then(fit::lack);
-    let lack = lack.filter(|_| !fit::fits_when_all_are_back(spec, &fleet));
+    let lack = fit::capacity_on_workers(spec, &fleet)
+        .and_then(fit::lack)
+        .filter(|_| !fit::fits_when_all_are_back(spec, &fleet));
     Ok(
         lack.map(|lack| {
             Problem::at_path("resources", format!("no worker here can run it: {lack}"))

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use bonfire_domain::command::ClientReport;
 use bonfire_domain::json::NON_FINITE;
 pub(super) use bonfire_domain::json::quote_non_finite;
+use bonfire_domain::messages::command::ClientReport;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -42,6 +42,7 @@ impl TellBody {
         if attempt.is_none() && problems.is_empty() {
             problems.push("attempt is missing: send the one that ask returned".to_owned());
         }
+
         let failed = match &self.failed {
             None => false,
             Some(Value::Bool(failed)) => *failed,
@@ -50,6 +51,7 @@ impl TellBody {
                 true // otherwise the missing value would be another problem
             }
         };
+
         let reason = match &self.reason {
             None => None,
             Some(Value::String(reason)) => Some(reason.clone()),
@@ -58,12 +60,14 @@ impl TellBody {
                 None
             }
         };
+
         let at = whole_number("at", self.at.as_ref(), &mut problems);
         let value = self
             .value
             .as_ref()
             .and_then(|value| finite_number("value", value, &mut problems));
         let metrics = metrics(self.metrics.as_ref(), &mut problems);
+
         if failed {
             for (key, is_there) in [
                 ("value", self.value.is_some()),
@@ -85,6 +89,7 @@ impl TellBody {
                 problems.push("reason is only for \"failed\": true".to_owned());
             }
         }
+
         let report = match (value, at) {
             _ if failed => Some(ClientReport::Failed {
                 reason: reason.unwrap_or_default(),
@@ -93,6 +98,7 @@ impl TellBody {
             (Some(value), None) => Some(ClientReport::Value { value }),
             (None, _) => None,
         };
+
         match (attempt, report) {
             (Some(attempt), Some(report)) if problems.is_empty() => Ok(ValidTell {
                 attempt,

@@ -1,8 +1,8 @@
 //! Starts the actions of the `Leader`, without waiting for their results.
 
 use bonfire_consensus::Input as HostInput;
-use bonfire_domain::command;
 use bonfire_domain::leader::Action;
+use bonfire_domain::messages::command;
 use bonfire_proto::ToWorker;
 
 use super::{CLIENT_TAG, MainLoop};

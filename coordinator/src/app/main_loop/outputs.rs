@@ -1,9 +1,10 @@
-//! Handles the outputs of the Raft node: entries to write, messages to send, and applied or refused commands.
+//! Handles the outputs of the Raft node: entries to write, messages to send, and applied or refused
+//! commands.
 
 use bonfire_consensus::{Output, Refusal};
 use bonfire_domain::LogIndex;
-use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{self, Time};
+use bonfire_domain::messages::effect::Effect;
 
 use super::super::LoopMessage;
 use super::super::input::{AppError, Input};
@@ -22,10 +23,13 @@ impl MainLoop {
                 error: error.to_string(),
             });
         }
+
         if self.host.machine().change().is_some() {
             return Err(RunError::MembershipChanged);
         }
-        // The state already includes all of these entries. The samplers must get all events before the leader acts on this state.
+
+        // The state already includes all of these entries. The samplers must get all events before
+        // the leader acts on this state.
         for output in &outputs {
             if let Output::Applied { index, effects, .. } = output {
                 effects
@@ -33,6 +37,7 @@ impl MainLoop {
                     .for_each(|effect| self.notify_others(LogIndex(*index), effect));
             }
         }
+
         let time = Time {
             wall: self.clock.wall(), // these entries may have shifted the clock
             ..time
@@ -40,7 +45,8 @@ impl MainLoop {
         for output in outputs {
             match output {
                 Output::Persist(batch) => self.log.persist(batch),
-                // A follower with a full disk does not respond to heartbeats, so that a leader that cannot commit steps down.
+                // A follower with a full disk does not respond to heartbeats, so that a leader that
+                // cannot commit steps down.
                 Output::Send { .. } if self.is_full && self.leader.is_none() => {}
                 Output::Send { to, message } => {
                     if let Some(group) = &self.group {
@@ -60,6 +66,7 @@ impl MainLoop {
                 Output::Fatal { reason } => return Err(RunError::Fatal(reason)),
             }
         }
+
         Ok(())
     }
 
@@ -114,7 +121,8 @@ impl MainLoop {
         if tag & CLIENT_TAG == 0 {
             return self.step_leader(time, leader::Input::Dropped { tag });
         }
-        // Reads are only refused if this coordinator no longer leads. The loop then ends, and the caller gets an error.
+        // Reads are only refused if this coordinator no longer leads. The loop then ends, and the
+        // caller gets an error.
         if self.pending_reads.remove(&tag).is_some() {
             return;
         }
@@ -140,7 +148,8 @@ impl MainLoop {
             group.map(|group| (group.runs_entries.last(), group.runs_stored.clone()));
         let encode = move || {
             let bytes = (capture.0)();
-            // The snapshot replaces log entries. Some of them may be changes of the runs database, which must have them first.
+            // The snapshot replaces log entries. Some of them may be changes of the runs database,
+            // which must have them first.
             if let Some((last, stored)) = runs_progress {
                 while *stored.borrow() < last && stored.has_changed().is_ok() {
                     std::thread::sleep(RUNS_STORED_PAUSE);

@@ -1,8 +1,8 @@
 //! Reacts when this coordinator begins or ceases to lead, and when the system clock was changed.
 
 use bonfire_consensus::{Input as HostInput, Role};
-use bonfire_domain::command::{self, Command};
 use bonfire_domain::leader::{Leader, Time};
+use bonfire_domain::messages::command::{self, Command};
 use bonfire_domain::{Cluster, WallMs};
 
 use super::{CLIENT_TAG, MainLoop};
@@ -33,12 +33,14 @@ impl MainLoop {
                 self.suggesters.clear();
                 let (leader, actions) = Leader::new(time, self.leader_config, cluster);
                 self.leader = Some(leader);
-                self.leader_config.workers_gone = false; // only true for workers from before the start
+                // Only true for workers from before the start.
+                self.leader_config.workers_gone = false;
                 // After a crash, the stored time may be older than the newest attempts.
                 if let Some(started) = last_start(cluster) {
                     self.clock.advance_to(started);
                 }
-                // These commands contain times from before the shift of the clock, so they must come before it in the log.
+                // These commands contain times from before the shift of the clock, so they must
+                // come before it in the log.
                 self.start_actions(actions);
                 self.follow_system_clock();
                 self.publish_state();
@@ -63,7 +65,8 @@ impl MainLoop {
         }
     }
 
-    /// Signals that the start is complete, unless the time without a coordinator must be logged first.
+    /// Signals that the start is complete, unless the time without a coordinator must be logged
+    /// first.
     fn signal_ready(&mut self) {
         if !self.is_clock_shift_proposed
             && let Some(ready) = self.became_ready.take()
@@ -72,8 +75,8 @@ impl MainLoop {
         }
     }
 
-    /// If this clock differs from the system clock, proposes to shift the times of all limits. The system clock was changed then, or no
-    /// coordinator ran for a while.
+    /// If this clock differs from the system clock, proposes to shift the times of all limits. The
+    /// system clock was changed then, or no coordinator ran for a while.
     pub(super) fn follow_system_clock(&mut self) {
         if self.leader.is_none() || self.is_clock_shift_proposed {
             return;

@@ -1,5 +1,6 @@
-//! Deletes objects. The order is always the same: list, confirm that this coordinator still leads, delete the listed names. So a deletion
-//! that is delayed, even beyond a change of the leader, cannot hit a later upload.
+//! Deletes objects. The order is always the same: list, confirm that this coordinator still leads,
+//! delete the listed names. So a deletion that is delayed, even beyond a change of the leader,
+//! cannot hit a later upload.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::blobs::janitor::age_of_orphans;
 use crate::blobs::references::{BlobUsers, References};
 
 impl Client {
-    /// All blobs of an area. 200 TB are 12 million objects, so only the names of one page are in memory at a time.
+    /// All blobs of an area. 200 TB are 12 million objects, so only the names of one page are in
+    /// memory at a time.
     pub(super) async fn list_copies(
         &self,
         area: Area,
@@ -36,8 +38,9 @@ impl Client {
 }
 
 impl Store {
-    /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and become orphans.
-    pub(crate) async fn delete_condemned(
+    /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and
+    /// become orphans.
+    pub(crate) async fn delete_marked(
         &self,
         users: &BlobUsers,
         digests: &[Digest],
@@ -48,15 +51,18 @@ impl Store {
         };
         let mut listed: Vec<(Digest, Copies)> = Vec::new();
         in_parallel(digests.to_vec(), LISTINGS_MAX, list, |l| listed.push(l)).await?;
-        let condemned = users.app.read(move |view| {
-            let blobs = view.cluster.library().blobs();
-            listed.retain(|(digest, _)| blobs.is_condemned(digest));
-            listed
-        });
-        let condemned = condemned.await.map_err(StoreFault::unavailable)?;
+        let marked_blobs = users
+            .app
+            .read(move |view| {
+                let blobs = view.cluster.library().blobs();
+                listed.retain(|(digest, _)| blobs.is_marked_for_deletion(digest));
+                listed
+            })
+            .await
+            .map_err(StoreFault::unavailable)?;
         let mut names = Vec::new();
         let kept = self.kept(users).await?;
-        for (digest, copies) in condemned {
+        for (digest, copies) in marked_blobs {
             if !kept.has(Area::Blobs, &digest) {
                 names.extend(copies.into_names());
             }
@@ -64,8 +70,8 @@ impl Store {
         self.delete(Area::Blobs, digests, names).await
     }
 
-    /// Deletes duplicates, abandoned uploads and unused files of runs that are older than `age`. Returns the orphans among the blobs,
-    /// which must be condemned before they are deleted.
+    /// Deletes duplicates, abandoned uploads and unused files of runs that are older than `age`.
+    /// Returns the orphans among the blobs, which must be condemned before they are deleted.
     pub(crate) async fn clean_up(
         &self,
         users: &BlobUsers,
@@ -73,8 +79,11 @@ impl Store {
         age: Duration,
     ) -> Result<Vec<Digest>, StoreFault> {
         let read = move |view: &View<'_>| age_of_orphans(view.cluster, system_time(), age);
-        let orphan_age = users.app.read(read).await;
-        let orphan_age = orphan_age.map_err(StoreFault::unavailable)?;
+        let orphan_age = users
+            .app
+            .read(read)
+            .await
+            .map_err(StoreFault::unavailable)?;
         self.known().blobs.retain(|_, blob| {
             blob.wanted.is_some_and(|at| at.elapsed() < orphan_age)
                 || blob.found.is_some_and(|(_, at)| at.elapsed() < FOUND_VALID)
@@ -85,10 +94,14 @@ impl Store {
 
         let files = self.list(Area::Files).await?;
         let blobs = self.list(Area::Blobs).await?;
-        let cluster = users.app.snapshot().await;
-        let cluster = cluster.map_err(StoreFault::unavailable)?;
-        let used = References::read(cluster.clone(), &users.runs).await;
-        let used = used.map_err(StoreFault::unavailable)?;
+        let cluster = users
+            .app
+            .snapshot()
+            .await
+            .map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster.clone(), &users.runs)
+            .await
+            .map_err(StoreFault::unavailable)?;
         let kept = self.kept(users).await?;
         let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
         let mut digests = Vec::new();
@@ -114,7 +127,7 @@ impl Store {
             if is_needed(Area::Blobs, &digest) {
                 names.extend(copies.into_surplus(Area::Blobs, old));
             } else if copies.is_older(orphaned)
-                && !references.is_condemned(&digest)
+                && !references.is_marked_for_deletion(&digest)
                 && !references.garbage().contains(&digest)
             {
                 orphans.push(digest);

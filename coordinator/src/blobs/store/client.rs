@@ -1,4 +1,5 @@
-//! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a [`StoreFault`].
+//! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a
+//! [`StoreFault`].
 
 mod conditions;
 mod sign;
@@ -24,7 +25,8 @@ use crate::config::store::{FaultKind, StoreFault};
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Timeout for writing a piece, and for deleting many objects.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often the library repeats a request. After that, the error is shown, and clients repeat theirs.
+/// How often the library repeats a request. After that, the error is shown, and clients repeat
+/// theirs.
 const RETRIES_MAX: usize = 4;
 /// Maximum number of objects that are deleted with one request.
 const DELETE_MAX: usize = 1_000;
@@ -153,7 +155,8 @@ impl Client {
         let read = async {
             let found = match self.bucket.store.get(&path).await {
                 Err(error) if is_missing_object(&error) => return Ok(None),
-                // Older versions of Ceph answer this for a missing object, if the rights are limited to a prefix.
+                // Older versions of Ceph answer this for a missing object, if the rights are
+                // limited to a prefix.
                 Err(error @ Error::PermissionDenied { .. }) => {
                     return self.is_unlisted(name).await.then_some(None).ok_or(error);
                 }
@@ -263,7 +266,8 @@ impl Client {
     }
 }
 
-/// - `error`: the text of the library, which has the status and the code of a response nowhere else.
+/// - `error`: the text of the library, which has the status and the code of a response nowhere
+///   else.
 fn kind_of(error: &str) -> FaultKind {
     // Deleting many objects reports errors with the status 200.
     let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");

@@ -1,4 +1,5 @@
-//! The leader's hold on the prefix: it checks the marker before it uses the store, and renews it while it leads.
+//! The leader's hold on the prefix: it checks the marker before it uses the store, and renews it
+//! while it leads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::Client;
 use super::owner::{Attachment, Marker, Position, Record, no_marker, superseded};
-use super::{Store, kept, stamps};
+use super::{Store, retained_blobs, stamps};
 use crate::app::App;
 use crate::blobs::references::References;
 use crate::config::store::{FaultKind, StoreFault};
@@ -19,9 +20,11 @@ use crate::tracking::runs::Runs;
 
 /// Time between two renewals of the marker. They also show when the store is away.
 const RENEW_PAUSE: Duration = Duration::from_secs(10);
-/// The same while blobs are uploaded, so that a copy of the data directory which lacks them is soon outdated.
+/// The same while blobs are uploaded, so that a copy of the data directory which lacks them is soon
+/// outdated.
 const BUSY_RENEW_PAUSE: Duration = Duration::from_secs(1);
-/// The two pauses in a bucket that keeps each version of the marker. In between, the leader only reads it.
+/// The two pauses in a bucket that keeps each version of the marker. In between, the leader only
+/// reads it.
 const QUIET_PAUSE: Duration = Duration::from_secs(3_600);
 const BUSY_QUIET_PAUSE: Duration = Duration::from_secs(300);
 /// A fleet has ended if its marker does not change for this long.
@@ -84,7 +87,8 @@ impl Lease {
         self.only_reads.load(Ordering::Relaxed)
     }
 
-    /// Takes the prefix at its next use. Other commands may write through the coordinator of one that only reads, such as `serve`.
+    /// Takes the prefix at its next use. Other commands may write through the coordinator of one
+    /// that only reads, such as `serve`.
     pub(super) fn allow_writes(&self) {
         self.only_reads.store(false, Ordering::Relaxed);
     }
@@ -116,7 +120,8 @@ impl Lease {
         }
     }
 
-    /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. `None`: there is no marker yet.
+    /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. `None`:
+    /// there is no marker yet.
     pub(super) async fn confirm(
         &self,
         client: &Client,
@@ -138,26 +143,32 @@ impl Lease {
         let app = &self.parts.app;
         // The marker is read first, so that this fleet already has its stamp if it wrote it.
         let Some(marker) = Marker::read(client).await? else {
-            let has_blobs = app.read(|view| {
-                let library = view.cluster.library();
-                // Empty segments share a blob.
-                let references = library
-                    .blobs()
-                    .referenced()
-                    .map(|(_, count)| count as usize);
-                references.sum::<usize>() > library.segments().len()
-            });
-            let has_blobs = has_blobs.await.map_err(StoreFault::unavailable)?;
+            let has_blobs = app
+                .read(|view| {
+                    let library = view.cluster.library();
+                    // Empty segments share a blob.
+                    let references = library
+                        .blobs()
+                        .referenced()
+                        .map(|(_, count)| count as usize);
+                    references.sum::<usize>() > library.segments().len()
+                })
+                .await
+                .map_err(StoreFault::unavailable)?;
             return if has_blobs || self.client.initialized() {
                 Err(no_marker(&record.address))
             } else {
                 Ok(None)
             };
         };
+
         marker.check_owner(&record)?;
-        let index = app.read(|view| view.cluster.applied().0).await;
-        let index = index.map_err(StoreFault::unavailable)?;
+        let index = app
+            .read(|view| view.cluster.applied().0)
+            .await
+            .map_err(StoreFault::unavailable)?;
         let position = (self.parts.generation, index);
+
         if let Some(stamp) = marker.stamp {
             let known = stamps::read(&self.parts.runs).await;
             if !known.map_err(StoreFault::unavailable)?.contains(&stamp) {
@@ -171,6 +182,7 @@ impl Lease {
             disowned.map_err(StoreFault::unavailable)?;
             return Err(fault);
         }
+
         if self.takes_over(&marker) && !self.parts.attachment.has_ended(client, &marker).await? {
             return Err(StoreFault::unavailable(format!(
                 "the last coordinator of the store {} was not shut down: waiting {} s to see that it has ended",
@@ -178,6 +190,7 @@ impl Lease {
                 SILENCE.as_secs()
             )));
         }
+
         Ok(Some((marker, position)))
     }
 
@@ -195,17 +208,21 @@ impl Lease {
             clock,
             ..
         } = &self.parts;
+
         for _ in 0..RENEW_ATTEMPTS {
             let (before, position) = self.confirm(client).await?.unzip();
             if before
                 .as_ref()
                 .is_some_and(|before| self.takes_over(before))
             {
-                // This directory may have been copied after the last renewal, and before the last uploads.
+                // This directory may have been copied after the last renewal, and before the last
+                // uploads.
                 let cluster = app.snapshot().await.map_err(StoreFault::unavailable)?;
                 let known = References::read(cluster, runs).await;
-                kept::keep_unknown(client, &known.map_err(StoreFault::unavailable)?).await?;
+                retained_blobs::keep_unknown(client, &known.map_err(StoreFault::unavailable)?)
+                    .await?;
             }
+
             let now = i64::try_from(clock.wall().0).unwrap_or(i64::MAX);
             let running = is_running.then_some(now);
             let mut marker =
@@ -214,6 +231,7 @@ impl Lease {
             let has_versions = before.as_ref().is_some_and(Marker::has_versions);
             self.has_versions.store(has_versions, Ordering::Relaxed);
             marker.is_quiet = is_running && has_versions;
+
             // JSON has 53 bits in many programs.
             let new = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
             let current = before.as_ref().and_then(|before| before.stamp);
@@ -223,14 +241,18 @@ impl Lease {
                 // On a full disk, the marker must still show that the fleet runs.
                 Err(_) => current,
             };
-            // This shuts out copies that run with an earlier version. In a group, such a version may still lead during an upgrade.
+
+            // This shuts out copies that run with an earlier version. In a group, such a version
+            // may still lead during an upgrade.
             if marker.stamp.is_some() && !self.parts.has_others {
                 marker.position = None;
             }
+
             if marker.replace(client, before.as_ref()).await? {
                 return Ok(());
             }
         }
+
         Err(StoreFault::unavailable(format!(
             "the owner of the store {} keeps changing",
             client.address
@@ -251,6 +273,7 @@ impl Lease {
         // `has_uploads`: since the marker was written. `is_quiet`: as it was read last.
         let mut has_uploads = false;
         let mut is_quiet = false;
+
         loop {
             tokio::time::sleep(BUSY_RENEW_PAUSE).await;
             let is_busy = self.has_uploads.swap(false, Ordering::Relaxed);
@@ -258,6 +281,7 @@ impl Lease {
             if (is_quiet || !is_busy) && checked.elapsed() < RENEW_PAUSE {
                 continue;
             }
+
             checked = Instant::now();
             let renew = async {
                 let Some(client) = self.client.get() else {
@@ -281,6 +305,7 @@ impl Lease {
                 has_uploads = false;
                 Ok(())
             };
+
             if let Err(fault) = renew.await {
                 self.report(&fault.text);
             }
@@ -298,7 +323,7 @@ impl Store {
             () = stop.cancelled() => {}
             () = lease.renew_regularly() => {}
             // Each coordinator of a group does this anyway.
-            () = kept::publish_regularly(Some(lease.parts.attachment.clone())), if !is_in_group => {}
+            () = retained_blobs::publish_regularly(Some(lease.parts.attachment.clone())), if !is_in_group => {}
         }
         // With several coordinators, another one may already lead.
         if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {

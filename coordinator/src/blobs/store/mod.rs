@@ -1,16 +1,17 @@
 //! Blobs in an object store, such as S3 (decision 0031).
 //!
-//! Clients transfer the bytes themselves, by signed addresses, where they can. The leader finds blobs by listing the objects that start with
-//! their digest. Segments of metrics stay on the coordinators' disks.
+//! Clients transfer the bytes themselves, by signed addresses, where they can. The leader finds
+//! blobs by listing the objects that start with their digest. Segments of metrics stay on the
+//! coordinators' disks.
 
 mod cleanup;
 mod client;
-pub(crate) mod kept;
 mod lease;
 mod objects;
 mod owner;
-mod reach;
+mod reachability;
 mod restore;
+pub(crate) mod retained_blobs;
 mod stamps;
 mod transfer;
 
@@ -78,7 +79,7 @@ struct Known {
     /// Rises after each deletion, so that the result of an earlier listing is not remembered.
     deletions: u64,
     /// What backups keep.
-    lists: kept::Lists,
+    lists: retained_blobs::Lists,
 }
 
 #[derive(Default)]
@@ -164,7 +165,8 @@ impl Store {
         }
     }
 
-    /// Whether clients should wait. Rights can be granted while a coordinator runs, but a command should end and say what it lacks.
+    /// Whether clients should wait. Rights can be granted while a coordinator runs, but a command
+    /// should end and say what it lacks.
     pub(crate) fn is_temporary(&self, fault: &StoreFault) -> bool {
         let for_command = self.lease().is_some_and(|lease| lease.parts.for_command);
         fault.kind == FaultKind::Unavailable || !for_command
@@ -183,7 +185,8 @@ impl Store {
         }
     }
 
-    /// A complete copy of a blob that a client is about to use. The age of the blob starts again, so that it is not deleted as unused.
+    /// A complete copy of a blob that a client is about to use. The age of the blob starts again,
+    /// so that it is not deleted as unused.
     pub(crate) async fn find_for_use(
         &self,
         area: Area,
@@ -285,7 +288,8 @@ impl Store {
     }
 }
 
-/// Runs a task for each item, `limit` at a time, and passes the results to `done` in any order. Ends at the first error.
+/// Runs a task for each item, `limit` at a time, and passes the results to `done` in any order.
+/// Ends at the first error.
 async fn in_parallel<I, T: Send + 'static, F>(
     items: Vec<I>,
     limit: usize,

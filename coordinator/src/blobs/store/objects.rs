@@ -1,7 +1,7 @@
 //! The names of objects, and which of them make up a blob. No I/O.
 //!
-//! Each upload writes a copy of its own, as objects named `DIGEST.UPLOAD.BYTES.INDEX`. A name is never used again, so a late write or
-//! deletion cannot harm a later upload of the same blob.
+//! Each upload writes a copy of its own, as objects named `DIGEST.UPLOAD.BYTES.INDEX`. A name is
+//! never used again, so a late write or deletion cannot harm a later upload of the same blob.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,8 @@ struct CopyObjects {
 pub(super) struct Copies(Vec<CopyObjects>);
 
 impl Copies {
-    /// Sorts the objects of an area by blob. Objects with other names are left out, so they are never deleted.
+    /// Sorts the objects of an area by blob. Objects with other names are left out, so they are
+    /// never deleted.
     pub(super) fn by_digest(area: Area, objects: Vec<Object>) -> BTreeMap<Digest, Copies> {
         let mut all = BTreeMap::new();
         Copies::add(&mut all, area, objects);
@@ -122,14 +123,18 @@ impl Copies {
 
     /// One of the copies that were complete at a time.
     fn preferred(&self, area: Area, time: i64) -> Option<BlobCopy> {
-        let complete = self.0.iter().filter(|pieces| {
-            pieces.usable == piece_count(pieces.copy.bytes) && pieces.modified <= time
-        });
-        let complete = complete.map(|pieces| (pieces.modified, pieces.copy));
+        let complete = self
+            .0
+            .iter()
+            .filter(|pieces| {
+                pieces.usable == piece_count(pieces.copy.bytes) && pieces.modified <= time
+            })
+            .map(|pieces| (pieces.modified, pieces.copy));
         let preferred = match area {
             // The first, so that an address from before cannot replace a finished blob.
             Area::Blobs => complete.min(),
-            // The last, because an earlier one may have been unused, and its deletion may be under way.
+            // The last, because an earlier one may have been unused, and its deletion may be under
+            // way.
             Area::Files => complete.max(),
         };
         preferred.map(|(_, copy)| copy)
@@ -150,8 +155,9 @@ impl Copies {
         })
     }
 
-    /// The objects that a blob in use does not need: duplicates and abandoned uploads from before `time`. Of the complete copies from
-    /// before that time, one stays. Without such a copy, everything stays.
+    /// The objects that a blob in use does not need: duplicates and abandoned uploads from before
+    /// `time`. Of the complete copies from before that time, one stays. Without such a copy,
+    /// everything stays.
     pub(super) fn into_surplus(mut self, area: Area, time: i64) -> impl Iterator<Item = String> {
         let kept = self.preferred(area, time);
         self.0.retain(|pieces| {

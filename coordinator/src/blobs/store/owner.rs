@@ -1,7 +1,9 @@
-//! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it does not know.
+//! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it
+//! does not know.
 //!
-//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same id. The leader regularly writes a new
-//! stamp into the marker. So a copy of the data directory is refused, too, if the original runs or has gone on (decision 0032).
+//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same
+//! id. The leader regularly writes a new stamp into the marker. So a copy of the data directory is
+//! refused, too, if the original runs or has gone on (decision 0032).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -79,10 +81,12 @@ pub(super) type Position = (u64, u64);
 pub(super) struct Marker {
     pub(super) fleet: String,
     pub(super) owner: u64,
-    /// Only decides if there is no stamp. Earlier versions know no stamps, and refuse a marker without a position.
+    /// Only decides if there is no stamp. Earlier versions know no stamps, and refuse a marker
+    /// without a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) position: Option<Position>,
-    /// The number that the leader has stored last. `None` after a restore, and if an earlier version wrote the marker.
+    /// The number that the leader has stored last. `None` after a restore, and if an earlier
+    /// version wrote the marker.
     #[serde(default)]
     pub(super) stamp: Option<u64>,
     /// The `DataDir::lock_id` of that leader.
@@ -93,7 +97,8 @@ pub(super) struct Marker {
     version: Option<UpdateVersion>,
     /// When a running leader wrote it, in milliseconds since 1970. `None` after a shutdown.
     pub(super) running: Option<i64>,
-    /// The bucket keeps old versions, so the leader rarely writes the marker. It still reads it, and answers [`Marker::ask_leader`].
+    /// The bucket keeps old versions, so the leader rarely writes the marker. It still reads it,
+    /// and answers [`Marker::ask_leader`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_quiet: bool,
 }
@@ -126,7 +131,8 @@ impl Marker {
         Ok(Some(Marker { version, ..marker }))
     }
 
-    /// Takes the place of the marker that was read before, or takes an empty prefix. Returns false if somebody else has written first.
+    /// Takes the place of the marker that was read before, or takes an empty prefix. Returns false
+    /// if somebody else has written first.
     pub(super) async fn replace(
         &self,
         client: &Client,
@@ -139,18 +145,21 @@ impl Marker {
         client.replace(MARKER, self.encode()?, version).await
     }
 
-    /// Takes a prefix without a marker, whatever else it has. Returns false if somebody else has written first.
+    /// Takes a prefix without a marker, whatever else it has. Returns false if somebody else has
+    /// written first.
     pub(super) async fn create(&self, client: &Client) -> Result<bool, StoreFault> {
         client.replace(MARKER, self.encode()?, None).await
     }
 
-    /// Whether each write of the marker adds a version to the bucket. S3 calls the version `null` while versioning is suspended.
+    /// Whether each write of the marker adds a version to the bucket. S3 calls the version `null`
+    /// while versioning is suspended.
     pub(super) fn has_versions(&self) -> bool {
         let version = self.version.as_ref().and_then(|v| v.version.as_deref());
         version.is_some_and(|version| version != "null")
     }
 
-    /// Makes a quiet leader write the marker within its next pause, so that its silence shows that it has ended.
+    /// Makes a quiet leader write the marker within its next pause, so that its silence shows that
+    /// it has ended.
     pub(super) async fn ask_leader(&self, client: &Client) -> Result<(), StoreFault> {
         if self.is_quiet {
             let asking = Marker {
@@ -252,8 +261,8 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    /// Finds the store in the configuration or the data directory, and checks that it can be used. A store that was used before may be
-    /// away.
+    /// Finds the store in the configuration or the data directory, and checks that it can be used.
+    /// A store that was used before may be away.
     pub(crate) async fn open(
         config: &CoordinatorConfig,
         dir: &DataDir,
@@ -275,6 +284,7 @@ impl Attachment {
                 Record::new(address, token)?
             }
         };
+
         let mut attachment = Attachment {
             data: data.to_owned(),
             lock: dir.lock_id(),
@@ -282,6 +292,7 @@ impl Attachment {
             record: Arc::new(Mutex::new(record.clone())),
             client: None,
         };
+
         if !config.for_command || config.store.is_some() {
             let opened = Client::open(&record.address).await?;
             // It gets the id of the owner from the other coordinators.
@@ -304,6 +315,7 @@ impl Attachment {
             }
             attachment.client = Some(opened);
         }
+
         Ok(Some(attachment))
     }
 
@@ -317,12 +329,14 @@ impl Attachment {
         Ok(())
     }
 
-    /// Whether a leader in another directory, or before a restart of this machine, wrote the marker and was not shut down.
+    /// Whether a leader in another directory, or before a restart of this machine, wrote the marker
+    /// and was not shut down.
     pub(super) fn is_from_elsewhere(&self, marker: &Marker) -> bool {
         marker.running.is_some() && (self.lock.is_none() || marker.lock != self.lock)
     }
 
-    /// Whether the leader that wrote the marker has ended. If only the time can show that, call this regularly with the current marker.
+    /// Whether the leader that wrote the marker has ended. If only the time can show that, call
+    /// this regularly with the current marker.
     ///
     /// # Errors
     /// That leader still runs.

@@ -1,4 +1,5 @@
-//! Connects a restored data directory to a store: takes over the prefix of its backup, or copies its blobs to another one.
+//! Connects a restored data directory to a store: takes over the prefix of its backup, or copies
+//! its blobs to another one.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,9 +9,9 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_store::LocalBlobs;
 
 use super::client::Client;
-use super::kept::{self, Kept};
 use super::lease::SILENCE;
 use super::owner::{Marker, Record, no_marker, not_ours, other_fleet, still_runs};
+use super::retained_blobs::{self, Kept};
 use super::{Access, Area, FaultKind, Store, StoreFault, in_parallel};
 use crate::blobs::references::References;
 use crate::config::data_dir::{DataDir, TOKEN, read_token};
@@ -31,7 +32,8 @@ pub(crate) struct RestoredStore {
     pub(crate) copied: u64,
     /// Blobs that the backup names, but that are gone or damaged.
     pub(crate) missing: References,
-    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to this one.
+    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to this
+    /// one.
     pub(crate) only_in_target: References,
     /// Why the store of the backup could not be read, although it was needed.
     pub(crate) unreadable: Option<StoreFault>,
@@ -49,12 +51,14 @@ enum Source {
     Store(Store),
 }
 
-/// Gives an unpacked backup its store: `target`, or else the one that it had. Returns `None` if there is neither.
+/// Gives an unpacked backup its store: `target`, or else the one that it had. Returns `None` if
+/// there is neither.
 ///
 /// - `progress`: gets what is being done, how many of its steps are done, and how many there are.
 ///
 /// # Errors
-/// The prefix is in use, or a store cannot be used. Another call continues with the blobs that are not copied yet.
+/// The prefix is in use, or a store cannot be used. Another call continues with the blobs that are
+/// not copied yet.
 pub(crate) async fn restore_store(
     dir: &DataDir,
     references: &References,
@@ -88,8 +92,8 @@ pub(crate) async fn restore_store(
     client.check_rights().await?;
 
     let store = Store::new(Access::Offline(client.clone()));
-    let mut kept = Kept::read(&client, u64::MAX, &kept::Lists::new()).await?;
-    let earlier = kept.take_until(kept::time_of_backup(data));
+    let mut kept = Kept::read(&client, u64::MAX, &retained_blobs::Lists::new()).await?;
+    let earlier = kept.take_until(retained_blobs::time_of_backup(data));
     let named: BTreeSet<Name> = references.storable().collect();
     let (mut needed, newer) = compare(&store, named.clone(), &earlier).await?;
     if target.is_none() && newer > 0 {
@@ -97,7 +101,8 @@ pub(crate) async fn restore_store(
             "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
         )).into());
     }
-    // A tool such as rclone has copied the prefix, with its marker or without. The marker of an earlier restore has another owner.
+    // A tool such as rclone has copied the prefix, with its marker or without. The marker of an
+    // earlier restore has another owner.
     let is_copy = match (&marker, &before) {
         (Some(marker), Some(before)) => marker.owner == before.owner,
         (None, Some(_)) => needed.len() < named.len(),
@@ -136,7 +141,7 @@ pub(crate) async fn restore_store(
     }
     let own = Marker::new(&record, (0, 0), None);
     if newer > 0 && (is_copy || old_address == Some(address)) {
-        kept::keep_unknown(&client, references).await?;
+        retained_blobs::keep_unknown(&client, references).await?;
     }
     let is_taken = match marker {
         None if is_copy => own.create(&client).await?,
@@ -147,7 +152,7 @@ pub(crate) async fn restore_store(
     }
     if old_address != Some(address) {
         // The backup needs its blobs in the old store. Usually there is a list of them.
-        let _ = std::fs::remove_dir_all(data.join(kept::FOLDER));
+        let _ = std::fs::remove_dir_all(data.join(retained_blobs::FOLDER));
     }
 
     let total = needed.len() as u64;
@@ -228,7 +233,8 @@ async fn wait_until_stopped(
     Ok(())
 }
 
-/// The named blobs that a store lacks, and the number of its other blobs, apart from those that earlier backups keep.
+/// The named blobs that a store lacks, and the number of its other blobs, apart from those that
+/// earlier backups keep.
 async fn compare(
     store: &Store,
     mut named: BTreeSet<Name>,

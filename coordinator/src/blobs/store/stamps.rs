@@ -1,17 +1,21 @@
-//! Stamps: random numbers that show whether a data directory continues the history of the prefix, or is an outdated copy (decision 0032).
+//! Stamps: random numbers that show whether a data directory continues the history of the prefix,
+//! or is an outdated copy (decision 0032).
 //!
-//! The leader stores a new stamp in the database of runs, which all coordinators have, and only then writes it into the marker.
+//! The leader stores a new stamp in the database of runs, which all coordinators have, and only
+//! then writes it into the marker.
 
 use bonfire_records::{DataWrite, FeaturesWrite, NewestRow, RunsError, Write};
 use serde_json::{Map, Value, json};
 
 use crate::tracking::runs::Runs;
 
-/// The stamps are stored as the row of a feature view whose name no user can choose. Earlier versions apply this change of the database,
-/// so a coordinator that is upgraded after the leader has the stamps, too.
+/// The stamps are stored as the row of a feature view whose name no user can choose. Earlier
+/// versions apply this change of the database, so a coordinator that is upgraded after the leader
+/// has the stamps, too.
 const VIEW: &str = "/store";
 const FIELD: &str = "stamps";
-/// Older stamps are remembered because a delayed write may put one of them back, in a store that knows no conditions.
+/// Older stamps are remembered because a delayed write may put one of them back, in a store that
+/// knows no conditions.
 const STAMPS_MAX: usize = 16;
 
 /// The last stamps of this fleet, newest first.
@@ -22,12 +26,19 @@ pub(super) async fn read(runs: &Runs) -> Result<Vec<u64>, RunsError> {
     Ok(serde_json::from_value(row[VIEW][FIELD].clone()).unwrap_or_default())
 }
 
-/// Stores a new stamp. `current`, the one in the marker, stays known however often writing the marker fails.
+/// Stores a new stamp. `current`, the one in the marker, stays known however often writing the
+/// marker fails.
 pub(super) async fn add(runs: &Runs, new: u64, current: Option<u64>) -> Result<(), RunsError> {
-    let others = read(runs).await?.into_iter();
-    let others = others.filter(|stamp| Some(*stamp) != current);
-    let stamps = [new].into_iter().chain(current).chain(others);
-    let stamps: Vec<u64> = stamps.take(STAMPS_MAX).collect();
+    let others = read(runs)
+        .await?
+        .into_iter()
+        .filter(|stamp| Some(*stamp) != current);
+    let stamps: Vec<u64> = [new]
+        .into_iter()
+        .chain(current)
+        .chain(others)
+        .take(STAMPS_MAX)
+        .collect();
     let row = NewestRow {
         entity: FIELD.to_owned(),
         since: 0.0,

@@ -1,5 +1,5 @@
-//! Blobs whose bytes pass through this process: for browsers, MLflow's client, clients without signed addresses, and restores. Their
-//! digests are verified.
+//! Blobs whose bytes pass through this process: for browsers, MLflow's client, clients without
+//! signed addresses, and restores. Their digests are verified.
 
 use std::ops::Range;
 
@@ -31,7 +31,8 @@ pub(crate) struct BlobCopyWriter {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Reads a range of a blob. If that is the whole blob, it holds back the last bytes unless the digest is right.
+/// Reads a range of a blob. If that is the whole blob, it holds back the last bytes unless the
+/// digest is right.
 pub(crate) struct Reader {
     store: Store,
     area: Area,
@@ -214,8 +215,7 @@ impl Reader {
                 client.read(&name, range).await?
             }
         };
-        let chunk = client.next_chunk(&mut chunks).await?;
-        let mut chunk = chunk.ok_or_else(|| {
+        let mut chunk = client.next_chunk(&mut chunks).await?.ok_or_else(|| {
             let short = self.copy.digest.short();
             StoreFault::unavailable(format!("the store sent only a part of blob {short}"))
         })?;

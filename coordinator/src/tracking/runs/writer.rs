@@ -89,6 +89,7 @@ impl RunsWriter {
         if is_replicated {
             connection.execute_batch(CREATE_STORED)?;
         }
+
         connection.execute_batch("BEGIN IMMEDIATE")?;
         let committed = (|| {
             let mut last = if is_replicated {
@@ -99,7 +100,8 @@ impl RunsWriter {
             let mut results = Vec::new();
             for (write, index) in writes {
                 if index.is_some_and(|index| index <= last) {
-                    results.push(Ok(WriteResult::Nothing)); // after a restart, old log entries are applied again
+                    // After a restart, old log entries are applied again.
+                    results.push(Ok(WriteResult::Nothing));
                     continue;
                 }
                 last = index.unwrap_or(last);
@@ -120,6 +122,7 @@ impl RunsWriter {
             connection.execute_batch("COMMIT")?;
             Ok((last, results))
         })();
+
         match committed {
             Ok((last, results)) => {
                 if is_replicated {

@@ -1,5 +1,5 @@
-//! Finds the reports of a trial in journals and segments. Also keeps the number of the last batch of each attempt, so that repeated batches
-//! are recognised.
+//! Finds the reports of a trial in journals and segments. Also keeps the number of the last batch
+//! of each attempt, so that repeated batches are recognised.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_domain::{SweepId, TrialId};
 use bonfire_store::segment::{Watermark, add, encoded_bytes, group_by_trial, watermarks};
 use bonfire_store::{
@@ -19,7 +19,8 @@ use super::{Series, journal_sizes};
 /// Reports of a journal, by trial.
 pub(super) type Reports = BTreeMap<TrialId, TrialReports>;
 
-/// What the tracker knows about its files. Reports that are not in a segment yet are kept in memory.
+/// What the tracker knows about its files. Reports that are not in a segment yet are kept in
+/// memory.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     /// Reports without a segment, by number of the journal.
@@ -39,7 +40,8 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Reads the indexes of all segments, and the journals without a segment. Journals whose segment is in the log are deleted.
+    /// Reads the indexes of all segments, and the journals without a segment. Journals whose
+    /// segment is in the log are deleted.
     ///
     /// # Errors
     /// [`StoreError`] with the file name if a segment is missing or a file is damaged.
@@ -56,10 +58,12 @@ impl Index {
         journal_sizes::check(dir, |number| {
             cluster.library().segments().contains_key(&number)
         })?;
+
         for (number, blob) in cluster.library().segments() {
             index.add_segment(*number, blobs, *blob)?;
             index.next = index.next.max(number + 1);
         }
+
         for number in journals(dir)? {
             index.next = index.next.max(number + 1);
             if index.sealed.contains_key(&number) {
@@ -75,6 +79,7 @@ impl Index {
             index.rotate();
             index.current = Some(journal);
         }
+
         index.remove_sweeps(|sweep| cluster.sweep(sweep).is_none());
         journal_sizes::remove(dir)?;
         Ok(index)
@@ -187,7 +192,8 @@ impl Index {
         Some((*number, reports.clone()))
     }
 
-    /// Deletes a journal after its segment was added to the log, and reads its reports from the segment from now on.
+    /// Deletes a journal after its segment was added to the log, and reads its reports from the
+    /// segment from now on.
     pub(super) fn replace_by_segment(
         &mut self,
         dir: &Path,

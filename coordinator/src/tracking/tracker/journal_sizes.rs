@@ -1,8 +1,10 @@
-//! Stores the sizes of the journals at a clean shutdown, so that the next start notices if data is missing.
+//! Stores the sizes of the journals at a clean shutdown, so that the next start notices if data is
+//! missing.
 //!
-//! A crash can leave an incomplete record at the end of a journal. It was never acknowledged, so the next start removes it. A journal that
-//! has lost acknowledged data later would look the same. So a clean shutdown writes the sizes of all journals to `tracker.note`, and the
-//! next start refuses smaller journals. The file does not exist while the tracker runs.
+//! A crash can leave an incomplete record at the end of a journal. It was never acknowledged, so
+//! the next start removes it. A journal that has lost acknowledged data later would look the same.
+//! So a clean shutdown writes the sizes of all journals to `tracker.note`, and the next start
+//! refuses smaller journals. The file does not exist while the tracker runs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,10 +41,12 @@ pub(super) fn write(dir: &Path, journals: BTreeMap<u64, u64>) -> Result<(), Star
     write_private(&path, &text.map_err(|e| io_error(&path, e.into()))?)
 }
 
-/// Checks that no journal is smaller than recorded. Journals that have a segment (`is_sealed`) are not needed and may be missing.
+/// Checks that no journal is smaller than recorded. Journals that have a segment (`is_sealed`) are
+/// not needed and may be missing.
 ///
 /// # Errors
-/// [`StoreError::Damaged`] with the file name, or [`StoreError::Format`] for a file of another version.
+/// [`StoreError::Damaged`] with the file name, or [`StoreError::Format`] for a file of another
+/// version.
 pub(super) fn check(dir: &Path, is_sealed: impl Fn(u64) -> bool) -> Result<(), StoreError> {
     let path = path(dir);
     let damaged = |path: PathBuf, what: String| Err(StoreError::Damaged { path, what });
@@ -54,11 +58,13 @@ pub(super) fn check(dir: &Path, is_sealed: impl Fn(u64) -> bool) -> Result<(), S
     let Ok(sizes) = serde_json::from_slice::<JournalSizes>(&text) else {
         return damaged(path, "it is not a valid list of journal sizes".into());
     };
+
     if sizes.format != FORMAT {
         let found = sizes.format;
         let known = FORMAT;
         return Err(StoreError::Format { path, found, known });
     }
+
     for (number, bytes) in sizes.journals {
         if is_sealed(number) {
             continue;
@@ -78,6 +84,7 @@ pub(super) fn check(dir: &Path, is_sealed: impl Fn(u64) -> bool) -> Result<(), S
             }
         }
     }
+
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_domain::{Attempt, TrialId};
 use bonfire_store::{Journal, LocalBlobs, SegmentReader, StoreError};
 
@@ -26,8 +26,8 @@ pub(crate) fn unsealed(dir: &Path, cluster: &Cluster) -> Result<Vec<ReportBatch>
     Ok(all)
 }
 
-/// Replaces all journals by a single one with their reports and those of other coordinators, except reports that are already in segments.
-/// Returns its number and content.
+/// Replaces all journals by a single one with their reports and those of other coordinators, except
+/// reports that are already in segments. Returns its number and content.
 ///
 /// # Errors
 /// Files are damaged or cannot be written. The old journals are then still there.
@@ -46,12 +46,14 @@ pub(crate) fn merge(
             }
         }
     }
+
     let is_new = |batch: &ReportBatch| {
         let last_sequence = sealed.get(&(batch.trial, batch.attempt));
         last_sequence.is_none_or(|last_sequence| batch.sequence > *last_sequence)
     };
     let own_reports = unsealed(dir, cluster)?;
-    // Ordered by sequence number, because the tracker ignores a batch if it already has a later one.
+    // Ordered by sequence number, because the tracker ignores a batch if it already has a later
+    // one.
     let all: BTreeMap<(TrialId, Attempt, u64), ReportBatch> = own_reports
         .into_iter()
         .chain(other_reports)
@@ -59,6 +61,7 @@ pub(crate) fn merge(
         .map(|batch| ((batch.trial, batch.attempt, batch.sequence), batch))
         .collect();
     let all: Vec<ReportBatch> = all.into_values().collect();
+
     let old_journals = journals(dir)?;
     let numbers = old_journals
         .iter()
@@ -68,11 +71,13 @@ pub(crate) fn merge(
     if !all.is_empty() {
         journal.append(&all)?;
     }
+
     // The file with the journal sizes describes the old journals.
     journal_sizes::remove(dir)?;
     for old in old_journals {
         remove_journal(dir, old)?;
     }
+
     Ok((number, all))
 }
 

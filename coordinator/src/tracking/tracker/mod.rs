@@ -1,8 +1,8 @@
-//! Stores reports (the metrics and log lines of trials), and reads them back. New reports are appended to a journal. Complete journals are
-//! sealed, that is, converted to compact segments.
+//! Stores reports (the metrics and log lines of trials), and reads them back. New reports are
+//! appended to a journal. Complete journals are sealed, that is, converted to compact segments.
 //!
-//! One thread owns the files. Batches that arrive together are written and synced together. Callers must check that a batch belongs to the
-//! current attempt.
+//! One thread owns the files. Batches that arrive together are written and synced together. Callers
+//! must check that a batch belongs to the current attempt.
 
 mod index;
 mod journal_sizes;
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_domain::{SweepId, TrialId};
 use bonfire_store::{LocalBlobs, StoreError};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -63,7 +63,8 @@ pub(crate) enum TrackerRequest {
         journal: u64,
         blob: BlobRef,
     },
-    /// Finds the bytes that deleted sweeps have in journals. `frees`: these journals become segments, which leave them out.
+    /// Finds the bytes that deleted sweeps have in journals. `frees`: these journals become
+    /// segments, which leave them out.
     FindDeleted {
         frees: bool,
         bytes: oneshot::Sender<u64>,
@@ -129,7 +130,8 @@ impl Tracker {
         Ok(answer)
     }
 
-    /// The reports of trials, in the given order. Segments are only read when the caller uses the result.
+    /// The reports of trials, in the given order. Segments are only read when the caller uses the
+    /// result.
     pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
         let (found, answer) = oneshot::channel();
         self.send(TrackerRequest::Find { trials, found }).await?;

@@ -1,8 +1,9 @@
-//! Reads the metrics of a trial, ordered by name and step, in pieces of limited size, so that memory use does not depend on the number of
-//! points.
+//! Reads the metrics of a trial, ordered by name and step, in pieces of limited size, so that
+//! memory use does not depend on the number of points.
 //!
-//! The reports of a trial consist of parts: one for each journal or segment. A first pass finds the metrics in each part and their first
-//! steps. Then the points of one metric after the other are read, part by part.
+//! The reports of a trial consist of parts: one for each journal or segment. A first pass finds the
+//! metrics in each part and their first steps. Then the points of one metric after the other are
+//! read, part by part.
 //!
 //! `system.` metrics are only returned if they are selected.
 
@@ -10,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bonfire_domain::metric::{Point, Usage, is_system, is_valid_point};
+use bonfire_domain::model::metric::{Point, Usage, is_system, is_valid_point};
 use bonfire_domain::{Attempt, TrialId, WallMs};
 use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
@@ -19,8 +20,9 @@ use super::Series;
 /// Maximum number of points in a piece.
 const PIECE_POINTS: usize = 10_000;
 
-/// If a metric has several points at one step, the point with the lowest rank is valid. A rank consists of the position of the ancestor (0
-/// for the trial itself), the attempt, and the position of the part.
+/// If a metric has several points at one step, the point with the lowest rank is valid. A rank
+/// consists of the position of the ancestor (0 for the trial itself), the attempt, and the position
+/// of the part.
 type Rank = (usize, Attempt, usize);
 
 /// The trial itself, or one from which it was forked.
@@ -75,7 +77,8 @@ pub(crate) struct Points {
 impl Points {
     /// Finds the metrics of a trial. Blocks on the disk.
     ///
-    /// - `chain`: the reports of the trial, then those of its ancestors, from which it was forked, each with the last valid step.
+    /// - `chain`: the reports of the trial, then those of its ancestors, from which it was forked,
+    ///   each with the last valid step.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
@@ -93,8 +96,10 @@ impl Points {
                 last_step,
             });
             let Some(trial) = series.trial else { continue };
-            let sealed = series.segments.into_iter();
-            let sealed = sealed.map(|segment| Storage::Sealed(segment, trial));
+            let sealed = series
+                .segments
+                .into_iter()
+                .map(|segment| Storage::Sealed(segment, trial));
             let unsealed = series.unsealed.into_iter().map(Storage::Unsealed);
             for source in sealed.chain(unsealed) {
                 points.parts.push(Part {
@@ -167,6 +172,7 @@ impl Points {
                 break;
             }
         }
+
         Ok(piece)
     }
 
@@ -238,7 +244,8 @@ impl Points {
     }
 }
 
-/// The points of a part that are valid: not replaced by a later attempt, and not after the step at which the trial was forked.
+/// The points of a part that are valid: not replaced by a later attempt, and not after the step at
+/// which the trial was forked.
 fn valid_points<'a>(
     ancestor: &'a Ancestor,
     reports: &'a TrialReports,
@@ -303,7 +310,8 @@ mod tests {
         }
     }
 
-    /// Steps and values of the metric `a`, and the lengths of the pieces. The metric `b` must have the same points.
+    /// Steps and values of the metric `a`, and the lengths of the pieces. The metric `b` must have
+    /// the same points.
     #[track_caller]
     fn read(chain: Vec<(Series, Option<u64>)>) -> (Vec<(u64, f64)>, Vec<usize>) {
         let mut points = Points::open(chain).unwrap();
@@ -376,8 +384,10 @@ mod tests {
     #[test]
     fn many_points_are_returned_in_pieces() {
         let steps = 3 * PIECE_POINTS as u64 + 5;
-        let parts = [0..10_001, 10_001..10_002, 10_002..steps];
-        let parts = parts.into_iter().map(|steps| reports(1, steps)).collect();
+        let parts = [0..10_001, 10_001..10_002, 10_002..steps]
+            .into_iter()
+            .map(|steps| reports(1, steps))
+            .collect();
         let (found, lengths) = read(vec![(series(&[(1, 0)], parts), None)]);
         assert!(found.iter().map(|(step, _)| *step).eq(0..steps));
         assert!(lengths.iter().all(|length| *length <= PIECE_POINTS));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bonfire_domain::metric::LogLine;
+use bonfire_domain::model::metric::LogLine;
 use bonfire_domain::{Attempt, TrialId};
 use bonfire_proto::wire::LOG_PAGE_LINES;
 use bonfire_store::segment::Watermark;
@@ -66,7 +66,8 @@ impl LogRange {
 }
 
 impl Series {
-    /// Log lines, in the order of their attempts. Blocks on the disk, but a reader that follows a long log causes no reads of its past.
+    /// Log lines, in the order of their attempts. Blocks on the disk, but a reader that follows a
+    /// long log causes no reads of its past.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
@@ -80,6 +81,7 @@ impl Series {
             .iter()
             .map(|(segment, trial)| segment.log_lines(*trial));
         let unsealed = self.unsealed.iter().map(|reports| Ok(count_lines(reports)));
+
         // For each segment and journal, the places of its lines among those of their attempts.
         let mut totals = BTreeMap::new();
         let mut places = Vec::new();
@@ -91,11 +93,13 @@ impl Series {
             };
             places.push(counts?.into_iter().map(place).collect::<Vec<_>>());
         }
+
         let wanted = range.select(totals);
         let mut entries = Vec::new();
         let shared = |attempt: &Attempt, own: &Range<usize>| {
             own.start.max(wanted[attempt].start)..own.end.min(wanted[attempt].end)
         };
+
         for (at, places) in places.iter().enumerate() {
             let reports = match segments.get(at) {
                 _ if places
@@ -116,6 +120,7 @@ impl Series {
                 entries.extend(shared(attempt, own).map(entry));
             }
         }
+
         entries.sort_by_key(|entry| entry.attempt);
         Ok(entries)
     }
@@ -142,6 +147,7 @@ mod tests {
             };
             Arc::new(TrialReports::from([(Attempt(attempt), reports)]))
         };
+
         let series = Series {
             unsealed: vec![reports(2), reports(1), reports(2), reports(1)],
             ..Series::default()
@@ -156,6 +162,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(lines(LogRange::From(0)), [(1, 1), (1, 2), (2, 1), (2, 2)]);
+
         assert_eq!(lines(LogRange::From(3)), [(2, 2)]);
         assert_eq!(lines(LogRange::Tail(1)), [(1, 2), (2, 2)]);
         assert_eq!(

@@ -1,10 +1,11 @@
-//! Tests of the tracker with a real directory: acknowledgements, restarts, incomplete and damaged files.
+//! Tests of the tracker with a real directory: acknowledgements, restarts, incomplete and damaged
+//! files.
 
 #![allow(clippy::unwrap_used)]
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::command::Command;
-use bonfire_domain::metric::Point;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::model::metric::Point;
 use bonfire_domain::{Attempt, LogIndex, WallMs, spec};
 use tempfile::TempDir;
 

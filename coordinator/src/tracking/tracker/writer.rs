@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::model::metric::ReportBatch;
 use bonfire_store::{LocalBlobs, StoreError, segment};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -17,9 +17,11 @@ use crate::replication::replicator::Replicator;
 
 /// Maximum number of jobs that are handled together.
 const BATCH_JOBS_MAX: usize = 64;
-/// Maximum number of batches that wait while the disk is full. Further ones are dropped, and workers send them again.
+/// Maximum number of batches that wait while the disk is full. Further ones are dropped, and
+/// workers send them again.
 const WAITING_MAX: usize = 128;
-/// After this many ticks without new reports, a journal becomes a segment although it has not reached its maximum size.
+/// After this many ticks without new reports, a journal becomes a segment although it has not
+/// reached its maximum size.
 const IDLE_TICKS: u32 = 120;
 /// Smaller journals wait for further reports instead.
 const IDLE_BYTES_MIN: u64 = 1 << 20;
@@ -144,6 +146,7 @@ impl TrackerWriter {
             }
             TrackerRequest::Stop => {} // `run` ends after this batch of jobs
         }
+
         Ok(())
     }
 
@@ -152,7 +155,9 @@ impl TrackerWriter {
         if self.waiting.is_empty() {
             return Ok(());
         }
-        // Positions of the new batches in `waiting`. Repeated batches are acknowledged but not written again.
+
+        // Positions of the new batches in `waiting`. Repeated batches are acknowledged but not
+        // written again.
         let mut sequences: BTreeMap<_, u64> = BTreeMap::new();
         let mut new_batches = BTreeSet::new();
         for (at, (batch, _)) in self.waiting.iter().enumerate() {
@@ -162,6 +167,7 @@ impl TrackerWriter {
                 new_batches.insert(at);
             }
         }
+
         match self.append_and_copy(&new_batches) {
             Ok(true) => {}
             Ok(false) => {
@@ -179,9 +185,11 @@ impl TrackerWriter {
             }
             Err(error) => return Err(error),
         }
+
         if self.health.clear_problem(Component::Tracker) {
             tracing::info!("writing of metrics resumed");
         }
+
         self.idle_ticks = 0;
         let (batches, durable): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.waiting).into_iter().unzip();
@@ -195,20 +203,23 @@ impl TrackerWriter {
         self.metrics
             .report_points
             .inc_by(batches.iter().map(|b| b.points.len() as u64).sum());
+
         self.index.add_batches(batches);
         self.changed.send_modify(|n| *n += 1);
         for durable in durable {
             // The caller may have stopped waiting.
             let _ = durable.send(());
         }
+
         if self.index.current_bytes() >= self.journal_bytes_max {
             self.index.rotate();
         }
+
         Ok(())
     }
 
-    /// Appends new batches to the journal, and then copies them to the other coordinators. Returns false if too few of those respond.
-    /// Nothing is copied while the disk is full.
+    /// Appends new batches to the journal, and then copies them to the other coordinators. Returns
+    /// false if too few of those respond. Nothing is copied while the disk is full.
     fn append_and_copy(&mut self, new_batches: &BTreeSet<usize>) -> Result<bool, StoreError> {
         if new_batches.is_empty() {
             return Ok(true);
@@ -223,7 +234,8 @@ impl TrackerWriter {
         })
     }
 
-    /// Creates the segment of the next complete journal. Uses another thread, so that acknowledgements are not delayed.
+    /// Creates the segment of the next complete journal. Uses another thread, so that
+    /// acknowledgements are not delayed.
     fn seal_next(&mut self) {
         if self.is_sealing || self.seal_pause > 0 {
             return;

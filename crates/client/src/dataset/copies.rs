@@ -1,4 +1,5 @@
-//! Counts the rows that are copies of training rows, and judges whether they are more than new rows would have.
+//! Counts the rows that are copies of training rows, and judges whether they are more than new rows
+//! would have.
 
 use std::path::Path;
 
@@ -12,7 +13,8 @@ use crate::{Client, Error};
 
 /// At most this many bytes of a dataset with images or texts are downloaded to compare them.
 pub const MEDIA_BYTES_MAX: u64 = 1 << 30;
-/// The largest share of the rows that may be copies without a note, beyond what is usual for new rows.
+/// The largest share of the rows that may be copies without a note, beyond what is usual for new
+/// rows.
 const TOLERANCE: f64 = 0.05;
 /// Features identify a row if it is less probable that any other row has the same ones by chance.
 const COINCIDENCE_MAX: f64 = 0.01;
@@ -72,7 +74,8 @@ impl Copies {
         training.sort_unstable();
         let groups = training.chunk_by(|a, b| a == b).map(<[u64]>::len);
         let repeated: usize = groups.filter(|rows| *rows > 1).sum();
-        // One more than were seen, since n different rows only show that the share is below about 1 / n.
+        // One more than were seen, since n different rows only show that the share is below about 1
+        // / n.
         let share = |rows: usize| (rows + 1) as f64 / (training.len() + 1) as f64;
         let usual = match equality {
             Equality::Copy => 0.0,
@@ -103,7 +106,8 @@ impl Copies {
     }
 }
 
-/// Downloads the files of the versions into `folder`, and hashes the training and validation rows of a spec.
+/// Downloads the files of the versions into `folder`, and hashes the training and validation rows
+/// of a spec.
 ///
 /// # Errors
 /// The files cannot be read, or do not fit the spec.

@@ -1,4 +1,5 @@
-//! Feature views: features by entity and time. They are the rows of a dataset, or computed from datasets by SQL, once for all sweeps.
+//! Feature views: features by entity and time. They are the rows of a dataset, or computed from
+//! datasets by SQL, once for all sweeps.
 
 mod compute;
 mod definition;
@@ -126,10 +127,12 @@ pub struct StoredView {
     pub from: BTreeMap<String, String>,
     /// The dataset version with the result.
     pub made: String,
-    /// How the result was computed and stored for lookups. A view with an earlier number is computed again when it is used.
+    /// How the result was computed and stored for lookups. A view with an earlier number is
+    /// computed again when it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u16>,
-    /// The dataset versions that joins with this view or its readers have made, each with [`View::digest`] at that time. The newest is last.
+    /// The dataset versions that joins with this view or its readers have made, each with
+    /// [`View::digest`] at that time. The newest is last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joins: Vec<(String, String)>,
 }

@@ -23,7 +23,8 @@ use crate::{Client, Error, Reporter, text};
 
 /// Time between two rounds of [`keep_files`]. Coordinators delete unused files after an hour.
 const KEEP_PAUSE: Duration = Duration::from_secs(600);
-/// The files of a version are assumed to be at most this many times as large as its source, which may be compressed better.
+/// The files of a version are assumed to be at most this many times as large as its source, which
+/// may be compressed better.
 const GROWTH_MAX: u64 = 4;
 /// Maximum number of unreadable rows whose problems are reported.
 const LISTED_MAX: usize = 10;
@@ -86,8 +87,10 @@ impl Import<'_> {
 
     /// Shows the progress of a job on the source, and cancels it at Ctrl-C.
     fn progress(&self, client: &Client) -> impl FnMut(Progress) -> bool + Send + use<> {
-        let name = self.display_name.clone();
-        let name = name.unwrap_or_else(|| self.source.display().to_string());
+        let name = self
+            .display_name
+            .clone()
+            .unwrap_or_else(|| self.source.display().to_string());
         show_progress(client.reporter, name, client.stop.clone())
     }
 
@@ -170,7 +173,8 @@ impl Import<'_> {
         }
     }
 
-    /// Runs the import on another thread. The inner result is that of the import. The outer one is an error if the user has interrupted it.
+    /// Runs the import on another thread. The inner result is that of the import. The outer one is
+    /// an error if the user has interrupted it.
     async fn import(
         &self,
         client: &Client,
@@ -210,7 +214,8 @@ fn ended_early(error: &JoinError) -> Error {
     Error::failed(format!("the import ended early: {error}"))
 }
 
-/// A callback for imports that shows how far the source `name` is listed, checked or read. It cancels the import when `stop` is cancelled.
+/// A callback for imports that shows how far the source `name` is listed, checked or read. It
+/// cancels the import when `stop` is cancelled.
 pub fn show_progress(
     reporter: Reporter,
     name: String,
@@ -263,7 +268,8 @@ pub fn unreadable_name(name: &str) -> String {
     derived_name(name, ".unreadable")
 }
 
-/// Creates a dataset version with the rows that were left out: their text and the reason. `None` if there are none.
+/// Creates a dataset version with the rows that were left out: their text and the reason. `None` if
+/// there are none.
 ///
 /// # Errors
 /// The version cannot be written.
@@ -392,7 +398,8 @@ pub fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
     }
 }
 
-/// Regularly asks for the uploaded files, so that the coordinator does not delete them as unused during a long upload. Never returns.
+/// Regularly asks for the uploaded files, so that the coordinator does not delete them as unused
+/// during a long upload. Never returns.
 pub(super) async fn keep_files(
     blobs: &HttpClient,
     digests: impl Fn() -> Vec<Digest>,

@@ -13,8 +13,8 @@ use crate::dataset::files::total_bytes;
 use crate::documents::{self, now};
 use crate::{Error, Reporter, api};
 
-/// Environment variables with the address of the catalog, its API key, and the namespace of this fleet. Other clients of OpenLineage use
-/// the same ones.
+/// Environment variables with the address of the catalog, its API key, and the namespace of this
+/// fleet. Other clients of OpenLineage use the same ones.
 const URL: &str = "OPENLINEAGE_URL";
 const KEY: &str = "OPENLINEAGE_API_KEY";
 const NAMESPACE: &str = "OPENLINEAGE_NAMESPACE";
@@ -23,7 +23,8 @@ const PRODUCER: &str = concat!("urn:bonfire:", env!("CARGO_PKG_VERSION"));
 /// Timeout for a catalog that does not answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Identifies a dataset in the catalog: its namespace (empty for datasets of this fleet) and its name.
+/// Identifies a dataset in the catalog: its namespace (empty for datasets of this fleet) and its
+/// name.
 pub type CatalogName = (String, String);
 
 /// The value of an environment variable, unless it is empty.
@@ -107,6 +108,7 @@ impl LineageOperation {
             })
         };
         let began = event("START", self.began, &output);
+
         let mut ended = match result {
             Ok(dataset) => {
                 let (of_dataset, of_output) = facets(dataset);
@@ -116,11 +118,13 @@ impl LineageOperation {
             }
             Err(_) => event("FAIL", now(), &output),
         };
+
         if let Err(failure) = result {
             ended["run"]["facets"] = json!({ "errorMessage": facet("1-0-1", "ErrorMessageRunFacet", json!({
-                "message": bonfire_domain::password::hide_in(&failure.text), "programmingLanguage": "none",
+                "message": bonfire_domain::model::password::hide_in(&failure.text), "programmingLanguage": "none",
             })) });
         }
+
         [began, ended]
     }
 }
@@ -173,8 +177,11 @@ async fn post(url: &str, key: Option<String>, event: &Value) -> Result<(), Error
         request = request.bearer_auth(key);
     }
     let request = request.header(header::CONTENT_TYPE, "application/json");
-    let response = request.body(event.to_string()).send().await;
-    let response = response.map_err(|e| Error::unreachable(format!("{url}: {}", reason(&e))))?;
+    let response = request
+        .body(event.to_string())
+        .send()
+        .await
+        .map_err(|e| Error::unreachable(format!("{url}: {}", reason(&e))))?;
     if response.status().is_success() {
         Ok(())
     } else {

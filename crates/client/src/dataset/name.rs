@@ -7,7 +7,8 @@ use bonfire_domain::spec::BrokenRule;
 /// Maximum length of a dataset's name.
 pub const NAME_MAX: usize = 64;
 
-/// The name of a dataset that belongs to another one, such as `orders.quarantine`. A long name is shortened to make room for the suffix.
+/// The name of a dataset that belongs to another one, such as `orders.quarantine`. A long name is
+/// shortened to make room for the suffix.
 pub fn derived_name(name: &str, suffix: &str) -> String {
     let length = NAME_MAX - suffix.len();
     format!("{name:.length$}{suffix}")
@@ -26,8 +27,8 @@ pub fn broken_rule(name: &str) -> Option<BrokenRule> {
     Some(BrokenRule::at("name", message))
 }
 
-/// Creates a dataset name from a file or folder name, or from the folder of a pattern. Characters other than letters, digits and `-_.`
-/// become dashes.
+/// Creates a dataset name from a file or folder name, or from the folder of a pattern. Characters
+/// other than letters, digits and `-_.` become dashes.
 pub fn dataset_name(source: &Path) -> Option<String> {
     let text = source.to_str()?;
     let source = if text.contains(['*', '?', '[']) {

@@ -21,12 +21,14 @@ pub enum Parts {
 pub struct PreparedRows {
     pub output: OutputShape,
     rows: Prepared,
-    /// Dropped after `rows`, which maps these files into memory. NFS cannot delete a folder with files that are in use.
+    /// Dropped after `rows`, which maps these files into memory. NFS cannot delete a folder with
+    /// files that are in use.
     _files: (std::fs::File, tempfile::TempDir),
 }
 
 impl PreparedRows {
-    /// `None` if the fleet does not have the rows of this spec and dataset version, or if they have more than `bytes_max`.
+    /// `None` if the fleet does not have the rows of this spec and dataset version, or if they have
+    /// more than `bytes_max`.
     ///
     /// # Errors
     /// The fleet does not answer, or a file is damaged.
@@ -57,6 +59,7 @@ impl PreparedRows {
         let Some(text) = client.fleet.fetch_prepared(preparation.key()).await? else {
             return Ok(None);
         };
+
         let mut manifest: PreparedManifest = documents::read(text.as_bytes())?;
         manifest.test = None;
         if parts == Parts::Validation {
@@ -65,6 +68,7 @@ impl PreparedRows {
                 files: Vec::new(),
             };
         }
+
         // Categories may be stored by their index, but the callers go through all inputs.
         let row_bytes = match manifest.input {
             InputShape::Features(count) => u64::from(manifest.row_bytes).max(4 * u64::from(count)),
@@ -74,11 +78,13 @@ impl PreparedRows {
         if rows.saturating_mul(row_bytes) > bytes_max {
             return Ok(None);
         }
+
         let (folder, lock) = client.scratch()?;
         let path = |digest: &Digest| files::path(folder.path(), digest);
         for file in manifest.files() {
             files::fetch_file(client, file.blob.digest, &path(&file.blob.digest)).await?;
         }
+
         Ok(Some(PreparedRows {
             rows: Prepared::open(&manifest, &path)?,
             output: manifest.output,

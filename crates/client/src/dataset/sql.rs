@@ -52,11 +52,12 @@ impl Sql {
         Ok(Sql { connection })
     }
 
-    /// Creates an empty table for a dataset, without its images. If there are too many columns for SQLite, the table only has those whose
-    /// names appear in `queries`.
+    /// Creates an empty table for a dataset, without its images. If there are too many columns for
+    /// SQLite, the table only has those whose names appear in `queries`.
     ///
     /// # Errors
-    /// The name is already in use, or two columns have the same name except for upper and lower case, and `queries` need it.
+    /// The name is already in use, or two columns have the same name except for upper and lower
+    /// case, and `queries` need it.
     pub fn declare(
         &self,
         name: &str,
@@ -71,7 +72,8 @@ impl Sql {
         let columns = columns
             .enumerate()
             .filter(|(at, c)| *at == 0 || !is_wide || is_named(c));
-        // SQLite refuses names that differ only in upper and lower case. If no query needs such columns, the first of them is enough.
+        // SQLite refuses names that differ only in upper and lower case. If no query needs such
+        // columns, the first of them is enough.
         let mut names = BTreeSet::new();
         let columns = columns
             .map(|(_, column)| column)
@@ -114,11 +116,13 @@ impl Sql {
                     _ => Authorization::Deny,
                 }
             }))?;
+
         let prepared = self.connection.prepare(sql).map(drop);
         self.connection
             .authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
         prepared?;
         let mut found = std::mem::take(&mut *uses.lock().unwrap_or_else(PoisonError::into_inner));
+
         // SQLite also reports subqueries with a name, and functions such as `json_each`.
         let is_table = |name: &str| self.connection.table_exists(None, name).unwrap_or(true);
         found.retain(|name, _| is_table(name));
@@ -142,8 +146,11 @@ impl Sql {
             let stored = dataset.columns.iter().find(|c| c.kind != ColumnKind::Image);
             wanted.extend(stored.map(|column| column.name.clone()));
         }
-        let names = dataset.columns.iter().map(|column| &column.name);
-        let names: Vec<String> = names
+
+        let names: Vec<String> = dataset
+            .columns
+            .iter()
+            .map(|column| &column.name)
             .filter(|n| wanted.contains(n))
             .map(|n| quoted(n))
             .collect();
@@ -152,6 +159,7 @@ impl Sql {
         let names = names.join(", ");
         let sql = format!("INSERT INTO {table} ({names}) VALUES ({placeholders})");
         let mut insert = self.connection.prepare(&sql).map_err(failed)?;
+
         self.connection.execute_batch("BEGIN").map_err(failed)?;
         let mut insert_error = None;
         bonfire_data::rows(dataset, &wanted, blob, &mut |table| {
@@ -163,6 +171,7 @@ impl Sql {
             }
             Ok(())
         })?;
+
         insert_error.map_or(Ok(()), |error| Err(failed(error)))?;
         self.connection.execute_batch("COMMIT").map_err(failed)
     }
@@ -214,7 +223,8 @@ fn to_sql(cell: &Cell) -> ValueRef<'_> {
 pub struct WrittenColumn {
     pub name: String,
     pub has_numbers: bool,
-    /// Whether there are dates or times of day as SQLite writes them, since it has no type for them.
+    /// Whether there are dates or times of day as SQLite writes them, since it has no type for
+    /// them.
     pub has_dates: bool,
     /// Whether there are other texts that are not empty.
     pub has_texts: bool,
@@ -266,6 +276,7 @@ pub fn write(
     };
     let mut columns: Vec<WrittenColumn> = names.iter().map(column).collect();
     let mut writer = TableWriter::create(to)?;
+
     let mut block = empty();
     let mut count = 0;
     let mut rows = statement.query([]).map_err(invalid)?;
@@ -286,6 +297,7 @@ pub fn write(
             writer.write(&std::mem::replace(&mut block, empty()))?;
         }
     }
+
     writer.write(&block)?;
     writer.finish()?;
     Ok((count as u64, columns))
@@ -386,8 +398,11 @@ mod tests {
         let sql = numbers();
         let text = "select stddev(x) over (order by x rows 1 preceding) from t order by x";
         let mut statement = sql.connection.prepare(text).unwrap();
-        let found = statement.query_map([], |row| row.get::<_, Option<f64>>(0));
-        let found: Vec<Option<f64>> = found.unwrap().map(Result::unwrap).collect();
+        let found: Vec<Option<f64>> = statement
+            .query_map([], |row| row.get::<_, Option<f64>>(0))
+            .unwrap()
+            .map(Result::unwrap)
+            .collect();
         // The empty cell comes first.
         for (found, expected) in found.iter().skip(2).zip([1.0, 2.0, 4.0]) {
             assert!((found.unwrap() - expected / 2f64.sqrt()).abs() < 1e-9);

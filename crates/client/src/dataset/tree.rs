@@ -32,7 +32,8 @@ pub async fn has_rows(client: &Client, name: &str) -> Result<bool, Error> {
     Ok(newest.is_some_and(|newest| newest.tree.is_none()))
 }
 
-/// Uploads the files of a source that the fleet lacks, and makes them the newest version of a dataset.
+/// Uploads the files of a source that the fleet lacks, and makes them the newest version of a
+/// dataset.
 ///
 /// # Errors
 /// The dataset has rows, files cannot be read, the fleet refuses them, Ctrl-C.
@@ -46,6 +47,7 @@ pub async fn import(
         let text = format!("{name} is a dataset of rows, which these files would replace");
         return Err(Error::invalid(text).hint("choose another name with --name"));
     }
+
     let from = source.name();
     check_outside(client, &from)?;
     let versions = earlier_versions(client, name, &from).await?;
@@ -56,6 +58,7 @@ pub async fn import(
     let folder = scratch.path().to_owned();
     let stop = client.stop.clone();
     let reporter = client.reporter;
+
     let run = move |store: &FleetStore| {
         let import = Import {
             source: &*source,
@@ -80,6 +83,7 @@ pub async fn import(
             !stop.is_cancelled()
         })
     };
+
     let mut imported = FleetStore::run(client, run).await.map_err(|failure| {
         if journals.has_progress() {
             failure.hint("the same command goes on with the files that are not uploaded yet")
@@ -87,17 +91,22 @@ pub async fn import(
             failure
         }
     })?;
+
     for warning in &imported.warnings {
         client.reporter.warn(&text::visible(warning));
     }
+
     add_version(client, name, &imported.manifest).await?;
-    // If the fleet had this version already, it keeps its own manifest, with other stamps and perhaps other packs.
+    // If the fleet had this version already, it keeps its own manifest, with other stamps and
+    // perhaps other packs.
     let stored = documents::manifest(&client.fleet, imported.manifest.version).await?;
     journals.finish(stored.tree == imported.manifest.tree);
+
     if stored.tree != imported.manifest.tree {
         check_complete(client, name, &stored, &imported.manifest).await?;
         imported.manifest = stored;
     }
+
     Ok(imported)
 }
 
@@ -173,16 +182,20 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
                 .hint(format!("copy the files from {}", text::visible(place))),
         );
     }
+
     let is_empty = to.read_dir().is_ok_and(|mut all| all.next().is_none());
     if to.exists() && !is_empty {
         let text = format!("{} exists", to.display());
         return Err(Error::invalid(text).hint("this dataset has files: name a new or empty folder"));
     }
+
     let to = to
         .canonicalize()
         .or_else(|_| std::path::absolute(to))
         .map_err(cannot_write(to))?;
-    // An empty folder may be a mount point, or somebody's working directory, so it is filled and not replaced.
+
+    // An empty folder may be a mount point, or somebody's working directory, so it is filled and
+    // not replaced.
     let beside = if is_empty {
         &to
     } else {
@@ -198,6 +211,7 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
             "{to}: the files need {needed}, and {free} are free"
         )));
     }
+
     let unfinished = scratch.path().join("files");
     let tree = tree.clone();
     let folder = unfinished.clone();
@@ -219,6 +233,7 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
         Ok::<(), DataError>(())
     })
     .await?;
+
     let moved = if is_empty {
         unfinished.read_dir().and_then(|mut entries| {
             entries.try_for_each(|entry| {
@@ -277,8 +292,12 @@ pub fn describe(difference: &Difference) -> Vec<String> {
         ("changed", &difference.changed),
     ];
     let line = |(kind, found): (&str, &files::Paths)| {
-        let shown = found.paths.iter().take(SHOWN_MAX);
-        let shown: Vec<String> = shown.map(|path| text::visible(path)).collect();
+        let shown: Vec<String> = found
+            .paths
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|path| text::visible(path))
+            .collect();
         let more = match found.files - shown.len() as u64 {
             0 => String::new(),
             more => format!(" and {more} more"),

@@ -9,7 +9,8 @@ use crate::text;
 /// Limits of the number of rows that are held out.
 const ROWS_MIN: usize = 30;
 const ROWS_MAX: usize = 10_000;
-/// Two tables have the same rows if the labels at the same positions differ at most this much, relative to those of unrelated rows.
+/// Two tables have the same rows if the labels at the same positions differ at most this much,
+/// relative to those of unrelated rows.
 const LABEL_DIFFERENCE_MAX: f64 = 0.1;
 /// Inputs identify their rows if at least this share of them is distinct.
 const DISTINCT_SHARE_MIN: f64 = 0.9;
@@ -28,7 +29,8 @@ pub struct LabelledRow {
     pub group: Option<u64>,
 }
 
-/// Makes rows with the same inputs a group, if the served model's training rows show that inputs are rarely equal by chance.
+/// Makes rows with the same inputs a group, if the served model's training rows show that inputs
+/// are rarely equal by chance.
 pub fn group_copies(rows: &mut [LabelledRow], seen: &mut [Vec<LabelledRow>]) {
     let training = seen.first().map_or(&[][..], Vec::as_slice);
     let distinct: HashSet<u64> = training.iter().map(|row| row.input).collect();
@@ -39,18 +41,21 @@ pub fn group_copies(rows: &mut [LabelledRow], seen: &mut [Vec<LabelledRow>]) {
     }
 }
 
-/// The rows that are in none of the tables `seen`, and in none of their groups, from the oldest to the newest.
+/// The rows that are in none of the tables `seen`, and in none of their groups, from the oldest to
+/// the newest.
 ///
-/// A seen row whose inputs are no longer there may have been deleted, or only changed, for example by rounding. It is then looked for by its
-/// time, and then by its position.
+/// A seen row whose inputs are no longer there may have been deleted, or only changed, for example
+/// by rounding. It is then looked for by its time, and then by its position.
 pub fn unseen(mut rows: Vec<LabelledRow>, seen: Vec<Vec<LabelledRow>>) -> Vec<LabelledRow> {
     rows.sort_by(|a, b| a.time.total_cmp(&b.time));
     let groups: HashSet<u64> = seen.iter().flatten().filter_map(|row| row.group).collect();
     for mut seen in seen {
         // Later rows are new, even if they have the inputs of a deleted row.
         let times = seen.iter().map(|row| row.time);
-        let latest = times.filter(|time| time.is_finite()).reduce(f64::max);
-        let latest = latest.unwrap_or(f64::INFINITY);
+        let latest = times
+            .filter(|time| time.is_finite())
+            .reduce(f64::max)
+            .unwrap_or(f64::INFINITY);
         let later = rows.split_off(rows.partition_point(|row| row.time <= latest));
         remove_pairs(&mut rows, &mut seen, |row| Some(row.input));
         remove_pairs(&mut rows, &mut seen, |row| {
@@ -65,7 +70,8 @@ pub fn unseen(mut rows: Vec<LabelledRow>, seen: Vec<Vec<LabelledRow>>) -> Vec<La
     rows
 }
 
-/// Removes rows with the same key from both lists, one for one: a table with few distinct values gets the same rows again and again.
+/// Removes rows with the same key from both lists, one for one: a table with few distinct values
+/// gets the same rows again and again.
 fn remove_pairs(
     rows: &mut Vec<LabelledRow>,
     seen: &mut Vec<LabelledRow>,
@@ -86,7 +92,8 @@ fn remove_pairs(
     seen.retain(|row| key(row).is_none() || take(row));
 }
 
-/// Whether the rows at the same positions have nearly the same labels, which chance does not explain.
+/// Whether the rows at the same positions have nearly the same labels, which chance does not
+/// explain.
 fn has_same_labels(rows: &[LabelledRow], seen: &[LabelledRow]) -> bool {
     let old: HashMap<u64, f64> = seen.iter().map(|row| (row.index, row.label)).collect();
     let pair = |row: &LabelledRow| Some((row.label, *old.get(&row.index)?));
@@ -97,8 +104,8 @@ fn has_same_labels(rows: &[LabelledRow], seen: &[LabelledRow]) -> bool {
     in_place <= LABEL_DIFFERENCE_MAX * difference(&old)
 }
 
-/// The newest half of the `new` rows, but at most a fifth of all labelled ones. The other half teaches the new model what has changed.
-/// Groups stay whole.
+/// The newest half of the `new` rows, but at most a fifth of all labelled ones. The other half
+/// teaches the new model what has changed. Groups stay whole.
 pub fn hold_out(labelled: usize, new: &[LabelledRow]) -> Result<RowIndices, String> {
     let count = (new.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
@@ -125,8 +132,8 @@ pub fn hold_out(labelled: usize, new: &[LabelledRow]) -> Result<RowIndices, Stri
     Ok(held_out.into_iter().collect())
 }
 
-/// The largest share of validation rows with which a split by time still trains on half of the `new` rows that are not held out. `None` if
-/// too few rows would validate.
+/// The largest share of validation rows with which a split by time still trains on half of the
+/// `new` rows that are not held out. `None` if too few rows would validate.
 pub fn validation_share(
     rows: &[LabelledRow],
     new: &[LabelledRow],
@@ -146,7 +153,8 @@ mod tests {
 
     use super::*;
 
-    /// Rows with these inputs. Their time follows from their index, and their label from their input: one in eight is positive.
+    /// Rows with these inputs. Their time follows from their index, and their label from their
+    /// input: one in eight is positive.
     fn rows(inputs: impl Iterator<Item = u64>, time: fn(u64) -> f64) -> Vec<LabelledRow> {
         let row = |(input, index): (u64, u64)| LabelledRow {
             index,

@@ -64,8 +64,9 @@ impl Sink for Upload {
         let put = uploads
             .runtime
             .block_on(uploads.stop.run_until_cancelled(put));
-        let digest = put.ok_or_else(|| io::Error::other("interrupted"))?;
-        let digest = digest.map_err(|e| io::Error::other(e.to_string()))?;
+        let digest = put
+            .ok_or_else(|| io::Error::other("interrupted"))?
+            .map_err(|e| io::Error::other(e.to_string()))?;
         let done = uploads.done.lock();
         done.unwrap_or_else(PoisonError::into_inner).push(digest);
         Ok(())

@@ -1,4 +1,5 @@
-//! The baseline of a sweep: the value of its objective if the same class, or the mean, is always predicted.
+//! The baseline of a sweep: the value of its objective if the same class, or the mean, is always
+//! predicted.
 
 use bonfire_domain::Digest;
 use bonfire_domain::batch::{Target, weight_of};
@@ -26,7 +27,8 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// `None` for a metric that is not one of validation rows, or if it is undefined for these labels.
+    /// `None` for a metric that is not one of validation rows, or if it is undefined for these
+    /// labels.
     ///
     /// - `output`: describes the training rows.
     /// - `labels`: those of the rows to score, in blocks, with their sample weights.
@@ -48,15 +50,18 @@ impl Baseline {
                 Target::Tokens(_) => return None,
             }
         }
+
         if ids.is_empty() && values.is_empty() {
             return None;
         }
+
         let baseline = match output {
             OutputShape::Classes { names, counts } => {
                 let class = positive.and_then(|positive| positive.class_of(metric.name()));
                 // Of equally common classes, the first one.
                 let common = (0..counts.len()).rev().max_by_key(|class| counts[*class])?;
-                // A model that never predicts the positive class would have a precision, recall and F1 of 0.
+                // A model that never predicts the positive class would have a precision, recall and
+                // F1 of 0.
                 let predicted = class.filter(|_| metric.needs_positive()).unwrap_or(common);
                 let name = |class: usize| beginning(&names[class]);
                 Baseline {
@@ -95,6 +100,7 @@ fn of_classes(
     for (row, id) in ids.iter().enumerate() {
         classes.get_mut(usize::try_from(*id).ok()?)?.rows += weight_of(weights, row);
     }
+
     let all: f64 = classes.iter().map(|class| class.rows).sum();
     classes[predicted].predicted = all;
     classes[predicted].correct = classes[predicted].rows;
@@ -148,7 +154,8 @@ fn of_values(metric: Metric, std: f64, values: &[f32], weights: &[f32]) -> Optio
     }
 }
 
-/// Describes the baseline on the validation rows of the best trial, as the mean over its folds. `None` if there is none, or the fleet cannot tell.
+/// Describes the baseline on the validation rows of the best trial, as the mean over its folds.
+/// `None` if there is none, or the fleet cannot tell.
 pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> {
     let best = sweep.best.as_ref()?;
     let metric = &sweep.objective.metric;
@@ -160,9 +167,11 @@ pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> 
     let folds = Preparation::of(&spec, Digest::parse(trial.dataset.as_deref()?)?)?.folds();
     let bytes_max = BYTES_MAX / folds.len() as u64;
     let mut baselines = Vec::new();
+
     for fold in &folds {
-        let rows = PreparedRows::fetch_for(client, fold, Parts::Validation, bytes_max);
-        let rows = rows.await.ok()??;
+        let rows = PreparedRows::fetch_for(client, fold, Parts::Validation, bytes_max)
+            .await
+            .ok()??;
         let labels = rows.validation().map(|batch| (batch.target, batch.weights));
         // As for a trial, a fold in which the metric is undefined does not count.
         baselines.extend(Baseline::of(
@@ -172,6 +181,7 @@ pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> 
             labels,
         ));
     }
+
     let Baseline { what, about, .. } = baselines.first()?;
     let what = match (baselines.iter().all(|other| other.what == *what), spec.task) {
         (true, _) => what,
@@ -187,6 +197,7 @@ pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> 
         1 => String::new(),
         folds => format!(" as the mean of the {folds} folds"),
     };
+
     let verdict = if is_better {
         ""
     } else {

@@ -17,7 +17,8 @@ use crate::report::Reporter;
 use crate::sweep::spec_file::SpecFile;
 use crate::{Client, Error};
 
-/// A daemon that the command has started, such as a compiler's cache, may keep the output open for ever.
+/// A daemon that the command has started, such as a compiler's cache, may keep the output open for
+/// ever.
 const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns what the product needs of a worker.
@@ -35,6 +36,7 @@ pub async fn run(
         let message = "runs a command on this machine, so the spec must be a file: save the spec, and name that file";
         return Err(problem("build", message.to_owned()));
     }
+
     let folder = Path::new(".").join(file.folder());
     client
         .reporter
@@ -51,6 +53,7 @@ pub async fn run(
             "build.command has failed ({status}), so nothing is submitted"
         )));
     }
+
     let product = folder.join(&build.product);
     let name = &build.product;
     let refuse = |why: String| {
@@ -58,12 +61,14 @@ pub async fn run(
         problem("build.product", format!("{why}: {remedy}"))
     };
     let bytes = fs::read(&product).map_err(|e| refuse(format!("cannot read {name} ({e})")))?;
+
     if let Some(source) = newer_source(&product, started) {
         let source = source.display();
         return Err(refuse(format!(
             "{name} is still older than its source {source}"
         )));
     }
+
     Ok(elf::platform(&bytes).map(|platform| Platform {
         // An image has its own glibc.
         glibc: platform.glibc.filter(|_| !file.spec.has_image()),
@@ -93,8 +98,9 @@ async fn execute(command: &str, folder: &Path, reporter: Reporter) -> io::Result
     status
 }
 
-/// Cargo lists the sources of `NAME` in `NAME.d`. If one has changed between the product's time and the start of the build, the command has
-/// built another file, and the product is from an earlier build.
+/// Cargo lists the sources of `NAME` in `NAME.d`. If one has changed between the product's time and
+/// the start of the build, the command has built another file, and the product is from an earlier
+/// build.
 fn newer_source(product: &Path, started: SystemTime) -> Option<PathBuf> {
     let modified = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
     let built = modified(product)?;

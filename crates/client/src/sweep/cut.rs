@@ -1,4 +1,5 @@
-//! Says how many texts are longer than what a pretrained network reads of them, and how many have words that it does not know.
+//! Says how many texts are longer than what a pretrained network reads of them, and how many have
+//! words that it does not know.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ use bonfire_domain::spec::Spec;
 use crate::dataset::files;
 use crate::{Client, Error};
 
-/// Unknown texts get a note if at least one of this many rows has one. Most datasets have a few, such as those of only emojis.
+/// Unknown texts get a note if at least one of this many rows has one. Most datasets have a few,
+/// such as those of only emojis.
 const ROWS_PER_UNKNOWN: u64 = 20;
 
 /// A column of texts that a network reads.
@@ -38,18 +40,21 @@ fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
             tokenizer: network.tokenizer?,
         })
     };
-    let embedded = spec.data.iter().flat_map(|data| &data.embed);
-    let embedded = embedded.filter_map(|(column, embedding)| {
-        let network = embedding.network.as_deref()?;
-        Some(Texts {
-            column,
-            context: embedding.input(column).1?.context,
-            setting: format!("data.embed.{column}.context"),
-            name_setting: format!("data.embed.{column}.name"),
-            network,
-            tokenizer: network.tokenizer?,
-        })
-    });
+    let embedded =
+        spec.data
+            .iter()
+            .flat_map(|data| &data.embed)
+            .filter_map(|(column, embedding)| {
+                let network = embedding.network.as_deref()?;
+                Some(Texts {
+                    column,
+                    context: embedding.input(column).1?.context,
+                    setting: format!("data.embed.{column}.context"),
+                    name_setting: format!("data.embed.{column}.name"),
+                    network,
+                    tokenizer: network.tokenizer?,
+                })
+            });
     of_model().into_iter().chain(embedded).collect()
 }
 
@@ -98,12 +103,14 @@ impl Texts<'_> {
             name_setting,
             ..
         } = self;
+
         let tokenizer = Tokenizer::new(json, *context).ok()?;
         let TextCounts {
             rows: seen,
             cut,
             unknown,
         } = sample.count_texts(column, &tokenizer)?;
+
         let texts = |count: u64| {
             let count = if seen < rows {
                 format!(
@@ -115,6 +122,7 @@ impl Texts<'_> {
             };
             format!("{count} of {rows} texts in {column:?}")
         };
+
         let mut notes = Vec::new();
         if unknown > 0 && ROWS_PER_UNKNOWN * unknown >= seen {
             notes.push(format!(
@@ -122,6 +130,7 @@ impl Texts<'_> {
                 texts(unknown)
             ));
         }
+
         if cut > 0 {
             let advice = match self.network.architecture.input() {
                 NetworkInput::Text { positions, .. } if positions > *context => {
@@ -132,6 +141,7 @@ impl Texts<'_> {
             let texts = texts(cut);
             notes.push(format!("{texts} are cut after {context} tokens; {advice}"));
         }
+
         Some(notes)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bonfire_domain::admit::ROWS_AS_FILES;
+use bonfire_domain::admission::ROWS_AS_FILES;
 use bonfire_domain::spec::{FileSource, Problem};
 use bonfire_proto::client::Fleet;
 
@@ -10,7 +10,8 @@ use crate::Error;
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::submit::dataset_manifest;
 
-/// Whether a source names a dataset in the fleet. That is a single word, if there is no such file in `folder`.
+/// Whether a source names a dataset in the fleet. That is a single word, if there is no such file
+/// in `folder`.
 pub fn is_registered(source: FileSource<'_>, folder: &Path) -> bool {
     let text = source.text;
     !(text.contains(['/', '*', '?']) || text.starts_with('.') || folder.join(text).exists())

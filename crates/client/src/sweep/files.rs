@@ -6,9 +6,9 @@ use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
 
-use bonfire_domain::admit::left_over::LeftOver;
+use bonfire_domain::admission::leftover_checkpoints::LeftOver;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::is_credentials;
+use bonfire_domain::model::outputs::is_credentials;
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
 
@@ -22,7 +22,8 @@ const FOLDERS_MAX: usize = 3;
 /// Names of files and folders that are never included.
 const EXCLUDED: [&str; 3] = [".git", "__pycache__", ".env"];
 pub const IGNORE_FILE: &str = ".bonfireignore";
-/// All files get this time (the year 2000), so that equal files give equal archives. Zip files cannot store times before 1980.
+/// All files get this time (the year 2000), so that equal files give equal archives. Zip files
+/// cannot store times before 1980.
 const MODIFIED: u64 = 946_684_800;
 const COMPRESSION: i32 = 3;
 
@@ -38,18 +39,24 @@ pub struct Files {
     left_over: LeftOver,
     /// The paths on disk of the sources in `data.files`.
     data: Vec<PathBuf>,
-    /// The files and folders that were left out because they may have credentials, by their paths in the archive.
+    /// The files and folders that were left out because they may have credentials, by their paths
+    /// in the archive.
     private: BTreeSet<PathBuf>,
 }
 
-/// The folder that becomes the working directory of a program: that of the spec, or the highest one above it in `files`, such as `..`.
+/// The folder that becomes the working directory of a program: that of the spec, or the highest one
+/// above it in `files`, such as `..`.
 ///
-/// Earlier releases put such a folder below the working directory. That stays for programs that name it, as in `project/train.py`.
+/// Earlier releases put such a folder below the working directory. That stays for programs that
+/// name it, as in `project/train.py`.
 pub fn root_of(folder: &Path, program: &Program) -> PathBuf {
     let folder = canonical(folder);
-    let words = program.command.iter().chain(&program.serve);
-    let words = words.chain(&program.setup).chain(program.env.values());
-    let words: Vec<&str> = words
+    let words: Vec<&str> = program
+        .command
+        .iter()
+        .chain(&program.serve)
+        .chain(&program.setup)
+        .chain(program.env.values())
         .flat_map(|text| text.split([' ', '=', ':', ';', '"', '\'']))
         .collect();
     let is_named = |above: &Path| {
@@ -90,13 +97,16 @@ impl Files {
         });
     }
 
-    /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and checkpoints of earlier runs.
+    /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and
+    /// checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
-    /// - `without_hidden`: hidden files count as credentials, which are left out unless an entry names them.
+    /// - `without_hidden`: hidden files count as credentials, which are left out unless an entry
+    ///   names them.
     ///
     /// # Errors
-    /// The number of the invalid entry and the reason. `None` instead of a number if all files together are too large.
+    /// The number of the invalid entry and the reason. `None` instead of a number if all files
+    /// together are too large.
     pub fn find(
         folder: &Path,
         program: &Program,
@@ -104,11 +114,11 @@ impl Files {
     ) -> Result<Files, (Option<usize>, String)> {
         let root = root_of(folder, program);
         let folder = canonical(folder);
-        let listed = program
+        let listed: Vec<PathBuf> = program
             .files
             .iter()
-            .map(|entry| target_of(&root, &folder, entry));
-        let listed: Vec<PathBuf> = listed.collect();
+            .map(|entry| target_of(&root, &folder, entry))
+            .collect();
         let data = program
             .file_sources()
             .map(|source| canonical(&folder.join(source.text)));
@@ -120,6 +130,7 @@ impl Files {
             all: BTreeMap::new(),
             private: BTreeSet::new(),
         };
+
         for (i, entry) in program.files.iter().enumerate() {
             files
                 .add(
@@ -130,9 +141,11 @@ impl Files {
                 )
                 .map_err(|text| (Some(i), text))?;
         }
+
         if let Some(image) = program.local_image() {
             files.all.remove(&target_of(&files.root, &folder, image));
         }
+
         files.all.retain(|path, _| files.left_over.keeps(path));
         // The product need not exist before the build.
         if let Some((build, sent)) = program.build.as_ref().zip(product_of(&folder, program)) {
@@ -141,11 +154,13 @@ impl Files {
                 files.all.insert(sent, (source, found.len()));
             }
         }
+
         files.check_size().map_err(|text| (None, text))?;
         Ok(files)
     }
 
-    /// Adds the entry with this number. `top`: its path on disk. `without_caches`: leaves out folders such as Cargo's `target`.
+    /// Adds the entry with this number. `top`: its path on disk. `without_caches`: leaves out
+    /// folders such as Cargo's `target`.
     fn add(
         &mut self,
         top: &Path,
@@ -156,6 +171,7 @@ impl Files {
         if !top.exists() {
             return Err("there is no such file or folder".to_owned());
         }
+
         let target = self.listed[number].clone();
         if let Some(name) = target.file_name().and_then(|name| name.to_str())
             && EXCLUDED.contains(&name)
@@ -164,6 +180,7 @@ impl Files {
                 "{name} is never uploaded; list environment variables in secrets: instead"
             ));
         }
+
         // Such an entry would add nothing else, so it stands for ignored files.
         let mut others = self.listed.iter().enumerate();
         let is_inside_another = others.any(|(i, other)| i != number && target.starts_with(other));
@@ -172,6 +189,7 @@ impl Files {
         let data = self.data.clone();
         let is_data = move |path: &Path| !data.is_empty() && data.contains(&canonical(path));
         let (found_private, private) = mpsc::channel();
+
         let is_private = move |path: &Path| {
             let is_hidden = path
                 .file_name()
@@ -182,13 +200,15 @@ impl Files {
                 || (without_hidden && is_hidden);
             is_private && found_private.send(path.to_owned()).is_ok()
         };
+
         let mut walk = WalkBuilder::new(top);
         walk.hidden(false)
             .ignore(false)
             .git_global(false)
             .git_ignore(!is_inside_another)
             .git_exclude(false)
-            // In a repository, `.gitignore` files above it do not count, such as one of a home folder that excludes everything.
+            // In a repository, `.gitignore` files above it do not count, such as one of a home
+            // folder that excludes everything.
             .require_git(is_in_repository)
             .add_custom_ignore_filename(IGNORE_FILE)
             .follow_links(true)
@@ -199,6 +219,7 @@ impl Files {
                         || is_data(entry.path())
                         || is_private(entry.path()))
             });
+
         for file in walk.build() {
             let file = match file {
                 Ok(file) => file,
@@ -222,6 +243,7 @@ impl Files {
             self.all
                 .insert(path, (file.path().to_owned(), metadata.len()));
         }
+
         let private = private
             .try_iter()
             .filter_map(|path| Some(target.join(path.strip_prefix(top).ok()?)));
@@ -267,10 +289,9 @@ impl Files {
             }
         }
         let subfolders = |folder: &Path| {
-            let children = sizes
+            let mut children: Vec<(PathBuf, u64)> = sizes
                 .iter()
-                .filter(|(path, _)| path.parent() == Some(folder));
-            let mut children: Vec<(PathBuf, u64)> = children
+                .filter(|(path, _)| path.parent() == Some(folder))
                 .map(|(path, bytes)| (path.to_path_buf(), *bytes))
                 .collect();
             children.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
@@ -356,7 +377,8 @@ impl Files {
     }
 }
 
-/// The path of an entry of `files` in the archive. Paths inside the root are kept. Others are reduced to their last part.
+/// The path of an entry of `files` in the archive. Paths inside the root are kept. Others are
+/// reduced to their last part.
 fn target_of(root: &Path, folder: &Path, entry: &str) -> PathBuf {
     let mut path = folder.to_owned();
     for part in Path::new(entry).components() {
@@ -396,7 +418,8 @@ pub fn is_environment(folder: &Path) -> bool {
     folder.join("pyvenv.cfg").exists() || folder.join("conda-meta").is_dir()
 }
 
-/// Whether the error comes from a link to a missing file. Some editors create such links next to open files.
+/// Whether the error comes from a link to a missing file. Some editors create such links next to
+/// open files.
 fn is_broken_link(error: &ignore::Error) -> bool {
     match error {
         ignore::Error::WithDepth { err, .. } => is_broken_link(err),

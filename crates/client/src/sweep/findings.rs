@@ -1,10 +1,10 @@
-//! Notes on what the result of a search will mean: columns that give the label away, copies of training rows, labels that look like
-//! several, the baseline, and dates.
+//! Notes on what the result of a search will mean: columns that give the label away, copies of
+//! training rows, labels that look like several, the baseline, and dates.
 
 use std::path::Path;
 
 use bonfire_data::RowSample;
-use bonfire_domain::admit;
+use bonfire_domain::admission;
 use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
@@ -37,7 +37,7 @@ pub async fn of_dataset(
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
 ) -> Result<Vec<String>, Error> {
-    let completed = admit::completed(spec, &dataset.columns, dataset.rows);
+    let completed = admission::completed(spec, &dataset.columns, dataset.rows);
     if spec.program.is_some() {
         return Ok(Vec::new());
     }
@@ -48,14 +48,18 @@ pub async fn of_dataset(
         return Ok(notes);
     };
     let features = feature_columns(data, &dataset.columns).into_iter();
-    let names = features.map(|c| c.name.as_str()).chain([label]);
-    let names: Vec<&str> = names.chain(data.split.column.as_deref()).collect();
+    let names: Vec<&str> = features
+        .map(|c| c.name.as_str())
+        .chain([label])
+        .chain(data.split.column.as_deref())
+        .collect();
     let part = part_of(dataset, BYTES_MAX);
     files::fetch(client, &part, folder.path()).await?;
     notes.extend(cut::of_dataset(client, &completed, &part, dataset.rows, folder.path()).await?);
     let sample = RowSample::read(&part, &names, &|digest| files::path(folder.path(), digest))?;
     match sample {
-        // The result of the sweep has the baseline of its validation rows, from which an estimate would differ.
+        // The result of the sweep has the baseline of its validation rows, from which an estimate
+        // would differ.
         Some(sample) => {
             notes.extend(notes_and_baseline(spec, &dataset.columns, dataset.rows, &sample).0)
         }
@@ -73,7 +77,8 @@ fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
     }
 }
 
-/// A note if validation rows are copies of training rows. If the rows cannot be divided, the trials say why.
+/// A note if validation rows are copies of training rows. If the rows cannot be divided, the trials
+/// say why.
 async fn copies_note(
     client: &Client,
     spec: &Spec,
@@ -92,8 +97,9 @@ async fn copies_note(
     };
     let part = part_of(dataset, bytes);
     let valid_part = valid.map(|valid| part_of(valid, bytes));
-    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder);
-    let found = found.await.ok()?;
+    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder)
+        .await
+        .ok()?;
     let mut copies = Copies::new(found.training, equality);
     copies.add(found.validation);
     let (known, rows) = copies.found()?;
@@ -136,21 +142,25 @@ fn notes_and_baseline(
     rows: u64,
     sample: &RowSample,
 ) -> (Vec<String>, Option<String>) {
-    let completed = admit::completed(spec, columns, rows);
+    let completed = admission::completed(spec, columns, rows);
     let (Some((data, label)), Some(written)) = (labelled(&completed), &spec.data) else {
         return (Vec::new(), None);
     };
+
     let features = feature_columns(data, columns);
     let names: Vec<&str> = features.iter().map(|c| c.name.as_str()).collect();
     let labels = spec.task.and_then(|task| sample.labels(label, task));
-    let leaks = labels.as_ref().map(|labels| sample.leaks(labels, &names));
-    let leaks = leaks.unwrap_or_default();
+    let leaks = labels
+        .as_ref()
+        .map(|labels| sample.leaks(labels, &names))
+        .unwrap_or_default();
     let mut notes = Vec::new();
     let classes = match labels.as_ref().map(|labels| &labels.output) {
         Some(OutputShape::Classes { names, .. }) => &names[..],
         _ => &[],
     };
     notes.extend(label_note(spec, columns, classes));
+
     notes.extend(leak_note(written, label, &leaks));
     let times = Times {
         written,
@@ -159,28 +169,34 @@ fn notes_and_baseline(
         rows,
         is_for_trees: spec.model.is_trees(),
     };
+
     let has_trend = |time: &str| labels.iter().any(|labels| sample.has_trend(labels, time));
     notes.extend(times.notes(&leaks, &has_trend));
     let metric = &spec.objective.metric;
     // The sample has no weights.
-    let baseline = labels.filter(|_| data.weight.is_none()).and_then(|labels| {
-        let positive = Positive::of(&completed, &labels.output);
-        Baseline::of(
-            metric,
-            &labels.output,
-            positive,
-            std::iter::once((labels.target, Vec::new())),
-        )
-    });
-    let baseline = baseline.map(|Baseline { what, value, about }| {
-        // Three digits, since the validation rows will differ from these.
-        let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
-        format!("{what} gives a {metric} of about {value}{about}; a useful model must be better")
-    });
+    let baseline = labels
+        .filter(|_| data.weight.is_none())
+        .and_then(|labels| {
+            let positive = Positive::of(&completed, &labels.output);
+            Baseline::of(
+                metric,
+                &labels.output,
+                positive,
+                std::iter::once((labels.target, Vec::new())),
+            )
+        })
+        .map(|Baseline { what, value, about }| {
+            // Three digits, since the validation rows will differ from these.
+            let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
+            format!(
+                "{what} gives a {metric} of about {value}{about}; a useful model must be better"
+            )
+        });
     (notes, baseline)
 }
 
-/// Notes about sweeps in `search.from` whose average precision may be that of another class. The fleet refuses those that name another one.
+/// Notes about sweeps in `search.from` whose average precision may be that of another class. The
+/// fleet refuses those that name another one.
 pub async fn of_earlier_sweeps(client: &Client, spec: &Spec) -> Vec<String> {
     let metric = &spec.objective.metric;
     let positive = spec
@@ -226,6 +242,7 @@ fn leak_note(data: &DataSpec, label: &str, leaks: &[&str]) -> Option<String> {
             ));
         }
     };
+
     let added = leaks.iter().map(|name| bonfire_domain::glob::escape(name));
     let drop: Vec<String> = data
         .drop

@@ -47,7 +47,8 @@ impl Followed<'_> {
         }
     }
 
-    /// Waits for the next change; `None` if the connection is lost. Can be cancelled without losing one.
+    /// Waits for the next change; `None` if the connection is lost. Can be cancelled without losing
+    /// one.
     ///
     /// # Errors
     /// As [`Followed::watch`].

@@ -1,8 +1,9 @@
-//! What a program in place takes from this shell, and when a program in a copy would better run in place.
+//! What a program in place takes from this shell, and when a program in a copy would better run in
+//! place.
 
 use std::collections::BTreeSet;
 
-use bonfire_domain::settings::SEEN_BY_CLIENT;
+use bonfire_domain::model::settings::SEEN_BY_CLIENT;
 use bonfire_domain::spec::Here;
 use bonfire_domain::view::FleetDocument;
 
@@ -30,7 +31,8 @@ pub(super) fn take_shell(here: &mut Here, token: &str) {
         .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
 }
 
-/// Adds what lets a worker check that it has the same folder, and this shell's limit of open files. Older coordinators get neither.
+/// Adds what lets a worker check that it has the same folder, and this shell's limit of open files.
+/// Older coordinators get neither.
 pub(super) async fn take_files_and_limit(
     client: &Client,
     here: &mut Here,
@@ -55,6 +57,7 @@ pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
     else {
         return Vec::new();
     };
+
     let mut advice = Vec::new();
     let names_own = program.setup.is_some()
         || program.env_names.iter().any(|name| name == "PATH")
@@ -62,6 +65,7 @@ pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
             .command
             .first()
             .is_some_and(|word| word.starts_with('/'));
+
     if let Some(active) = ["VIRTUAL_ENV", "CONDA_PREFIX"]
         .iter()
         .find_map(|name| std::env::var(name).ok())
@@ -69,6 +73,7 @@ pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
     {
         advice.push(format!("the command gets the worker's Python, and not your active environment {active}; on a shared disk, --here uses yours"));
     }
+
     let files = file.program_files().unwrap_or_default();
     // A link to a folder that is still empty has no files.
     let top = std::fs::read_dir(files.root())
@@ -85,15 +90,17 @@ pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
             .flat_map(|(path, ..)| path.ancestors())
             .map(Into::into),
     );
-    let links = paths
+
+    let mut links = paths
         .iter()
         .map(|path| (path, files.root().join(path)))
-        .filter(|(_, full)| full.is_symlink() && !super::files::is_excluded(full));
-    let mut links = links.filter_map(|(path, full)| Some((path, full.canonicalize().ok()?)));
+        .filter(|(_, full)| full.is_symlink() && !super::files::is_excluded(full))
+        .filter_map(|(path, full)| Some((path, full.canonicalize().ok()?)));
     if let Some((path, target)) =
         links.find(|(path, target)| !target.starts_with(files.root()) && !files.has_data(path))
     {
         advice.push(format!("{} is a link, but the command runs in a copy, so nothing that it writes reaches {}; with --here, it runs in this folder", path.display(), target.display()));
     }
+
     advice
 }

@@ -37,14 +37,16 @@ pub fn spec(command: &[String], overrides: &[(String, String)]) -> Result<SpecFi
     SpecFile::of_text(Path::new(NO_FILE), format!("{spec:#}").into(), overrides)
 }
 
-/// Whether this is a job without a spec that is started in the home folder itself, whose hidden files are all kinds of keys and histories.
+/// Whether this is a job without a spec that is started in the home folder itself, whose hidden
+/// files are all kinds of keys and histories.
 pub fn is_in_home(file: &SpecFile) -> bool {
     let home = || std::env::home_dir()?.canonicalize().ok();
     file.path == Path::new(NO_FILE)
         && std::env::current_dir().is_ok_and(|here| Some(here) == home())
 }
 
-/// Doubles braces, so that none is taken for a placeholder. A closing brace without an opening one stands for itself.
+/// Doubles braces, so that none is taken for a placeholder. A closing brace without an opening one
+/// stands for itself.
 pub fn escape(argument: &str) -> String {
     let mut escaped = String::new();
     let mut open = 0_usize;
@@ -71,10 +73,11 @@ pub fn name(command: &[String]) -> String {
         .unwrap_or_default()
         .to_string_lossy();
     let name = stem.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
-    let name = name
+    let name: String = name
         .chars()
-        .take_while(|c| c.is_ascii_alphanumeric() || "-_".contains(*c));
-    let name: String = name.take(NAME_MAX).collect();
+        .take_while(|c| c.is_ascii_alphanumeric() || "-_".contains(*c))
+        .take(NAME_MAX)
+        .collect();
     if name.is_empty() {
         "job".to_owned()
     } else {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::admit::paths::{relative_path, words};
+use bonfire_domain::admission::paths::{relative_path, words};
 use ignore::WalkBuilder;
 use ignore::gitignore::Gitignore;
 
@@ -15,20 +15,22 @@ use super::files::{Files, IGNORE_FILE, is_excluded};
 /// Files in which only quoted texts can be paths, and those in which each word can.
 const CODE: [&str; 3] = ["py", "R", "jl"];
 const WORDS: [&str; 5] = ["sh", "bash", "yaml", "yml", "toml"];
-/// Limits of the search: the number and size of the files that are read, and the number of entries that are counted in a folder.
+/// Limits of the search: the number and size of the files that are read, and the number of entries
+/// that are counted in a folder.
 const SOURCES_MAX: usize = 2_000;
 const SOURCE_BYTES_MAX: u64 = 256 << 10;
 const ENTRIES_MAX: usize = 1_000;
 
-/// The paths that are left out, relative to the root of the files, each with the file that names it. `None` stands for the command.
+/// The paths that are left out, relative to the root of the files, each with the file that names
+/// it. `None` stands for the command.
 pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathBuf>> {
     let mut named: BTreeMap<PathBuf, Option<PathBuf>> = BTreeMap::new();
     let words = command.iter().flat_map(|argument| words(argument));
     named.extend(words.filter_map(relative_path).map(|path| (path, None)));
     let sources = files
         .iter()
-        .filter(|(.., bytes)| *bytes <= SOURCE_BYTES_MAX);
-    let sources = sources.filter_map(|(path, on_disk, _)| Some((path, named_in(on_disk)?)));
+        .filter(|(.., bytes)| *bytes <= SOURCE_BYTES_MAX)
+        .filter_map(|(path, on_disk, _)| Some((path, named_in(on_disk)?)));
     for (source, paths) in sources.take(SOURCES_MAX) {
         for path in paths {
             let beside = source.with_file_name("").join(&path);
@@ -37,6 +39,7 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
             }
         }
     }
+
     // The user has decided against what this file lists.
     let (unwanted, _) = Gitignore::new(files.root().join(IGNORE_FILE));
     named.retain(|path, source| {
@@ -52,6 +55,7 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
         let is_data = source.is_some() && files.has_data(path);
         !is_written && !is_data && is_left_out(files, path) && !is_unwanted()
     });
+
     // A folder stands for the files in it.
     let all: BTreeSet<PathBuf> = named.keys().cloned().collect();
     named.retain(|path, _| !path.ancestors().skip(1).any(|folder| all.contains(folder)));

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::admit::paths::words;
-use bonfire_domain::outputs::is_credentials;
+use bonfire_domain::admission::paths::words;
+use bonfire_domain::model::outputs::is_credentials;
 use bonfire_store::checkout::small_digest;
 
 const FILES_MAX: usize = 32;
@@ -27,9 +27,8 @@ pub(super) fn names(folder: &Path, command: &[String]) -> Vec<String> {
     let modules = parts
         .windows(2)
         .filter(|pair| pair[0] == "-m")
-        .map(|pair| pair[1].replace('.', "/"));
-    let modules =
-        modules.flat_map(|module| [format!("{module}.py"), format!("{module}/__main__.py")]);
+        .map(|pair| pair[1].replace('.', "/"))
+        .flat_map(|module| [format!("{module}.py"), format!("{module}/__main__.py")]);
     // A whole argument, or the value of an option, may be a path with spaces.
     let values = command
         .iter()
@@ -41,7 +40,8 @@ pub(super) fn names(folder: &Path, command: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// Files of the system may well differ between machines. So may `.venv/bin/python`, which is a link to such a file.
+/// Files of the system may well differ between machines. So may `.venv/bin/python`, which is a link
+/// to such a file.
 fn belongs_to_user(folder: &Path, name: &str) -> bool {
     let path = folder.join(name);
     let Ok(real) = path.canonicalize() else {

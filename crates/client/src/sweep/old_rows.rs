@@ -1,4 +1,5 @@
-//! Keeps the files that a spec names from putting old rows back: importing a file makes its rows the newest version of their dataset.
+//! Keeps the files that a spec names from putting old rows back: importing a file makes its rows
+//! the newest version of their dataset.
 
 use std::fs::Metadata;
 use std::path::Path;
@@ -21,9 +22,11 @@ use crate::{Client, Error, documents, text};
 /// How far the clock of a file system may be behind that of the coordinator.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// Prepares a spec that is applied. `retrains`: it is that of a deployment, which will follow its datasets.
+/// Prepares a spec that is applied. `retrains`: it is that of a deployment, which will follow its
+/// datasets.
 ///
-/// If a file may have older rows than a followed dataset, the spec gets the dataset instead of the file, and this returns true.
+/// If a file may have older rows than a followed dataset, the spec gets the dataset instead of the
+/// file, and this returns true.
 ///
 /// # Errors
 /// The fleet does not answer, a file cannot be read, Ctrl-C.
@@ -60,7 +63,8 @@ pub async fn for_apply(
     Ok(has_changed)
 }
 
-/// Why a file may be older than the newest version. The stored versions do not tell, because that of the file may have been deleted.
+/// Why a file may be older than the newest version. The stored versions do not tell, because that
+/// of the file may have been deleted.
 async fn why_maybe_older(
     client: &Client,
     path: &Path,
@@ -94,7 +98,8 @@ async fn why_maybe_older(
     Ok(why_stale(Some(path), &read, newest, times).filter(|_| !is_stored))
 }
 
-/// Why the rows of a `kind: dataset` must not become the newest version with `apply`. `path`: their source, if that is on this machine.
+/// Why the rows of a `kind: dataset` must not become the newest version with `apply`. `path`: their
+/// source, if that is on this machine.
 ///
 /// # Errors
 /// The fleet does not answer.
@@ -117,8 +122,9 @@ pub async fn why_held_back(
     })
 }
 
-/// Each sign alone misses a case: a table may have no times, a sliding window may have fewer rows than an old copy, and a checkout sets
-/// the time of a file. Other sources than local files have the rows of the moment, so fewer rows mean nothing there.
+/// Each sign alone misses a case: a table may have no times, a sliding window may have fewer rows
+/// than an old copy, and a checkout sets the time of a file. Other sources than local files have
+/// the rows of the moment, so fewer rows mean nothing there.
 fn why_stale(
     path: Option<&Path>,
     rows: &DatasetManifest,
@@ -149,8 +155,9 @@ fn why_stale(
         .then(|| format!("it was written before the newest version of {name} was added"))
 }
 
-/// A column of times that ends earlier than in the newest version, unless another one ends later: a date of birth may go back by chance.
-/// The columns in `times` count, and without any of these all dates.
+/// A column of times that ends earlier than in the newest version, unless another one ends later: a
+/// date of birth may go back by chance. The columns in `times` count, and without any of these all
+/// dates.
 fn earlier_time<'a>(
     rows: &'a DatasetManifest,
     newest: &DatasetDocument,
@@ -164,8 +171,12 @@ fn earlier_time<'a>(
             Accepted::of(column, rows.rows).dates.is_some()
         }
     };
-    let known = newest.columns.iter().map(Column::deserialize);
-    let known: Vec<Column> = known.filter_map(Result::ok).collect();
+    let known: Vec<Column> = newest
+        .columns
+        .iter()
+        .map(Column::deserialize)
+        .filter_map(Result::ok)
+        .collect();
     let compare = |column: &'a Column| {
         let other = known.iter().find(|other| other.name == column.name)?;
         let order = column.max?.total_cmp(&other.max?);
@@ -181,8 +192,9 @@ fn is_earlier(rows: &DatasetManifest, newest: &DatasetDocument) -> bool {
     newest.version != version && newest.versions.contains(&version)
 }
 
-/// Imports the file of a spec, and returns its dataset and version. The sweep always gets these rows, but old ones do not become the
-/// newest version if the spec is applied, or if a deployment or a feature view follows the dataset.
+/// Imports the file of a spec, and returns its dataset and version. The sweep always gets these
+/// rows, but old ones do not become the newest version if the spec is applied, or if a deployment
+/// or a feature view follows the dataset.
 ///
 /// # Errors
 /// Rows cannot be read, `check` or the fleet refuses them, Ctrl-C.
@@ -226,6 +238,7 @@ pub(super) async fn import(
     let Some(reason) = stale else {
         return Ok((name.to_owned(), rows));
     };
+
     // A sweep needs a stored version, and each one that is added becomes the newest of its dataset.
     let other = usable_name(client, format!("{name}-old")).await?;
     client.reporter.alert(&format!(
@@ -239,12 +252,14 @@ pub(super) async fn import(
     Ok((other, rows))
 }
 
-/// Only names are compared: a source is stored as it was typed, perhaps in another folder or checkout.
+/// Only names are compared: a source is stored as it was typed, perhaps in another folder or
+/// checkout.
 fn is_same_file(one: &Path, other: &Path) -> bool {
     one.file_name() == other.file_name()
 }
 
-/// The columns that the deployments and feature views which follow a dataset take for times. `None` if nothing follows it.
+/// The columns that the deployments and feature views which follow a dataset take for times. `None`
+/// if nothing follows it.
 async fn followed_by(client: &Client, name: &str) -> Result<Option<Vec<String>>, Error> {
     let api = client.api();
     let deployments: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
@@ -260,8 +275,10 @@ async fn followed_by(client: &Client, name: &str) -> Result<Option<Vec<String>>,
             times.push(split.and_then(|split| split.column.filter(|_| split.by == SplitBy::Time)));
         }
     }
-    let views = feature::all(&api).await?.into_values();
-    let views = views.filter(|stored| stored.from.contains_key(name));
+    let views = feature::all(&api)
+        .await?
+        .into_values()
+        .filter(|stored| stored.from.contains_key(name));
     times.extend(views.map(|stored| Some(stored.view.time)));
     Ok((!times.is_empty()).then(|| times.into_iter().flatten().collect()))
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bonfire_domain::origin::Origin;
+use bonfire_domain::model::origin::Origin;
 use bonfire_store::checkout::revision;
 
 /// Describes the origin of a spec file. Without git, or outside a checkout, there is no revision.

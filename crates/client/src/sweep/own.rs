@@ -1,7 +1,8 @@
-//! The sweeps of the token that a client uses. Earlier coordinators ignore `?own`, and answer with those of everybody.
+//! The sweeps of the token that a client uses. Earlier coordinators ignore `?own`, and answer with
+//! those of everybody.
 
-use bonfire_domain::select::depends_on_user;
 use bonfire_domain::view::SweepRow;
+use bonfire_domain::view::selector::depends_on_user;
 use bonfire_proto::client::Fleet;
 
 use crate::{Error, documents};
@@ -14,8 +15,8 @@ pub async fn sweeps(fleet: &Fleet) -> Result<Vec<SweepRow>, Error> {
     documents::get(fleet, &format!("{}?own", documents::SWEEPS)).await
 }
 
-/// For commands that look up a sweep, trial or checkpoint, and then change something. If the token has no sweep, they would find that of a
-/// colleague under `last` or `best`.
+/// For commands that look up a sweep, trial or checkpoint, and then change something. If the token
+/// has no sweep, they would find that of a colleague under `last` or `best`.
 ///
 /// # Errors
 /// Not found in that case.

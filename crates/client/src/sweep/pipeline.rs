@@ -1,4 +1,5 @@
-//! Reads a file with several specs, finds the predecessors that a spec names, and submits steps together.
+//! Reads a file with several specs, finds the predecessors that a spec names, and submits steps
+//! together.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -19,7 +20,8 @@ use super::submit::Submission;
 use super::{named_files, own};
 use crate::{Client, Error, ErrorKind, documents};
 
-/// The specs of a file, each after its predecessors. An override is for all specs, unless its path begins with `STEP:`.
+/// The specs of a file, each after its predecessors. An override is for all specs, unless its path
+/// begins with `STEP:`.
 ///
 /// # Errors
 /// The problems of all specs, with their positions.
@@ -32,12 +34,14 @@ pub fn read(
     if texts.len() == 1 || text.len() > TEXT_BYTES_MAX {
         return Ok(vec![SpecFile::of_text(path, text, overrides)?]);
     }
+
     if texts.len() > STEPS_MAX {
         return Err(Error::invalid(format!(
             "{} has more than {STEPS_MAX} specs",
             path.display()
         )));
     }
+
     let mut files = Vec::new();
     let mut problems = Vec::new();
     for own in texts {
@@ -46,9 +50,11 @@ pub fn read(
             Err(failure) => problems.extend(failure.problems),
         }
     }
+
     if !problems.is_empty() {
         return Err(problems_failure(&problems, path, &text));
     }
+
     let mut addressed = overrides.iter().filter_map(|(key, _)| key.split_once(':'));
     if let Some((step, key)) =
         addressed.find(|(step, _)| files.iter().all(|file| file.spec.name != *step))
@@ -58,6 +64,7 @@ pub fn read(
             path.display()
         )));
     }
+
     let specs: Vec<_> = files.iter().map(|file| &file.spec).collect();
     let order =
         order_steps(&specs).map_err(|(index, problem)| files[index].problems(vec![problem]))?;
@@ -130,13 +137,16 @@ pub async fn find_predecessors(
             names.insert(name.to_owned(), row.sweep);
         }
     }
+
     for file in files {
         file.spec.step.rename(&names);
     }
+
     Ok(names.into_values().collect())
 }
 
-/// Whether a step would be submitted with another program than `stored`, apart from its uploaded files.
+/// Whether a step would be submitted with another program than `stored`, apart from its uploaded
+/// files.
 pub fn has_other_program(file: &SpecFile, stored: &Spec) -> bool {
     let Some((mut program, stored)) = file.spec.program.clone().zip(stored.program.as_ref()) else {
         return false;
@@ -146,7 +156,8 @@ pub fn has_other_program(file: &SpecFile, stored: &Spec) -> bool {
     program != *stored || program.env_names.iter().any(has_other_value)
 }
 
-/// Whether the files that the command of a step in place names have changed. Its other code is unknown.
+/// Whether the files that the command of a step in place names have changed. Its other code is
+/// unknown.
 ///
 /// # Errors
 /// The fleet does not answer.
@@ -162,6 +173,7 @@ pub async fn has_other_named_files(
     else {
         return Ok(false);
     };
+
     let folder = Path::new(&here.folder);
     if here
         .files
@@ -170,10 +182,13 @@ pub async fn has_other_named_files(
     {
         return Ok(true);
     }
+
     let Some(last) = row.trials.checked_sub(1) else {
         return Ok(false);
     };
-    // Large files have no hash, and may be results of the step itself. So only a change after its end counts.
+
+    // Large files have no hash, and may be results of the step itself. So only a change after its
+    // end counts.
     let attempts = documents::trial(fleet, &format!("{}/{last}", row.sweep))
         .await?
         .attempt_history;

@@ -1,12 +1,13 @@
-//! Takes what a user's program needs from this machine: its files, its image, its virtual environment and variables of the shell.
+//! Takes what a user's program needs from this machine: its files, its image, its virtual
+//! environment and variables of the shell.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::admit::paths::script_of;
-use bonfire_domain::admit::secret_warnings;
+use bonfire_domain::admission::paths::script_of;
+use bonfire_domain::admission::secret_warnings;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::settings::PROJECT_FOLDER;
+use bonfire_domain::model::settings::PROJECT_FOLDER;
 use bonfire_domain::spec::{Problem, Program};
 use bonfire_domain::view::FleetDocument;
 
@@ -21,8 +22,8 @@ const WARNINGS_MAX: usize = 5;
 /// How many folders above the spec a script is looked for.
 const LEVELS_MAX: usize = 3;
 
-/// Makes paths in a virtual environment of the project absolute, since it is not uploaded. Returns its folder. A `setup` command or an
-/// image provides its own.
+/// Makes paths in a virtual environment of the project absolute, since it is not uploaded. Returns
+/// its folder. A `setup` command or an image provides its own.
 pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> {
     if program.setup.is_some() || program.here.is_some() || program.image.is_some() {
         return None;
@@ -48,7 +49,8 @@ pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> 
     found
 }
 
-/// Lets the command name `build.product` as the spec does, also if the product gets another path in the working directory.
+/// Lets the command name `build.product` as the spec does, also if the product gets another path in
+/// the working directory.
 pub fn use_product(folder: &Path, program: &mut Program) {
     let Some((build, sent)) = program.build.as_ref().zip(product_of(folder, program)) else {
         return;
@@ -74,10 +76,12 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
     else {
         return Ok(());
     };
+
     let problem = |key, message| Err(file.problems(vec![Problem::at_path(key, message)]));
     if let Some(image) = image_to_upload(file).filter(|image| !image.is_file()) {
         return problem("image", format!("there is no file {}", image.display()));
     }
+
     // `build` and `setup` may create the script.
     let product = product_of(file.folder(), program);
     let Some(script) = script_of(&program.command)
@@ -86,6 +90,7 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
     else {
         return Ok(());
     };
+
     let folder = Path::new(".")
         .join(file.folder())
         .canonicalize()
@@ -94,6 +99,7 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
     let Some((levels, found)) = above.find(|(_, above)| above.join(&script).is_file()) else {
         return Ok(()); // it may be in the PATH, or be written by the command
     };
+
     let shown = script.display();
     let message = if script
         .ancestors()
@@ -142,8 +148,11 @@ fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
         .unwrap_or_default();
     let below_root = folder.strip_prefix(files.root()).unwrap_or(Path::new(""));
     let up = "../".repeat(below_root.components().count());
-    let entries = file.spec.program.iter().flat_map(|program| &program.files);
-    let entries: Vec<String> = entries
+    let entries: Vec<String> = file
+        .spec
+        .program
+        .iter()
+        .flat_map(|program| &program.files)
         .cloned()
         .chain([format!("{up}{}", path.display())])
         .collect();
@@ -158,12 +167,14 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     let (Some(program), Ok(files)) = (&file.spec.program, file.program_files()) else {
         return Vec::new();
     };
+
     let mut warnings: Vec<_> = file.environment.iter().map(|folder| {
         format!(
             "the virtual environment {} is not uploaded, so workers need it at this path; for other machines, install the packages with setup:",
             folder.display()
         )
     }).collect();
+
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
     warnings.extend(super::sbatch::notes(
@@ -171,9 +182,11 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
         &program.command,
     ));
     warnings.extend(conda_warning(&program.command));
+
     if program.here.is_some() {
         return warnings;
     }
+
     if let Some(first) = files.private().first() {
         let names: Vec<_> = files
             .private()
@@ -187,6 +200,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
             first.display()
         ));
     }
+
     warnings.extend(files.left_over().warnings());
     let left_out = left_out::find(&files, &program.command);
     for (path, source) in left_out.iter().take(WARNINGS_MAX) {
@@ -200,33 +214,41 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
             why_and_how(file, &files, path)
         ));
     }
+
     if left_out.len() > WARNINGS_MAX {
         let more = left_out.len() - WARNINGS_MAX;
         warnings.push(format!("and {more} more that the program names"));
     }
+
     warnings
 }
 
-/// The program of a spec, with the values of this shell's variables, and with its files and image in the fleet.
+/// The program of a spec, with the values of this shell's variables, and with its files and image
+/// in the fleet.
 ///
 /// # Errors
-/// A variable is not set, the build fails, files cannot be read, the fleet cannot store them, Ctrl-C.
+/// A variable is not set, the build fails, files cannot be read, the fleet cannot store them,
+/// Ctrl-C.
 pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
     let Some(program) = &file.spec.program else {
         return Ok(None);
     };
+
     let (mut program, problems) = with_shell(program);
     if !problems.is_empty() {
         return Err(file.problems(problems));
     }
+
     if let Some(here) = &mut program.here {
         super::here::take_shell(here, client.fleet.token().expose());
         super::here::take_files_and_limit(client, here, &program.command).await?;
     }
+
     if let Some(written) = &mut program.build {
         written.platform = build::run(client, file, written).await?;
         check(file)?; // the command may name another file that the build has made
     }
+
     let files = file.program_files()?;
     if !files.is_empty() {
         let (folder, _lock) = client.scratch()?;
@@ -244,13 +266,16 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
             .filter(|_| is_known)
             .map(str::to_owned);
     }
+
     if let Some(image) = image_to_upload(file) {
         program.image_file = Some(send(client, &image, "uploading the image").await?);
     }
+
     Ok(Some(Box::new(program)))
 }
 
-/// A program with the values of the variables that it takes from this shell, and a problem for each one that is not set.
+/// A program with the values of the variables that it takes from this shell, and a problem for each
+/// one that is not set.
 fn with_shell(written: &Program) -> (Program, Vec<Problem>) {
     let mut program = written.clone();
     let mut problems = Vec::new();
@@ -267,7 +292,8 @@ fn with_shell(written: &Program) -> (Program, Vec<Problem>) {
     (program, problems)
 }
 
-/// The file of the image, unless workers get it from a registry, or from an absolute path on a shared disk.
+/// The file of the image, unless workers get it from a registry, or from an absolute path on a
+/// shared disk.
 fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
     let image = Path::new(file.spec.program.as_ref()?.local_image()?);
     image.is_relative().then(|| file.folder().join(image))
@@ -278,8 +304,9 @@ fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
 /// # Errors
 /// It cannot be read, the fleet cannot store it, Ctrl-C.
 pub async fn send(client: &Client, path: &Path, title: &'static str) -> Result<BlobRef, Error> {
-    let blob = File::open(path).and_then(bonfire_store::blob_of);
-    let blob = blob.map_err(|e| Error::failed(format!("cannot read {}: {e}", path.display())))?;
+    let blob = File::open(path)
+        .and_then(bonfire_store::blob_of)
+        .map_err(|e| Error::failed(format!("cannot read {}: {e}", path.display())))?;
     let mut transfer = client.reporter.transfer(title, "bytes");
     let blobs = client.fleet.blobs();
     tokio::select! {

@@ -49,6 +49,7 @@ impl SweepProgress {
         for trial in &document.trials {
             *counts.entry(trial.state.to_string()).or_default() += 1;
         }
+
         let running = document
             .trials
             .iter()
@@ -119,8 +120,10 @@ impl SweepProgress {
 
     /// For example `rungs 1: 36, 3: 12, 9: 4`, if there are several.
     fn rungs_reached(&self) -> Option<String> {
-        let rungs = self.rungs.iter().filter(|rung| rung.trials > 0);
-        let rungs: Vec<String> = rungs
+        let rungs: Vec<String> = self
+            .rungs
+            .iter()
+            .filter(|rung| rung.trials > 0)
             .map(|rung| format!("{}: {}", rung.at, rung.trials))
             .collect();
         (self.rungs.len() > 1 && !rungs.is_empty()).then(|| format!("rungs {}", rungs.join(", ")))
@@ -190,16 +193,19 @@ impl SweepProgress {
             .filter(|s| self.count(**s) > 0)
             .map(|s| format!("{} {}", self.count(*s), s.name()))
             .collect();
+
         let mut parts = vec![format!("{}: {total}{limit} trials", self.sweep)];
         if !states.is_empty() {
             parts.push(states.join(", "));
         }
+
         if let [only] = &self.running[..]
             && total == 1
             && only.epochs_trained.is_some()
         {
             parts.push(format!("epoch {}", text::epochs(only.fractional_epochs())));
         }
+
         parts.extend(self.rungs_reached());
         parts.extend(
             self.reason
@@ -209,6 +215,7 @@ impl SweepProgress {
                 })
                 .cloned(),
         );
+
         if let Some(best) = &self.best {
             parts.push(format!(
                 "best {} {} by {}",
@@ -217,6 +224,7 @@ impl SweepProgress {
                 best.trial
             ));
         }
+
         parts.push(text::seconds(self.seconds));
         parts.extend(self.time_left());
         parts.iter().map(|part| text::visible(part)).collect()

@@ -1,4 +1,5 @@
-//! bonfire does not read the `#SBATCH` lines of a script. This module names bonfire's options for these lines.
+//! bonfire does not read the `#SBATCH` lines of a script. This module names bonfire's options for
+//! these lines.
 
 use std::path::Path;
 
@@ -50,6 +51,7 @@ fn advice(script: &str) -> Vec<String> {
             _ => unknown.push(option),
         }
     }
+
     let flags =
         (!flags.is_empty()).then(|| format!("bonfire's options for them are {}", flags.join(" ")));
     let unknown =
@@ -108,7 +110,8 @@ fn flag(option: &str, value: &str) -> Option<String> {
     })
 }
 
-/// Converts a time of Slurm, such as `90` for minutes, `2:00:00` or `1-12`, into a duration of a spec.
+/// Converts a time of Slurm, such as `90` for minutes, `2:00:00` or `1-12`, into a duration of a
+/// spec.
 pub fn duration(slurm: &str) -> Option<String> {
     let numbers: Vec<u64> = slurm
         .split(['-', ':'])

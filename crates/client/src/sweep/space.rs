@@ -4,7 +4,8 @@ use bonfire_domain::view::SweepDocument;
 
 use crate::text;
 
-/// For example `1.2 GiB, with the checkpoints of 3 trials`. `None` if the sweep has stored nothing, or the coordinator does not say.
+/// For example `1.2 GiB, with the checkpoints of 3 trials`. `None` if the sweep has stored nothing,
+/// or the coordinator does not say.
 pub fn describe(document: &SweepDocument) -> Option<String> {
     let space = document.space.as_ref().filter(|space| space.bytes > 0)?;
     let mut out = text::bytes(space.bytes);

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
-use bonfire_domain::admit::argument_warnings;
 use bonfire_domain::dataset::Column;
+use bonfire_domain::model::arguments::argument_warnings;
 use bonfire_domain::spec::{
     ColumnKind, DataSpec, Problem, Spec, SpecText, check, place, render_problems, warnings,
 };
@@ -33,7 +33,8 @@ pub struct SpecFile {
     pub environment: Option<PathBuf>,
     /// Whether `apply` submits it, which never puts old rows back.
     pub is_applied: bool,
-    /// Whether its files may have old rows. They are then only compared with those of sweeps, and not imported.
+    /// Whether its files may have old rows. They are then only compared with those of sweeps, and
+    /// not imported.
     pub is_outdated: bool,
     text: Vec<u8>,
     /// Settings of `--set`.
@@ -74,6 +75,7 @@ impl SpecFile {
             .program
             .as_mut()
             .and_then(|found| program::use_environment(folder, found));
+
         if let Some(found) = &mut spec.program {
             program::use_product(folder, found);
             let root = super::files::root_of(folder, found);
@@ -82,6 +84,7 @@ impl SpecFile {
                 .iter_mut()
                 .for_each(|here| here.folder = root.display().to_string());
         }
+
         let data = spec.data.as_ref().filter(|_| !spec.awaits_rows());
         let find = |key: &str, written: Option<&String>| {
             let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
@@ -92,6 +95,7 @@ impl SpecFile {
         };
         let source = find(DATASET, data.map(|data| &data.dataset))?;
         let valid = find(VALID, data.and_then(|data| data.valid.as_ref()))?;
+
         Ok(SpecFile {
             path,
             spec,
@@ -138,8 +142,8 @@ impl SpecFile {
         let SpecRows::Files(source) = &self.source else {
             return Ok(None);
         };
-        let peeked = bonfire_data::peek(source, &self.import_options());
-        let peeked = peeked.map_err(|e| self.data_failure(DATASET, e))?;
+        let peeked = bonfire_data::peek(source, &self.import_options())
+            .map_err(|e| self.data_failure(DATASET, e))?;
         self.check_columns(&peeked.columns, rows_of(&peeked))?;
         self.check_valid_data(&peeked.columns, peeked.rows)?;
         Ok(Some(peeked))
@@ -181,10 +185,12 @@ impl SpecFile {
         self.spec.data.as_ref().filter(|data| !data.join.is_empty())
     }
 
-    /// The names that the dataset which is trained on may have in a sweep of `owner`: those of the joined rows, if there are feature views.
+    /// The names that the dataset which is trained on may have in a sweep of `owner`: those of the
+    /// joined rows, if there are feature views.
     pub fn training_dataset_names(&self, owner: Option<&str>) -> Vec<String> {
         let with_own = |name: String| {
-            let own = owner.map(|owner| bonfire_domain::select::dataset_of_user(&name, owner));
+            let own =
+                owner.map(|owner| bonfire_domain::view::selector::dataset_of_user(&name, owner));
             std::iter::once(name).chain(own)
         };
         let names = self.dataset_name().into_iter().flat_map(with_own);
@@ -196,7 +202,8 @@ impl SpecFile {
         }
     }
 
-    /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs none.
+    /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs
+    /// none.
     pub fn dataset_name(&self) -> Option<String> {
         match &self.source {
             SpecRows::None => None,
@@ -233,8 +240,8 @@ impl SpecFile {
             .collect()
     }
 
-    /// Reads the first rows of the validation files, if there are any, and compares them with the columns of the dataset. Returns the
-    /// import options.
+    /// Reads the first rows of the validation files, if there are any, and compares them with the
+    /// columns of the dataset. Returns the import options.
     ///
     /// # Errors
     /// As [`SpecFile::check_data`].
@@ -283,7 +290,8 @@ impl SpecFile {
             .map_err(|problems| self.problems(problems))
     }
 
-    /// Checks the spec against the columns of a dataset. With feature views, only the columns for the join are checked.
+    /// Checks the spec against the columns of a dataset. With feature views, only the columns for
+    /// the join are checked.
     ///
     /// # Errors
     /// All problems with their positions.
@@ -328,9 +336,11 @@ impl SpecFile {
             SpecRows::Files(source) => bonfire_data::peek(source, &self.import_options()).ok(),
             _ => None,
         };
-        let valid = valid.into_iter().flat_map(|valid| valid.notices);
-        let valid = valid.filter(|notice| !peeked.notices.contains(notice));
-        let valid = valid.map(|notice| format!("{VALID}: {notice}"));
+        let valid = valid
+            .into_iter()
+            .flat_map(|valid| valid.notices)
+            .filter(|notice| !peeked.notices.contains(notice))
+            .map(|notice| format!("{VALID}: {notice}"));
         read.chain(valid).collect()
     }
 
@@ -339,8 +349,9 @@ impl SpecFile {
         data_problems(problems, &self.path, &self.text, &self.overrides)
     }
 
-    /// Converts an error of the data for the field `key`. If the source is missing or unsuitable, the result shows the position of the
-    /// field in the spec. Other errors already say where in the data the problem is.
+    /// Converts an error of the data for the field `key`. If the source is missing or unsuitable,
+    /// the result shows the position of the field in the spec. Other errors already say where in
+    /// the data the problem is.
     pub fn data_failure(&self, key: &str, error: DataError) -> Error {
         let key = match &error {
             DataError::Read { source, .. } if source.kind() == ErrorKind::NotFound => key,
@@ -361,7 +372,8 @@ pub fn rows_of(peeked: &Peek) -> Rows {
     }
 }
 
-/// Describes problems that were found with the data, at the position of the field or with its `--set`.
+/// Describes problems that were found with the data, at the position of the field or with its
+/// `--set`.
 fn data_problems(
     problems: Vec<Problem>,
     path: &Path,
@@ -399,7 +411,8 @@ pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Error
     }
 }
 
-/// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that is no file is a dataset in the fleet.
+/// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that
+/// is no file is a dataset in the fleet.
 fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
     if written.contains("://") {
         return Err(format!(

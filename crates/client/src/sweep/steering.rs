@@ -5,13 +5,16 @@ use bonfire_domain::spec::{Spec, SpecText};
 /// How a spec differs from a sweep in these settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Steering {
-    /// Whether a new sweep of the spec would run otherwise. A limit of parallel trials that only the sweep has does not count.
+    /// Whether a new sweep of the spec would run otherwise. A limit of parallel trials that only
+    /// the sweep has does not count.
     pub differs: bool,
-    /// The edit that gives the sweep those that the spec sets. The others stay, since an operator may have changed them.
+    /// The edit that gives the sweep those that the spec sets. The others stay, since an operator
+    /// may have changed them.
     pub edits: Vec<(String, String)>,
 }
 
-/// Gives `wanted`, the spec of the text `written`, these settings of the `stored` spec, so that the two can be compared.
+/// Gives `wanted`, the spec of the text `written`, these settings of the `stored` spec, so that the
+/// two can be compared.
 pub fn take(wanted: &mut Spec, stored: &Spec, written: &SpecText) -> Steering {
     let parallel = |spec: &Spec| spec.search.as_ref()?.limit.parallel;
     let texts = |spec: &Spec| {

@@ -1,19 +1,23 @@
 //! Submits a spec: imports and uploads its rows, then creates the sweep.
 //!
-//! The spec is admitted here with the same function as in the coordinator, and is sent completed. So its problems have positions in the
-//! file, and a coordinator of an earlier version, which completes nothing, trains the same.
+//! The spec is admitted here with the same function as in the coordinator, and is sent completed.
+//! So its problems have positions in the file, and a coordinator of an earlier version, which
+//! completes nothing, trains the same.
 
 use std::path::Path;
 
-use bonfire_domain::ability;
-use bonfire_domain::admit::{Admitted, KnownData, Notices, Stage, Workers, admit, own_warnings};
+use bonfire_domain::Digest;
+use bonfire_domain::admission::{
+    Admitted, KnownData, Notices, Stage, Workers, admit, own_warnings,
+};
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
-use bonfire_domain::origin::Origin;
+use bonfire_domain::model::capability;
+use bonfire_domain::model::origin::Origin;
+use bonfire_domain::model::settings;
 use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{ColumnKind, Problem, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
-use bonfire_domain::{Digest, settings};
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
 
@@ -65,6 +69,7 @@ pub async fn prepare(
                 _ => failure,
             })?;
     }
+
     fit_gpus(client, &mut spec).await?;
     if let Some(program) = spec
         .program
@@ -77,6 +82,7 @@ pub async fn prepare(
             .iter()
             .any(|known| known == settings::DOTS_EXPONENTS);
     }
+
     check_settings(&client.fleet, &spec).await?;
     let uploaded = program::upload(client, file).await?.zip(spec.program);
     spec.program = uploaded.map(|(mut uploaded, fitted)| {
@@ -84,6 +90,7 @@ pub async fn prepare(
         uploaded
     });
     let origin = origin::of(&file.path);
+
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {
             let Admitted { spec, notices } = admit_file(file, &spec, None, &Workers::default())?;
@@ -123,6 +130,7 @@ pub async fn prepare(
             (name.clone(), manifest)
         }
     };
+
     let valid = prepare_valid(client, file, (&name, &manifest)).await?;
     let (valid, mut valid_manifest) = valid.unzip();
     if let Some(data) = &mut spec.data {
@@ -136,10 +144,12 @@ pub async fn prepare(
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
+
     let data = KnownData::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
     let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
     fit_chosen_settings(&client.fleet, &spec, &mut admitted).await?;
+
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
     let mut findings = found.unwrap_or_else(|failure| {
@@ -149,6 +159,7 @@ pub async fn prepare(
         )]
     });
     findings.extend(findings::of_earlier_sweeps(client, &admitted.spec).await);
+
     Ok(Submission {
         spec: admitted.spec,
         dataset: Some(manifest.version),
@@ -159,8 +170,9 @@ pub async fn prepare(
     })
 }
 
-/// Whether the dates of a source begin with the day, if the fleet says otherwise. It keeps only the description of the first source with
-/// these rows, and a model would expect new rows as they are written there.
+/// Whether the dates of a source begin with the day, if the fleet says otherwise. It keeps only the
+/// description of the first source with these rows, and a model would expect new rows as they are
+/// written there.
 async fn own_order(
     client: &Client,
     file: &SpecFile,
@@ -180,7 +192,8 @@ async fn own_order(
     })
 }
 
-/// Names the columns of a stored dataset that a program may get in another type than their source had. That type is not stored.
+/// Names the columns of a stored dataset that a program may get in another type than their source
+/// had. That type is not stored.
 fn note_conversions(client: &Client, dataset: &DatasetManifest) {
     let is_converted = |column: &&Column| match column.kind {
         ColumnKind::Numeric => true,
@@ -192,15 +205,18 @@ fn note_conversions(client: &Client, dataset: &DatasetManifest) {
             })
         }
     };
-    let columns = dataset.columns.iter().filter(is_converted);
-    let columns: Vec<_> = columns
+    let columns: Vec<_> = dataset
+        .columns
+        .iter()
+        .filter(is_converted)
         .map(|column| (column.name.as_str(), column.kind))
         .collect();
     let note = bonfire_data::conversion_note(&columns);
     client.reporter.notices(note.as_slice());
 }
 
-/// Admits the spec of a file. The warnings that need no data are left out, because [`SpecFile::warnings`] has them with their positions.
+/// Admits the spec of a file. The warnings that need no data are left out, because
+/// [`SpecFile::warnings`] has them with their positions.
 ///
 /// - `spec`: that of the file, with what was uploaded for it.
 ///
@@ -212,8 +228,8 @@ pub fn admit_file(
     data: Option<KnownData<'_>>,
     workers: &Workers,
 ) -> Result<Admitted, Error> {
-    let admitted = admit(spec, &Stage::Written, data, workers);
-    let mut admitted = admitted.map_err(|problems| file.problems(problems))?;
+    let mut admitted =
+        admit(spec, &Stage::Written, data, workers).map_err(|problems| file.problems(problems))?;
     let known = own_warnings(spec);
     admitted.notices.warnings.retain(|one| !known.contains(one));
     Ok(admitted)
@@ -228,13 +244,14 @@ async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
     settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
 }
 
-/// Says where the fleet gives trials other GPUs than a user would expect: of several models, or a larger part of one.
+/// Says where the fleet gives trials other GPUs than a user would expect: of several models, or a
+/// larger part of one.
 async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
     if !spec.resources.gpu_in_percent && !bonfire_domain::placement::has_several_gpus(spec) {
         return Ok(());
     }
     let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    let mut notes: Vec<_> = bonfire_domain::admit::fit::mixed_models(spec, &fleet)
+    let mut notes: Vec<_> = bonfire_domain::admission::fit::mixed_models(spec, &fleet)
         .into_iter()
         .collect();
     let is_known = fleet.settings.iter().any(|s| s == settings::GPU_IN_PERCENT);
@@ -265,7 +282,7 @@ async fn fit_chosen_settings(
                     sorted by class trains badly: upgrade it";
         admitted.notices.notes.push(note.to_owned());
     }
-    let is_older = |lacks: &[String]| lacks.iter().any(|one| one == ability::SMALL_CATEGORIES);
+    let is_older = |lacks: &[String]| lacks.iter().any(|one| one == capability::SMALL_CATEGORIES);
     let older = match fleet.workers.iter().find(|worker| is_older(&worker.lacks)) {
         _ if lacks(settings::SMALL_CATEGORIES) => Some("the coordinator".to_owned()),
         worker => worker.map(|worker| format!("worker {}", worker.worker)),
@@ -293,7 +310,8 @@ async fn workers(
     let known = || fleet.workers.iter().chain(&fleet.away);
     let joined = known().map(|w| (w.memory, w.numerics.as_str()));
     let gpus = known().filter_map(|w| smallest_gpu(spec, &w.labels, w.memory, &w.devices));
-    // The workers of this process may not have joined yet. Only their processor is known then, and not their memory.
+    // The workers of this process may not have joined yet. Only their processor is known then, and
+    // not their memory.
     let own = own_class
         .filter(|_| fleet.workers.is_empty())
         .map(|class| class());
@@ -326,14 +344,15 @@ pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> 
     Ok(())
 }
 
-/// Name of the dataset with the validation rows of a file. It differs from that of the training dataset, whose newest version is used by
-/// default.
+/// Name of the dataset with the validation rows of a file. It differs from that of the training
+/// dataset, whose newest version is used by default.
 pub(super) fn valid_name(source: &Path, dataset: &str) -> String {
     let name = dataset_name(source).filter(|name| name != dataset);
     name.unwrap_or_else(|| derived_name(dataset, "-valid"))
 }
 
-/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version, and its manifest.
+/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version, and its
+/// manifest.
 ///
 /// - `dataset`: name and manifest of the training rows.
 async fn prepare_valid(
@@ -349,6 +368,7 @@ async fn prepare_valid(
             Rows::All(m.rows),
         )
     };
+
     let (name, valid) = match &file.valid {
         SpecRows::None => return Ok(None),
         SpecRows::Files(source) => {
@@ -375,6 +395,7 @@ async fn prepare_valid(
             (name.clone(), manifest)
         }
     };
+
     Ok(Some((format!("{name}@{}", valid.version.hex()), valid)))
 }
 
@@ -394,8 +415,8 @@ pub async fn submit(fleet: &Fleet, submission: &Submission) -> Result<String, Er
     Ok(fleet.submit(submit).await?)
 }
 
-/// The manifest of a dataset that a spec names in the field `key`. The name must be complete, because a prefix might match another dataset
-/// later.
+/// The manifest of a dataset that a spec names in the field `key`. The name must be complete,
+/// because a prefix might match another dataset later.
 ///
 /// # Errors
 /// If the dataset or version does not exist, the error has the position in the spec.

@@ -1,4 +1,5 @@
-//! Notes before a search on a table with dates: about its split, and about what the model does not get to know of the time.
+//! Notes before a search on a table with dates: about its split, and about what the model does not
+//! get to know of the time.
 
 use bonfire_domain::dataset::{Column, days_of_digits, digits_of_days};
 use bonfire_domain::draft::quoted;
@@ -50,7 +51,8 @@ impl Times<'_> {
         notes.into_iter().flatten().collect()
     }
 
-    /// A note if rows are split at random, although one of the features has a date for nearly each row.
+    /// A note if rows are split at random, although one of the features has a date for nearly each
+    /// row.
     fn random_split(
         &self,
         features: &[&Column],
@@ -60,18 +62,21 @@ impl Times<'_> {
         if split.by != SplitBy::Row || self.written.valid.is_some() {
             return None;
         }
+
         let has_dates = |column: &&Column| {
             (Accepted::of(column, self.rows).dates.is_some() || column.has_digit_dates())
                 && column.nulls <= self.rows / EMPTY_ONE_IN
                 && column.distinct.is_none_or(|distinct| distinct > 2)
         };
         let mut dates: Vec<_> = features.iter().copied().filter(has_dates).collect();
-        // Other dates, such as that of a birth or of the end of a contract, mostly have gaps or are further apart.
+        // Other dates, such as that of a birth or of the end of a contract, mostly have gaps or are
+        // further apart.
         let span = |column: &Column| {
             self.days(column)
                 .map_or(f64::MAX, |(first, last)| last - first)
         };
         dates.sort_by_key(|column| (column.nulls > 0, span(column) as u64));
+
         let (time, others) = dates.split_first()?;
         let name = &time.name;
         let mut remarks = String::new();
@@ -79,6 +84,7 @@ impl Times<'_> {
         if time.nulls > 0 || self.days(time).is_none() {
             remarks += " First fill in or remove the rows without a date.";
         }
+
         if !others.is_empty() {
             let names: Vec<_> = others
                 .iter()
@@ -89,6 +95,7 @@ impl Times<'_> {
                 names.join(" or ")
             );
         }
+
         let shares = match (split.test > 0.0, split.folds) {
             (true, 0) => format!(
                 ", train: {}, valid: {}, test: {}",
@@ -97,6 +104,7 @@ impl Times<'_> {
             (true, _) => format!(", test: {}", split.test),
             (false, _) => String::new(),
         };
+
         let keep = self.keeping(name);
         let keep = keep.map(|advice| if has_trend(name) {
             format!(" To keep following the label's trend, {advice}.")
@@ -104,6 +112,7 @@ impl Times<'_> {
             // All new rows would get what is peculiar to the last few days.
             " The time itself is then no feature; name it in data.features if the label depends on it, as with trends that differ by product.".to_owned()
         });
+
         Some(format!(
             "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{}{remarks} After the search, bonfire trial refit best learns from the newest rows, too",
             quoted(name),
@@ -123,7 +132,8 @@ impl Times<'_> {
         ))
     }
 
-    /// A note if trees get both the time of the split and its month, and the label has a trend. Without the month, they would miss seasons.
+    /// A note if trees get both the time of the split and its month, and the label has a trend.
+    /// Without the month, they would miss seasons.
     fn trend_in_months(&self, time: &Column, has_trend: &dyn Fn(&str) -> bool) -> Option<String> {
         let data = self.completed;
         let name = &time.name;
@@ -135,7 +145,8 @@ impl Times<'_> {
         ))
     }
 
-    /// The settings with which the column of a split is a feature beside the others. `None` if the user has decided that.
+    /// The settings with which the column of a split is a feature beside the others. `None` if the
+    /// user has decided that.
     fn keeping(&self, name: &String) -> Option<String> {
         let written = self.written;
         if written.features.contains(name) || Patterns::new(&written.drop).matches(name) {
@@ -153,7 +164,8 @@ impl Times<'_> {
         } else {
             list(&written.features)
         };
-        // With a list of features, columns that no model can use are no longer left out by themselves.
+        // With a list of features, columns that no model can use are no longer left out by
+        // themselves.
         let drop = if self.completed.drop == written.drop {
             String::new()
         } else {
@@ -183,7 +195,8 @@ impl Times<'_> {
         ))
     }
 
-    /// A note if numbers are read as dates such as 20240131, although some are none. They may be placeholders, or all may be codes.
+    /// A note if numbers are read as dates such as 20240131, although some are none. They may be
+    /// placeholders, or all may be codes.
     fn non_dates(&self, column: &Column) -> Option<String> {
         let data = self.completed;
         let name = &column.name;

@@ -16,12 +16,14 @@ const CHUNK: usize = 1 << 20;
 const CHUNKS_AHEAD: usize = 4;
 
 impl Group {
-    /// Sums over all members in the order of the fixed binary tree over `shards`, so that the result is bit-identical for any number of
-    /// members. All members get it; `None` if no member has any sums.
+    /// Sums over all members in the order of the fixed binary tree over `shards`, so that the
+    /// result is bit-identical for any number of members. All members get it; `None` if no member
+    /// has any sums.
     ///
     /// - `tag`: the same on all members, and different for each call.
     /// - `length`: number of values in a sum.
-    /// - `own_sums`: the sums of this member, each of a complete subtree, as returned by [`crate::Tree::into_nodes`].
+    /// - `own_sums`: the sums of this member, each of a complete subtree, as returned by
+    ///   [`crate::Tree::into_nodes`].
     ///
     /// # Errors
     /// [`GroupError`]; the group cannot be used afterwards.
@@ -64,8 +66,9 @@ impl Group {
         Ok(())
     }
 
-    /// Like [`Group::all_reduce_shards`], for sums whose values must first be copied from a GPU. They are read in chunks, and another thread
-    /// exchanges each chunk while the next ones are read.
+    /// Like [`Group::all_reduce_shards`], for sums whose values must first be copied from a GPU.
+    /// They are read in chunks, and another thread exchanges each chunk while the next ones are
+    /// read.
     ///
     /// - `own_sums`: the nodes and scalars of this member's sums; at least one.
     /// - `read`: returns a range of the values of each sum.
@@ -122,7 +125,8 @@ impl Group {
         (0..members).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Sums over all members, one chunk after the other. Returns the sums of the scalars; `None` if no member has any sums.
+    /// Sums over all members, one chunk after the other. Returns the sums of the scalars; `None` if
+    /// no member has any sums.
     ///
     /// - `total`: the values of this member's first sum. Overwritten with the result.
     /// - `rest`: this member's further sums.
@@ -150,7 +154,8 @@ impl Group {
         Ok(scalars)
     }
 
-    /// [`Group::reduce_into`] for one chunk of the values. Takes the scalars out of `header`, since only the first chunk has them.
+    /// [`Group::reduce_into`] for one chunk of the values. Takes the scalars out of `header`, since
+    /// only the first chunk has them.
     fn reduce_chunk(
         &mut self,
         tag: u64,
@@ -246,7 +251,8 @@ impl Group {
     }
 }
 
-/// The ranges of the values that are summed at a time; at least one. A member may also make a call for each range, all with the same tag.
+/// The ranges of the values that are summed at a time; at least one. A member may also make a call
+/// for each range, all with the same tag.
 pub fn chunks(length: usize) -> impl Iterator<Item = Range<usize>> {
     let starts = (0..length.max(1)).step_by(CHUNK);
     starts.map(move |start| start..length.min(start + CHUNK))

@@ -166,6 +166,7 @@ fn numbers_must_be_in_range() {
         },
         false,
     );
+
     check_passes(
         Message {
             term: 3,
@@ -283,6 +284,7 @@ fn random_message(rng: &mut ChaCha8Rng, last: u64, term: u64) -> Message {
         4 => [0, 1, 1 << 48, u64::MAX][rng.next_u32() as usize % 4],
         _ => number,
     };
+
     let mut message = Message {
         from: 2 + near(0) % 2,
         to: 1,
@@ -300,6 +302,7 @@ fn random_message(rng: &mut ChaCha8Rng, last: u64, term: u64) -> Message {
         index = near(index.saturating_add(1));
         message.entries.push(entry(index, near(message.term)));
     }
+
     let metadata = message.mut_snapshot().mut_metadata();
     metadata.index = near(last + 3);
     metadata.term = near(term.max(1));
@@ -344,10 +347,12 @@ fn invalid_messages_cannot_crash_the_node() {
                     _ => {}
                 }
             }
+
             if has_failed {
                 fatal += 1;
                 break;
             }
+
             let term = match host.role() {
                 crate::Role::Leader { term } | crate::Role::Follower { term, .. } => term,
             };
@@ -361,11 +366,13 @@ fn invalid_messages_cannot_crash_the_node() {
                 from: message.from,
                 message: crate::encode::message(&message),
             };
+
             let persisted = stored_batch.map(|batch| Input::Persisted { batch });
             outputs = host.step_many(persisted.into_iter().chain([input, Input::Tick]));
             passed += u64::from(host.peer_messages_refused() == before);
         }
     }
+
     assert!(
         passed > 3000 && fatal > 100,
         "{passed} messages passed, {fatal} nodes stopped"

@@ -9,7 +9,8 @@ use super::Host;
 use crate::event::{Output, Refusal};
 use crate::machine::StateMachine;
 
-/// Proposals that are not applied yet. All belong to one term, and are refused when this node loses leadership.
+/// Proposals that are not applied yet. All belong to one term, and are refused when this node loses
+/// leadership.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     term: u64,

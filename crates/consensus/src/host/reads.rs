@@ -1,4 +1,5 @@
-//! Linearizable reads: before each read, the leader asks the other nodes whether it is still the leader.
+//! Linearizable reads: before each read, the leader asks the other nodes whether it is still the
+//! leader.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +40,11 @@ impl<S: StateMachine> Host<S> {
     /// Handles requests that the other nodes have confirmed.
     pub(super) fn confirm_reads(&mut self, states: Vec<ReadState>) {
         for state in states {
-            let request = state.request_ctx.last_chunk().copied();
-            let request = request.map_or(0, u64::from_be_bytes);
+            let request = state
+                .request_ctx
+                .last_chunk()
+                .copied()
+                .map_or(0, u64::from_be_bytes);
             if let Some(tags) = self.reads.requested.remove(&request) {
                 let confirmed = self.reads.confirmed.entry(state.index).or_default();
                 confirmed.extend(tags);
@@ -48,11 +52,13 @@ impl<S: StateMachine> Host<S> {
         }
     }
 
-    /// Completes reads whose index is applied, and refuses all others if the leadership of their term is lost.
+    /// Completes reads whose index is applied, and refuses all others if the leadership of their
+    /// term is lost.
     pub(super) fn finish_reads(&mut self, outputs: &mut Vec<Output<S::Effect>>) {
         let later = self.reads.confirmed.split_off(&(self.applied + 1));
-        let done = std::mem::replace(&mut self.reads.confirmed, later);
-        let done = done.into_values().flatten();
+        let done = std::mem::replace(&mut self.reads.confirmed, later)
+            .into_values()
+            .flatten();
         outputs.extend(done.map(|tag| Output::Readable { tag }));
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader && raft.term == self.reads.term {

@@ -114,6 +114,7 @@ impl Node {
                 Output::Role(_) => None,
                 other => panic!("{other:?}"),
             };
+
             if let Some(input) = response {
                 queue.extend(self.host.step(input));
             }
@@ -146,6 +147,7 @@ fn a_single_voter_leads_once_its_first_batch_is_on_disk() {
         ),
         "{outputs:?}"
     );
+
     let outputs = host.step(Input::Propose {
         tag: 1,
         data: vec![1],
@@ -160,6 +162,7 @@ fn a_single_voter_leads_once_its_first_batch_is_on_disk() {
         ),
         "{outputs:?}"
     );
+
     let outputs = host.step(Input::Persisted { batch: 9 });
     assert!(
         matches!(outputs[..], [Output::Role(Role::Leader { term: 1 })]),
@@ -320,6 +323,7 @@ fn proposals_beyond_the_limits_are_refused() {
         node.host
             .step_many([(2, 9), (3, 8), (4, 0), (5, 8), (6, 8)].map(propose)),
     );
+
     node.handle(outputs);
     let too_large = Refusal::TooLarge {
         bytes: 9,
@@ -336,6 +340,7 @@ fn proposals_beyond_the_limits_are_refused() {
             .collect::<Vec<_>>(),
         [1, 3, 5]
     );
+
     node.propose(7..8);
     assert_eq!(node.applied.len(), 4, "committed commands no longer count");
 }

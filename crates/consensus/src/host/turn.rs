@@ -1,4 +1,5 @@
-//! One turn of a node, which handles one `Ready` of the raft crate: sends messages, writes new entries and applies committed ones.
+//! One turn of a node, which handles one `Ready` of the raft crate: sends messages, writes new
+//! entries and applies committed ones.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{SnapshotStatus, StateRole};
@@ -14,14 +15,16 @@ pub(super) struct PendingTurn {
     number: u64,
     /// Whether this turn has something to store.
     has_batch: bool,
-    /// Votes and acknowledgements, which may only be sent after everything up to this turn is stored.
+    /// Votes and acknowledgements, which may only be sent after everything up to this turn is
+    /// stored.
     delayed_messages: Vec<Message>,
     /// A received snapshot, which is restored after it is stored.
     pub(super) snapshot: Option<Snapshot>,
 }
 
 impl<S: StateMachine> Host<S> {
-    /// Runs turns until nothing is left to do, and reports the results: changes of the role, lost proposals and completed reads.
+    /// Runs turns until nothing is left to do, and reports the results: changes of the role, lost
+    /// proposals and completed reads.
     pub(super) fn advance(&mut self, outputs: &mut Vec<Output<S::Effect>>) {
         if self.has_failed {
             return;
@@ -47,8 +50,9 @@ impl<S: StateMachine> Host<S> {
         let snapshot = Some(ready.snapshot().clone()).filter(|snapshot| !snapshot.is_empty());
         let entries = ready.take_entries();
         let mut messages = ready.take_messages();
-        // The raft crate delays all messages of a follower. But the response to a heartbeat promises nothing about the disk, and without it
-        // the leader would step down whenever its followers are slow to write, as when they all store a large snapshot.
+        // The raft crate delays all messages of a follower. But the response to a heartbeat
+        // promises nothing about the disk, and without it the leader would step down whenever its
+        // followers are slow to write, as when they all store a large snapshot.
         let (heartbeat_responses, delayed_messages): (Vec<_>, Vec<_>) = ready
             .take_persisted_messages()
             .into_iter()
@@ -56,7 +60,8 @@ impl<S: StateMachine> Host<S> {
         messages.extend(heartbeat_responses);
         let committed = ready.take_committed_entries();
         let read_states = ready.take_read_states();
-        // From here on, the raft crate reads these entries from the log in memory, whether they are stored or not.
+        // From here on, the raft crate reads these entries from the log in memory, whether they are
+        // stored or not.
         self.raw
             .mut_store()
             .write(snapshot.as_ref(), &entries, hard_state.as_ref());
@@ -123,8 +128,9 @@ impl<S: StateMachine> Host<S> {
         for message in messages {
             let to = message.to;
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                // Without this report, the raft crate would send nothing more to that node. If the snapshot is lost, the node refuses the
-                // next entries, and the snapshot is sent again.
+                // Without this report, the raft crate would send nothing more to that node. If the
+                // snapshot is lost, the node refuses the next entries, and the snapshot is sent
+                // again.
                 self.raw.report_snapshot(to, SnapshotStatus::Finish);
             }
             outputs.push(Output::Send {
@@ -160,7 +166,8 @@ impl<S: StateMachine> Host<S> {
         self.capture_if_due(outputs);
     }
 
-    /// Reports lost leadership before anything else, so that the caller does not act on effects of the new leader's commands.
+    /// Reports lost leadership before anything else, so that the caller does not act on effects of
+    /// the new leader's commands.
     fn report_demotion(&mut self, outputs: &mut Vec<Output<S::Effect>>) {
         if matches!(self.reported_role, Some(Role::Leader { .. })) {
             self.report_role(outputs);

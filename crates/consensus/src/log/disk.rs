@@ -1,8 +1,9 @@
 //! The log on disk: append-only segments and snapshot files.
 //!
-//! Files in the directory: `{number}.log` (see [`super::segment`]), `spare.log` (the next segment, whose space is already reserved),
-//! `{index}.snap` (see [`crate::encode`]), `end.note` (see `note`) and `new.part` (a file that is being written). The caller must hold a
-//! lock on the directory.
+//! Files in the directory: `{number}.log` (see [`super::segment`]), `spare.log` (the next segment,
+//! whose space is already reserved), `{index}.snap` (see [`crate::encode`]), `end.note` (see
+//! `note`) and `new.part` (a file that is being written). The caller must hold a lock on the
+//! directory.
 
 mod note;
 mod open;
@@ -33,7 +34,8 @@ pub struct DiskLog {
     sealed: VecDeque<SealedSegment>,
     /// The segment that is written to.
     active: Option<ActiveSegment>,
-    /// The next segment. Created early, so that a full disk is noticed in time and an append does not have to wait.
+    /// The next segment. Created early, so that a full disk is noticed in time and an append does
+    /// not have to wait.
     spare: Option<Box<dyn OpenFile>>,
     next_record: u64,
     /// Index of the newest snapshot, or 0.
@@ -75,7 +77,8 @@ fn file_numbers(names: &[String], extension: &str) -> Vec<u64> {
 impl LogStore for DiskLog {
     fn append(&mut self, batches: &[Batch]) -> Result<(), LogError> {
         self.check_usable()?;
-        // A received snapshot is stored first, because a log that refers to a missing one cannot be opened.
+        // A received snapshot is stored first, because a log that refers to a missing one cannot be
+        // opened.
         for snapshot in batches.iter().filter_map(|batch| batch.snapshot.as_ref()) {
             self.write_snapshot(snapshot)?;
         }
@@ -92,7 +95,8 @@ impl LogStore for DiskLog {
         self.check_usable()?;
         let is_empty = |active: &ActiveSegment| active.end == segment::HEADER_BYTES;
         if self.active.as_ref().is_none_or(is_empty) {
-            return Ok(()); // the last record, which contains this node's vote, is in an older segment
+            // The last record, which contains this node's vote, is in an older segment.
+            return Ok(());
         }
         let upto = upto.min(self.snapshot_index);
         while let Some(oldest) = self.sealed.front().filter(|s| s.last_index <= upto) {
@@ -115,7 +119,8 @@ impl LogStore for DiskLog {
         if self.check_usable().is_err() {
             return;
         }
-        // Without this file, data that is lost later at the end of the log would look like an interrupted write.
+        // Without this file, data that is lost later at the end of the log would look like an
+        // interrupted write.
         let note = note::encode(self.next_record);
         let written = self.files.create(TEMPORARY).and_then(|mut file| {
             file.write_at(&note, 0)?;
@@ -166,7 +171,8 @@ impl DiskLog {
         }
     }
 
-    /// Builds the error. Marks the log as broken unless the disk is full; then the call can be repeated.
+    /// Builds the error. Marks the log as broken unless the disk is full; then the call can be
+    /// repeated.
     fn fail(&mut self, action: &'static str, name: &str, source: io::Error) -> LogError {
         let error = LogError::io(action, self.files.path(name), source);
         self.is_broken |= !error.is_full();
@@ -200,8 +206,8 @@ impl DiskLog {
             return Err(LogError::Broken);
         };
         let name = segment::name(active.number);
-        // Some file systems only report a full disk at the sync. The kernel may then have dropped the data from the page cache, so the next
-        // call writes the record again.
+        // Some file systems only report a full disk at the sync. The kernel may then have dropped
+        // the data from the page cache, so the next call writes the record again.
         let written = active.file.write_at(&record, active.end);
         if let Err(error) = written.and_then(|()| active.file.sync()) {
             let error = self.fail("write", &name, error);
@@ -216,7 +222,8 @@ impl DiskLog {
         Ok(())
     }
 
-    /// Removes a partial record after a failed write. If the disk is still full, the next write overwrites it.
+    /// Removes a partial record after a failed write. If the disk is still full, the next write
+    /// overwrites it.
     fn truncate_partial_record(&mut self, name: &str) -> Result<(), LogError> {
         let Some(active) = self.active.as_mut() else {
             return Ok(());
@@ -233,7 +240,8 @@ impl DiskLog {
         }
     }
 
-    /// Starts a new segment with room for `bytes`. The spare file gets the segment's name after the header is stored.
+    /// Starts a new segment with room for `bytes`. The spare file gets the segment's name after the
+    /// header is stored.
     fn start_segment(&mut self, bytes: u64) -> Result<(), LogError> {
         if self.spare.is_none() || bytes > self.segment_bytes {
             self.create_spare(bytes.max(self.segment_bytes))?;
@@ -241,6 +249,7 @@ impl DiskLog {
         let Some(mut file) = self.spare.take() else {
             return Err(LogError::Broken);
         };
+
         let number = self.active.as_ref().map_or(1, |active| active.number + 1);
         let name = segment::name(number);
         let header = segment::header(number, self.next_record);
@@ -252,18 +261,21 @@ impl DiskLog {
             .rename(SPARE, &name)
             .map_err(|error| self.fail("rename", SPARE, error))?;
         self.sync_dir()?;
+
         let next = ActiveSegment {
             number,
             file,
             end: segment::HEADER_BYTES,
             last_index: 0,
         };
+
         if let Some(full) = self.active.replace(next) {
             self.sealed.push_back(SealedSegment {
                 number: full.number,
                 last_index: full.last_index,
             });
         }
+
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! A simulated directory for tests. The disk can be full, the power can fail at any operation, and writes can be incomplete.
+//! A simulated directory for tests. The disk can be full, the power can fail at any operation, and
+//! writes can be incomplete.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -76,7 +77,8 @@ impl FakeDisk {
         self.state().operations_left = left;
     }
 
-    /// Simulates a restart after a power failure. Of each unsynced change, the first `torn` bytes have reached the disk.
+    /// Simulates a restart after a power failure. Of each unsynced change, the first `torn` bytes
+    /// have reached the disk.
     pub(super) fn crash(&self, torn: usize) {
         let mut state = self.state();
         state.operations_left = None;
@@ -183,7 +185,8 @@ struct FakeFile {
 impl OpenFile for FakeFile {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        // A write that the power failure interrupts is in the page cache, and `crash` decides how much of it reaches the disk.
+        // A write that the power failure interrupts is in the page cache, and `crash` decides how
+        // much of it reaches the disk.
         let has_power = state.count_operation();
         let free = state.free();
         let content = &mut state.contents[self.id].0;

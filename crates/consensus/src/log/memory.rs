@@ -46,7 +46,8 @@ impl MemoryLog {
         });
     }
 
-    /// Syncs all batches. Returns the number for [`Input::Persisted`](crate::Input::Persisted), if there was anything to sync.
+    /// Syncs all batches. Returns the number for [`Input::Persisted`](crate::Input::Persisted), if
+    /// there was anything to sync.
     pub fn sync(&mut self) -> Option<u64> {
         self.sync_until(self.records.len())
     }
@@ -56,7 +57,8 @@ impl MemoryLog {
         self.records.len() - self.synced
     }
 
-    /// Simulates a power failure. Of the unsynced batches, the first `survivors` have reached the disk; all others are lost.
+    /// Simulates a power failure. Of the unsynced batches, the first `survivors` have reached the
+    /// disk; all others are lost.
     pub fn crash(&mut self, survivors: usize) {
         let count = self.synced + survivors.min(self.unsynced());
         self.sync_until(count);
@@ -87,8 +89,8 @@ impl MemoryLog {
             .snapshot
             .as_ref()
             .map(|(_, bytes)| encode::decode_snapshot(bytes))
-            .transpose();
-        let snapshot = snapshot.map_err(|error| damaged(error.to_string()))?;
+            .transpose()
+            .map_err(|error| damaged(error.to_string()))?;
         let (recovered, _) = replay
             .finish(snapshot)
             .map_err(|what| damaged(what.to_string()))?;
@@ -103,7 +105,8 @@ impl MemoryLog {
             .sum()
     }
 
-    /// Marks the first `count` records as synced. Returns the number of the last batch among the new ones.
+    /// Marks the first `count` records as synced. Returns the number of the last batch among the
+    /// new ones.
     fn sync_until(&mut self, count: usize) -> Option<u64> {
         let snapshots: Vec<Snapshot> = self.records[self.synced..count]
             .iter_mut()
@@ -148,8 +151,8 @@ impl LogStore for MemoryLog {
         // The newest record is kept, because it has the hard state.
         let old = self.records[..self.synced.saturating_sub(1)]
             .iter()
-            .take_while(|record| record.last_index <= upto);
-        let old = old.count();
+            .take_while(|record| record.last_index <= upto)
+            .count();
         self.records.drain(..old);
         self.synced -= old;
         Ok(())

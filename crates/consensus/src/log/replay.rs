@@ -39,8 +39,8 @@ impl Recovered {
         self.snapshot_index() + self.entries.len() as u64
     }
 
-    /// Applies the snapshot and all entries to a new state machine, committed or not, and returns the last index. For starting a new log
-    /// from this node's state, without Raft.
+    /// Applies the snapshot and all entries to a new state machine, committed or not, and returns
+    /// the last index. For starting a new log from this node's state, without Raft.
     ///
     /// # Errors
     /// The snapshot does not belong to this state machine.
@@ -73,10 +73,12 @@ impl Recovered {
             conf_state.voters.sort_unstable();
         }
         let mut hard_state = self.hard_state;
-        // The commit index is only stored together with other changes, so the snapshot may be newer.
+        // The commit index is only stored together with other changes, so the snapshot may be
+        // newer.
         hard_state.commit = hard_state.commit.max(base.0);
         if hard_state.term < base.1 {
-            // The node crashed after it had stored a snapshot of a later term, and before it stored that term. It has not voted in it.
+            // The node crashed after it had stored a snapshot of a later term, and before it stored
+            // that term. It has not voted in it.
             hard_state.term = base.1;
             hard_state.vote = 0;
         }
@@ -103,7 +105,8 @@ pub(super) struct Replay {
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub(super) enum AfterReplay {
     Nothing,
-    /// The node stopped after storing a received snapshot, before its log record. The record must be written now.
+    /// The node stopped after storing a received snapshot, before its log record. The record must
+    /// be written now.
     WriteReset,
 }
 
@@ -121,7 +124,8 @@ impl Replay {
                 .ok_or("an entry without an index")?;
             let base = self.base.get_or_insert((previous, 0));
             if previous < base.0 {
-                // The oldest remaining segment may start with entries that were overwritten later, from a lower index on.
+                // The oldest remaining segment may start with entries that were overwritten later,
+                // from a lower index on.
                 *base = (previous, 0);
             }
             let position = (previous - base.0) as usize;
@@ -151,8 +155,10 @@ impl Replay {
         if base.0 > index {
             return Err("entries between the snapshot and the start of the log are missing");
         }
+
         let covered = (index - base.0) as usize;
-        // If the log does not have the last entry that the snapshot includes, the snapshot came from the leader and replaces the log.
+        // If the log does not have the last entry that the snapshot includes, the snapshot came
+        // from the leader and replaces the log.
         let has_last_entry = match covered.checked_sub(1) {
             None => true,
             Some(position) => self
@@ -160,19 +166,23 @@ impl Replay {
                 .get(position)
                 .is_some_and(|entry| entry.term == term),
         };
+
         let after_replay = if has_last_entry {
             AfterReplay::Nothing
         } else {
             AfterReplay::WriteReset
         };
+
         if has_last_entry {
             self.entries.drain(..covered);
         } else {
             self.entries.clear();
         }
+
         if self.hard_state.commit > index + self.entries.len() as u64 && has_last_entry {
             return Err("the commit index is beyond the last entry of the log");
         }
+
         self.hard_state.commit = self
             .hard_state
             .commit

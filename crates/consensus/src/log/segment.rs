@@ -1,12 +1,14 @@
 //! The format of a log file.
 //!
-//! A segment has a header and records, followed by zeros up to its reserved size. Header (32 bytes): magic, `u16` format, `u16` zero, `u64`
-//! number of the segment, `u64` number of its first record, `u32` CRC32C of everything before. Record: `u32` magic, `u32` payload length,
-//! `u64` number of the record, `u32` CRC32C of length, number and payload, `u32` zero, the payload, zeros up to a multiple of 8. Numbers
-//! are little-endian. Records are numbered from 1, continuously through all segments, so that missing ones are noticed.
+//! A segment has a header and records, followed by zeros up to its reserved size. Header (32
+//! bytes): magic, `u16` format, `u16` zero, `u64` number of the segment, `u64` number of its first
+//! record, `u32` CRC32C of everything before. Record: `u32` magic, `u32` payload length, `u64`
+//! number of the record, `u32` CRC32C of length, number and payload, `u32` zero, the payload, zeros
+//! up to a multiple of 8. Numbers are little-endian. Records are numbered from 1, continuously
+//! through all segments, so that missing ones are noticed.
 //!
-//! Each record is synced before the next one is written. So if there are valid records after an invalid one, the cause was not a power
-//! failure, and the log is damaged.
+//! Each record is synced before the next one is written. So if there are valid records after an
+//! invalid one, the cause was not a power failure, and the log is damaged.
 
 use crate::encode::DecodeError;
 
@@ -86,8 +88,8 @@ pub(super) enum End {
     Damaged,
 }
 
-/// Calls `on_record` with the offset and payload of each record. Returns the length of the valid part, what follows it, and the number of
-/// the next record.
+/// Calls `on_record` with the offset and payload of each record. Returns the length of the valid
+/// part, what follows it, and the number of the next record.
 pub(super) fn read<E>(
     file: &[u8],
     first_record: u64,
@@ -116,7 +118,8 @@ pub(super) fn read<E>(
     Ok((offset as u64, end, number))
 }
 
-/// Most of a new segment is zeros, and each start reads them, so they are compared a block at a time.
+/// Most of a new segment is zeros, and each start reads them, so they are compared a block at a
+/// time.
 fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     static ZEROS: [u8; 4_096] = [0; 4_096];
     let (index, block) = bytes
@@ -126,7 +129,8 @@ fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     Some(index * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
 }
 
-/// The payload of the record at `offset` and the offset of the next one, if the record is valid and has an expected number.
+/// The payload of the record at `offset` and the offset of the next one, if the record is valid and
+/// has an expected number.
 fn record_at(
     file: &[u8],
     offset: usize,

@@ -13,7 +13,8 @@ use crate::event::{Batch, SnapshotFile};
 
 /// Maximum size of the batches in one append, unless a single batch is larger.
 const APPEND_BYTES_MAX: u64 = 16 << 20;
-/// On a full disk, the thread tries again after this time, or when more is queued. The time doubles up to `RETRY_MAX`.
+/// On a full disk, the thread tries again after this time, or when more is queued. The time doubles
+/// up to `RETRY_MAX`.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
@@ -38,7 +39,8 @@ enum LogRequest {
 
 /// Writes to a [`LogStore`] on its own thread.
 ///
-/// The queue needs no limit: `uncommitted_bytes_max` and the number of open messages of a leader already limit its size.
+/// The queue needs no limit: `uncommitted_bytes_max` and the number of open messages of a leader
+/// already limit its size.
 pub struct LogThread {
     jobs: Sender<LogRequest>,
     thread: JoinHandle<()>,
@@ -76,8 +78,8 @@ impl LogThread {
         self.send(LogRequest::StoreSnapshot(snapshot));
     }
 
-    /// Writes all queued batches and ends the thread. If the disk is full, it tries once more and then drops them; they were never
-    /// acknowledged.
+    /// Writes all queued batches and ends the thread. If the disk is full, it tries once more and
+    /// then drops them; they were never acknowledged.
     pub fn stop(self) {
         self.send(LogRequest::Stop);
         if self.thread.join().is_err() {
@@ -115,12 +117,14 @@ impl Writer {
             for job in jobs.try_iter() {
                 self.enqueue(job);
             }
+
             if self.is_idle() {
                 if self.is_stopping {
                     return;
                 }
                 continue;
             }
+
             match self.write() {
                 Ok(done) => {
                     self.retry_delay = None;

@@ -60,8 +60,9 @@ pub fn conversion_note(columns: &[(&str, ColumnKind)]) -> Option<String> {
     ];
     let describe = |(kinds, result): (&[ColumnKind], &str)| {
         let own = columns.iter().filter(|(_, kind)| kinds.contains(kind));
-        let named = own.clone().take(NAMED_MAX);
-        let named: Vec<String> = named
+        let named: Vec<String> = own
+            .clone()
+            .take(NAMED_MAX)
             .map(|(name, _)| format!("{:?}", excerpt(name)))
             .collect();
         let more = match own.count() - named.len() {

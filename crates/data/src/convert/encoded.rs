@@ -1,4 +1,5 @@
-//! Encoded images: their bytes in a Parquet file, the names of their files in a table, or base64 in a request.
+//! Encoded images: their bytes in a Parquet file, the names of their files in a table, or base64 in
+//! a request.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -55,7 +56,8 @@ fn bytes_and_texts(array: &ArrayRef) -> RowResult<[ArrayRef; 2]> {
     ])
 }
 
-/// Whether a column of bytes, or of structs with bytes, has an encoded image. Structs that only have paths count, too.
+/// Whether a column of bytes, or of structs with bytes, has an encoded image. Structs that only
+/// have paths count, too.
 pub(super) fn has_encoded_image(array: &ArrayRef) -> bool {
     let has_image = |[bytes, texts]: [ArrayRef; 2]| {
         let mut all = bytes.as_binary::<i64>().iter().flatten();
@@ -88,7 +90,8 @@ enum Cell<'a> {
     Text(Cow<'a, str>),
 }
 
-/// Converts a column to the bytes of its images. If invalid rows are skipped, each image is decoded to find them.
+/// Converts a column to the bytes of its images. If invalid rows are skipped, each image is decoded
+/// to find them.
 pub(super) fn to_images(
     raw: &RawColumn,
     plan: &ColumnPlan,
@@ -116,17 +119,19 @@ pub(super) fn to_images(
             let cells = arrays[0]
                 .as_binary::<i64>()
                 .iter()
-                .zip(arrays[1].as_string::<i64>());
-            let cells = cells.enumerate().map(|(row, (bytes, text))| {
-                let text = text.filter(|text| !text.is_empty());
-                let cell = bytes
-                    .map(Cell::Bytes)
-                    .or(text.map(|text| Cell::Text(text.into())));
-                cell.filter(|_| array.is_valid(row))
-            });
+                .zip(arrays[1].as_string::<i64>())
+                .enumerate()
+                .map(|(row, (bytes, text))| {
+                    let text = text.filter(|text| !text.is_empty());
+                    let cell = bytes
+                        .map(Cell::Bytes)
+                        .or(text.map(|text| Cell::Text(text.into())));
+                    cell.filter(|_| array.is_valid(row))
+                });
             cells.collect()
         }
     };
+
     let is_checked = invalid_rows.skips_images;
     let read: Vec<_> = cells
         .par_iter()
@@ -139,6 +144,7 @@ pub(super) fn to_images(
     for (row, image) in read.into_iter().enumerate() {
         all.push(invalid_rows.image_or_none(plan, row, image)?);
     }
+
     Ok(Arc::new(LargeBinaryArray::from_iter(all)))
 }
 
@@ -183,8 +189,10 @@ fn read_file(source: &Path, name: &str) -> Result<Vec<u8>, String> {
 
 /// The file with this name next to a table, or in a folder.
 pub(crate) fn find_file(source: &Path, name: &str) -> Result<PathBuf, String> {
-    let folder = source.parent().filter(|_| !source.is_dir());
-    let folder = folder.unwrap_or(source);
+    let folder = source
+        .parent()
+        .filter(|_| !source.is_dir())
+        .unwrap_or(source);
     // The table may have been written on Windows.
     let paths = [folder.join(name), folder.join(name.replace('\\', "/"))];
     // A pipe or a device might never end.

@@ -46,7 +46,8 @@ pub(super) fn written_list(text: &str) -> Option<Value> {
         .collect()
 }
 
-/// The lists of a column that are not missing, each with its row. `None` if a list is empty or contains anything but numbers.
+/// The lists of a column that are not missing, each with its row. `None` if a list is empty or
+/// contains anything but numbers.
 pub(super) fn number_lists(array: &ArrayRef) -> Vec<(usize, Option<NumberList>)> {
     let images = ImageValues::of(array).ok();
     let list = |row: usize| {
@@ -88,6 +89,7 @@ pub(super) fn set_image_size(
             DataError::source(path, problem)
         });
     };
+
     let size = if *has_byte_pixels {
         *length
     } else {
@@ -99,6 +101,7 @@ pub(super) fn set_image_size(
         );
         return Err(example.error(&plan.name, problem));
     }
+
     plan.width = u32::try_from(*length).unwrap_or(u32::MAX);
     plan.has_byte_pixels = *has_byte_pixels;
     Ok(())
@@ -114,6 +117,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
     };
     let mut out = FixedSizeBinaryBuilder::new(i32::try_from(size).unwrap_or(i32::MAX));
     let mut image = Vec::with_capacity(size);
+
     let wrong_length = |row: usize, length: usize| {
         let expected = if plan.is_for_model {
             "the model needs"
@@ -124,6 +128,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
         let problem = format!("the image has {length} {numbers}, but {expected} {width}");
         (row, problem)
     };
+
     match raw {
         RawColumn::Cells(cells) => {
             let value = |cell: Option<&str>| match cell {
@@ -174,6 +179,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
             }
         }
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -184,7 +190,8 @@ fn list(value: &Value) -> Result<&Vec<Value>, String> {
     })
 }
 
-/// The numbers of all images in an array, one image after the other, and the offsets at which the images begin.
+/// The numbers of all images in an array, one image after the other, and the offsets at which the
+/// images begin.
 struct ImageValues {
     values: ArrayRef,
     offsets: OffsetBuffer<i64>,

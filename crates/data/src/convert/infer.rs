@@ -1,4 +1,5 @@
-//! Determines the columns of a source, and infers their kinds, from its first rows or from all rows.
+//! Determines the columns of a source, and infers their kinds, from its first rows or from all
+//! rows.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -81,7 +82,8 @@ impl SchemaInference {
         &self.names
     }
 
-    /// Whether each column has a value. Otherwise more rows must be read, since the kind of an empty column cannot be inferred.
+    /// Whether each column has a value. Otherwise more rows must be read, since the kind of an
+    /// empty column cannot be inferred.
     pub fn all_columns_have_values(&self) -> bool {
         self.columns.iter().all(|column| column.values > 0)
     }
@@ -90,7 +92,8 @@ impl SchemaInference {
         self.indices.contains_key(name)
     }
 
-    /// Whether later rows may show how to read a column: it has no values yet, or its dates may begin with the day or the month.
+    /// Whether later rows may show how to read a column: it has no values yet, or its dates may
+    /// begin with the day or the month.
     pub fn is_unclear(&self, source: &SourceReader, name: &str) -> bool {
         self.indices.get(name).is_some_and(|index| {
             let column = &self.columns[*index];
@@ -105,14 +108,19 @@ impl SchemaInference {
         Some(&self.columns[*self.indices.get(name)?].dates)
     }
 
-    /// What a model has to know about these dates to compare new rows with them, as settings. There is no order if the columns differ in it.
+    /// What a model has to know about these dates to compare new rows with them, as settings. There
+    /// is no order if the columns differ in it.
     fn date_settings(&self) -> Reading {
         let with_dates = |column: &&ColumnProfile| column.has_only_dates();
-        let orders = self.columns.iter().filter(with_dates).filter_map(|column| {
-            let (format, is_ambiguous) = column.dates.choose(None)?;
-            format.is_day_first().filter(|_| !is_ambiguous)
-        });
-        let orders: BTreeSet<_> = orders.into_iter().collect();
+        let orders: BTreeSet<_> = self
+            .columns
+            .iter()
+            .filter(with_dates)
+            .filter_map(|column| {
+                let (format, is_ambiguous) = column.dates.choose(None)?;
+                format.is_day_first().filter(|_| !is_ambiguous)
+            })
+            .collect();
         let has_zone = |(_, c): &(&String, &ColumnProfile)| c.dates.has_zone && c.dates.others == 0;
         let zoned = self.names.iter().zip(&self.columns).filter(has_zone);
         Reading {
@@ -125,7 +133,8 @@ impl SchemaInference {
     /// Infers the kind of each column, and adds a notice to the import log for each assumption.
     ///
     /// # Errors
-    /// The user chose a kind for a column that does not exist, a numeric column contains a text, or an image is too large.
+    /// The user chose a kind for a column that does not exist, a numeric column contains a text, or
+    /// an image is too large.
     pub fn finish(
         self,
         source: &SourceReader,
@@ -135,6 +144,7 @@ impl SchemaInference {
         if self.names.is_empty() {
             return Err(DataError::source(path, "empty: there are no columns"));
         }
+
         if let Some(name) = options
             .types
             .keys()
@@ -144,12 +154,14 @@ impl SchemaInference {
             let problem = format!("there is no column {name}; columns: {columns}");
             return Err(DataError::types(path, problem));
         }
+
         let declared: HashMap<&str, ColumnKind> = source
             .headings()
             .into_iter()
             .flatten()
             .filter_map(|heading| Some((heading.name.as_str(), heading.kind?)))
             .collect();
+
         let planner = ColumnPlanner {
             source,
             options,
@@ -158,6 +170,7 @@ impl SchemaInference {
             nulls: Arc::new(source.reading().nulls.clone()),
             null_texts: self.null_texts(options),
         };
+
         let date_settings = self.date_settings();
         let mut plans = Vec::with_capacity(self.names.len());
         let mut decimals = Vec::new();
@@ -172,17 +185,18 @@ impl SchemaInference {
             }
             plans.push(plan);
         }
+
         if options.is_for_program {
             let all = plans.iter().zip(&self.types);
-            let altered =
-                all.filter(|(plan, types)| !plan.is_encoded() && types.are_altered_as(plan.kind));
-            let altered: Vec<_> = altered
+            let altered: Vec<_> = all
+                .filter(|(plan, types)| !plan.is_encoded() && types.are_altered_as(plan.kind))
                 .map(|(plan, _)| (plan.name.as_str(), plan.kind))
                 .collect();
             if let Some(text) = conversion_note(&altered) {
                 source.log().note_first(Notice::source(text));
             }
         }
+
         source.note_other_images(plans.iter().any(super::ColumnPlan::is_encoded));
         let decimal = if decimals.contains(&Decimal::Point) {
             // The numbers of a workbook become texts with decimal points.
@@ -190,6 +204,7 @@ impl SchemaInference {
         } else {
             decimals.first().copied()
         };
+
         Ok(Schema {
             decimal,
             date_settings,
@@ -209,7 +224,8 @@ impl SchemaInference {
         all.filter(|text| !text.is_empty()).cloned().collect()
     }
 
-    /// The column whose names of image files stand for these files. See [`ImportOptions::needs_images`].
+    /// The column whose names of image files stand for these files. See
+    /// [`ImportOptions::needs_images`].
     fn file_names<'a>(
         &'a self,
         source: &SourceReader,
@@ -230,15 +246,19 @@ impl SchemaInference {
             .filter(|_| options.needs_images)
     }
 
-    /// The decimal separator for columns in which both are possible: `7,380` may be 7380 or 7.38. Other columns decide.
+    /// The decimal separator for columns in which both are possible: `7,380` may be 7380 or 7.38.
+    /// Other columns decide.
     fn decimal(&self, source: &SourceReader, options: &ImportOptions) -> Decimal {
         if let Some(given) = source.reading().decimal {
             return given;
         }
         let is_used = |decimal| {
             let is_numeric = |e: &&ColumnProfile| e.kind() == ColumnKind::Numeric;
-            let columns = self.names.iter().zip(&self.columns);
-            let columns = columns.filter(|(name, _)| !options.keeps_texts(name));
+            let columns = self
+                .names
+                .iter()
+                .zip(&self.columns)
+                .filter(|(name, _)| !options.keeps_texts(name));
             let mut numeric = columns.map(|(_, profile)| profile).filter(is_numeric);
             numeric.any(|e| e.decimal() == Some(decimal))
         };
@@ -250,7 +270,8 @@ impl SchemaInference {
     }
 }
 
-/// The keys of all JSON objects in a block. A key that the first objects lack comes after the key that it follows in its own object.
+/// The keys of all JSON objects in a block. A key that the first objects lack comes after the key
+/// that it follows in its own object.
 fn ordered_keys(block: &[RawChunk]) -> Vec<&str> {
     // Maps each key to the next one, and `None` to the first.
     let mut next: HashMap<Option<&str>, Option<&str>> = HashMap::new();

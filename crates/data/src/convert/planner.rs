@@ -1,4 +1,5 @@
-//! Decides how a column is converted, from the profile of its values and the user's options, and notes what was assumed.
+//! Decides how a column is converted, from the profile of its values and the user's options, and
+//! notes what was assumed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ impl ColumnPlanner<'_> {
             || (forced.is_none() && self.file_names.as_ref() == Some(&name));
         let has_bytes =
             profile.has_encoded_images && matches!(forced, None | Some(ColumnKind::Image));
+
         // A folder of images has a column with their names as well.
         let has_files = profile.names_image_file
             && profile.has_image_names()
@@ -52,15 +54,18 @@ impl ColumnPlanner<'_> {
         {
             return Ok(self.plan_encoded(name));
         }
+
         let are_lists = forced.is_none() && profile.kind() == ColumnKind::Image;
         if self.options.keeps_texts(&name) && !are_lists {
             return Ok(self.plan_texts(name, profile, forced));
         }
+
         let mut number_format = NumberFormat::Number(match self.source.reading().decimal {
             Some(given) => given,
             None => profile.decimal().unwrap_or(self.decimal),
         });
         let is_for_images = self.options.image.as_ref() == Some(&name);
+
         let found = match declared {
             Some(ColumnKind::Numeric) if profile.first_rounded.is_some() => ColumnKind::Categorical,
             Some(kind) => kind,
@@ -70,6 +75,7 @@ impl ColumnPlanner<'_> {
         let mut kind = forced.unwrap_or(found);
         let can_be_date = matches!(forced, None | Some(ColumnKind::Numeric));
         let mut is_ambiguous = false;
+
         // If the column has to be numeric, the error is then about the first text that is no date.
         if can_be_date
             && (profile.has_only_dates() || (forced.is_some() && profile.has_mostly_dates()))
@@ -80,6 +86,7 @@ impl ColumnPlanner<'_> {
             number_format = NumberFormat::Date(format);
             is_ambiguous = both_possible;
         }
+
         if forced.is_none() && kind == ColumnKind::Categorical {
             if let Some(mistake) = self.mistaken_date(&name, profile) {
                 return Err(mistake);
@@ -91,6 +98,7 @@ impl ColumnPlanner<'_> {
                 None => kind,
             };
         }
+
         let mut plan = ColumnPlan {
             name,
             kind,
@@ -106,6 +114,7 @@ impl ColumnPlanner<'_> {
         if is_label && kind == ColumnKind::Categorical && *plan.nulls == NullValues::default() {
             plan.nulls = Arc::new(NullValues::new(Some(Vec::new()))); // a class may be called None
         }
+
         if kind == ColumnKind::Image {
             image::set_image_size(
                 &mut plan,
@@ -113,6 +122,7 @@ impl ColumnPlanner<'_> {
                 self.source.first_file(),
             )?;
         }
+
         self.add_notices(&plan, profile, is_ambiguous);
         Ok(plan)
     }
@@ -148,6 +158,7 @@ impl ColumnPlanner<'_> {
             );
             self.source.log().note(Notice::column(&name, text));
         }
+
         if self.options.lists.contains(&name) && profile.values > 0 {
             let text = match profile.kind() {
                 ColumnKind::Image => format!(
@@ -159,6 +170,7 @@ impl ColumnPlanner<'_> {
             };
             self.source.log().note(Notice::column(&name, text));
         }
+
         let null_values = self.options.reading.null_values.clone();
         ColumnPlan {
             name,
@@ -229,6 +241,7 @@ impl ColumnPlanner<'_> {
             self.source.log().note(notice);
         };
         let is_text = |example: &&CellExample| !example.text.is_empty();
+
         match (
             plan.kind,
             plan.number_format,
@@ -287,8 +300,9 @@ impl ColumnPlanner<'_> {
             }
             (ColumnKind::Categorical, _, Some(example)) if !plan.forced => {
                 let numbers = profile.number_count();
-                let digit_text = profile.digit_text.as_ref();
-                let digit_text = digit_text
+                let digit_text = profile
+                    .digit_text
+                    .as_ref()
                     .filter(|_| 2 * (numbers + profile.digit_text_count) >= profile.values);
                 if let Some(number) = &profile.first_rounded {
                     note(format!(
@@ -337,6 +351,7 @@ impl ColumnPlanner<'_> {
             }
             _ => {}
         }
+
         let numeric_null = profile.numeric_null_text.as_ref();
         let null = match plan.kind {
             ColumnKind::Numeric => profile.null_text.as_ref().or(numeric_null),

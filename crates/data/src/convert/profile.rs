@@ -21,7 +21,8 @@ use crate::nulls::{Missing, NullValues};
 use crate::number::{Decimal, is_inexact, parse};
 use crate::source::{RawChunk, RawColumn, is_image_name};
 
-/// If a column has at least this many numbers per other value (90 %), it is probably a numeric column with a mistake in it.
+/// If a column has at least this many numbers per other value (90 %), it is probably a numeric
+/// column with a mistake in it.
 pub(super) const NUMBERS_PER_TEXT: u64 = 9;
 /// Mean length in bytes above which a column is text rather than categorical.
 const PROSE_BYTES: usize = 40;
@@ -66,7 +67,8 @@ impl CellExample {
 /// Counts and examples from which a column's kind is inferred.
 #[derive(Default)]
 pub(super) struct ColumnProfile {
-    /// Values that are not missing. Texts that mean a missing value only in numeric columns are not counted.
+    /// Values that are not missing. Texts that mean a missing value only in numeric columns are not
+    /// counted.
     pub values: u64,
     /// Texts that are numbers if `.` is the decimal separator.
     pub point_numbers: u64,
@@ -86,7 +88,8 @@ pub(super) struct ColumnProfile {
     pub has_objects: bool,
     /// The first list.
     pub first_list: Option<(NumberList, CellExample)>,
-    /// Lists whose length differs from that of the first one, or that contain something other than numbers.
+    /// Lists whose length differs from that of the first one, or that contain something other than
+    /// numbers.
     pub irregular_lists: u64,
     /// The first number written with separators, a currency sign or the like.
     pub formatted_number: Option<String>,
@@ -212,14 +215,16 @@ impl ColumnProfile {
     fn add_json(&mut self, chunk: &RawChunk, row: usize, value: &Value, nulls: &NullValues) {
         match value {
             Value::Null => return,
-            // JSON has its own null, so in text columns the usual texts for missing values are ordinary texts.
+            // JSON has its own null, so in text columns the usual texts for missing values are
+            // ordinary texts.
             Value::String(text) if nulls.classify(text) != Missing::No => {
                 self.numeric_null_count += 1;
                 self.numeric_null_text.get_or_insert_with(|| text.clone());
                 self.null_texts.insert(text.trim().to_owned());
                 return;
             }
-            // Many programs write numbers in quotes. A number that begins with 0 is a code, such as a postal code.
+            // Many programs write numbers in quotes. A number that begins with 0 is a code, such as
+            // a postal code.
             Value::String(text) if !has_leading_zero(text) => {
                 self.add_value(chunk, row, text);
                 return;
@@ -277,6 +282,7 @@ impl ColumnProfile {
         if *array.data_type() == DataType::Null {
             return;
         }
+
         // The kind of bytes depends on their content.
         if let DataType::Dictionary(_, value) = array.data_type()
             && is_bytes(value)
@@ -284,10 +290,12 @@ impl ColumnProfile {
         {
             return self.add_array(chunk, &plain);
         }
+
         self.values += (array.len() - array.null_count()) as u64;
         if let DataType::Timestamp(_, zone) = array.data_type() {
             self.dates.add_timestamps(zone.as_deref());
         }
+
         match array.data_type() {
             DataType::Int64 => self.add_integers(chunk, array.as_primitive::<Int64Type>()),
             DataType::UInt64 => self.add_integers(chunk, array.as_primitive::<UInt64Type>()),
@@ -438,8 +446,8 @@ pub(super) fn readable(value: &[u8]) -> Option<&str> {
     (!text.contains(is_control)).then_some(text)
 }
 
-/// Recognises prose: the mean length is above 40 bytes, most texts have several words (or a script without spaces), and at least 90 % are
-/// different.
+/// Recognises prose: the mean length is above 40 bytes, most texts have several words (or a script
+/// without spaces), and at least 90 % are different.
 #[derive(Default)]
 struct Prose {
     texts: usize,

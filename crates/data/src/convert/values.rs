@@ -24,13 +24,15 @@ use crate::source::RawColumn;
 /// The error has the index of the row in its chunk, and the problem.
 pub(crate) type RowResult<T> = Result<T, (usize, String)>;
 
-/// The rows of a chunk that have a value that does not fit its column, each with the column and problem of the first such value.
+/// The rows of a chunk that have a value that does not fit its column, each with the column and
+/// problem of the first such value.
 #[derive(Clone)]
 pub(super) struct InvalidRows {
     are_skipped: bool,
     pub skips_images: bool,
     pub rows: BTreeMap<usize, (String, String)>,
-    /// The rows whose encoded image cannot be read. They are skipped also if other invalid rows are an error.
+    /// The rows whose encoded image cannot be read. They are skipped also if other invalid rows are
+    /// an error.
     pub images: BTreeMap<usize, (String, String)>,
 }
 
@@ -133,7 +135,8 @@ pub(super) fn to_numbers(
     }
 }
 
-/// Converts a column to UTF-8. In a categorical column an empty text is a missing value; in a text column a missing value is an empty text.
+/// Converts a column to UTF-8. In a categorical column an empty text is a missing value; in a text
+/// column a missing value is an empty text.
 pub(super) fn to_texts(
     raw: &RawColumn,
     plan: &ColumnPlan,
@@ -147,6 +150,7 @@ pub(super) fn to_texts(
         _ if is_text => out.append_value(""),
         _ => out.append_null(),
     };
+
     match raw {
         RawColumn::Cells(cells) => {
             let is_present = |text: &&str| plan.nulls.classify(text) != Missing::Always;
@@ -169,6 +173,7 @@ pub(super) fn to_texts(
             }
         }
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -207,11 +212,13 @@ pub(crate) fn text_as_number(cell: &str, plan: &ColumnPlan) -> Result<Option<f64
     if plan.nulls.classify(cell) != Missing::No {
         return Ok(None);
     }
+
     if plan.takes_truth_values
         && let Some(value) = truth(cell)
     {
         return Ok(Some(value.into()));
     }
+
     let found = match plan.number_format {
         NumberFormat::Date(format) => format.parse(cell).map(|x| (x, false)),
         NumberFormat::Number(decimal) => {
@@ -221,6 +228,7 @@ pub(crate) fn text_as_number(cell: &str, plan: &ColumnPlan) -> Result<Option<f64
             number.map(|number| (number.value, number.rounded))
         }
     };
+
     match found {
         Some((x, false)) => Ok(Some(x)),
         Some((x, true)) if plan.forced => Ok(Some(x)),
@@ -295,6 +303,7 @@ fn cast_numbers(array: &ArrayRef, plan: &ColumnPlan) -> RowResult<ArrayRef> {
         DataType::Date32 => Some(1.0 / 86_400.0),
         _ => None,
     };
+
     // Times are stored as seconds since 1970 in UTC.
     if let Some(per_second) = per_second {
         let integers = if matches!(array.data_type(), DataType::Date32 | DataType::Time32(_)) {
@@ -307,11 +316,13 @@ fn cast_numbers(array: &ArrayRef, plan: &ColumnPlan) -> RowResult<ArrayRef> {
             .unary(|t| t as f64 / per_second);
         return Ok(Arc::new(seconds));
     }
+
     match array.data_type() {
         DataType::Int64 if !plan.forced => check_exact::<Int64Type>(array, plan)?,
         DataType::UInt64 if !plan.forced => check_exact::<UInt64Type>(array, plan)?,
         _ => {}
     }
+
     let cast = cast_checked(array, &DataType::Float64)?;
     let cast = cast.as_primitive::<Float64Type>();
     let is_missing = |x: &f64| x.is_nan() || plan.nulls.has_number(*x);
@@ -322,6 +333,7 @@ fn cast_numbers(array: &ArrayRef, plan: &ColumnPlan) -> RowResult<ArrayRef> {
                 .collect::<Float64Array>(),
         ));
     }
+
     Ok(Arc::new(cast.clone()))
 }
 
@@ -378,7 +390,8 @@ pub(crate) fn as_text(array: &ArrayRef) -> RowResult<ArrayRef> {
     }
 }
 
-/// The type with UTC in place of each time zone, at any depth. The times stay the same, and can be written without a table of zones.
+/// The type with UTC in place of each time zone, at any depth. The times stay the same, and can be
+/// written without a table of zones.
 fn in_utc(kind: &DataType) -> DataType {
     let field = |field: &FieldRef| {
         let kind = in_utc(field.data_type());
@@ -421,7 +434,8 @@ fn hexadecimal(array: &ArrayRef) -> RowResult<LargeStringArray> {
     Ok(values.map(|value| value.map(hexadecimal_digits)).collect())
 }
 
-/// Casts an array. A value that does not fit is an error. Arrow does not say in which row, so that is searched for.
+/// Casts an array. A value that does not fit is an error. Arrow does not say in which row, so that
+/// is searched for.
 pub(super) fn cast_checked(array: &ArrayRef, kind: &DataType) -> RowResult<ArrayRef> {
     let options = crate::arrow::compute::CastOptions {
         safe: false,

@@ -13,7 +13,8 @@ pub(crate) struct DateTexts {
     /// The formats that fit all dates so far.
     formats: PossibleFormats,
     pub dates: u64,
-    /// The number of texts that are not written like the dates before them, or name a day that does not exist.
+    /// The number of texts that are not written like the dates before them, or name a day that does
+    /// not exist.
     pub others: u64,
     /// The first date.
     pub first: Option<String>,
@@ -74,7 +75,8 @@ impl DateTexts {
     /// Notes for new rows with these dates.
     ///
     /// - `training`: how the training rows are written.
-    /// - `is_order_assumed`: whether its `day_first` is only that of the first source of these rows, and not from the model's spec.
+    /// - `is_order_assumed`: whether its `day_first` is only that of the first source of these
+    ///   rows, and not from the model's spec.
     pub fn notes(&self, column: &str, training: &Reading, is_order_assumed: bool) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(((format, is_ambiguous), first)) =
@@ -96,6 +98,7 @@ impl DateTexts {
                 ));
             }
         }
+
         let had_offsets = training.offsets.iter().any(|name| name == column);
         notes.extend(if had_offsets {
             self.local.as_ref().map(|time| format!(
@@ -106,6 +109,7 @@ impl DateTexts {
                 "times such as {time:?} are converted to UTC, but the column is not in data.offsets; if the training rows have local times without an offset, leave it out here, too"
             ))
         });
+
         let with_column = |note: String| format!("column {column:?}: {note}");
         notes.into_iter().map(with_column).collect()
     }

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The folders that the operator has listed, without links. `None` without a fleet: users then read with their own rights.
+/// The folders that the operator has listed, without links. `None` without a fleet: users then read
+/// with their own rights.
 #[derive(Clone, Debug)]
 pub struct Fence(Option<Vec<PathBuf>>);
 

@@ -176,6 +176,7 @@ impl Walk<'_> {
             let problem = "a link to a folder that contains it: remove the link";
             return Err(DataError::source(folder, problem));
         }
+
         self.source.check_fence(folder)?;
         self.ancestors.push(identity);
         for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
@@ -190,6 +191,7 @@ impl Walk<'_> {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(DataError::read(&path, error)),
             };
+
             let name = name_of(&path)?;
             if metadata.is_file() {
                 if self.source.fence.is_some() && path.is_symlink() {
@@ -205,6 +207,7 @@ impl Walk<'_> {
                 self.folder(&path, &metadata, &format!("{prefix}{name}/"))?;
             }
         }
+
         self.ancestors.pop();
         Ok(())
     }
@@ -215,7 +218,8 @@ fn name_of(path: &Path) -> Result<&str, DataError> {
     name.ok_or_else(|| DataError::source(path, "the name is not UTF-8: rename it"))
 }
 
-/// Waits if a file has just been changed. Otherwise it could change again after it is read, and keep its stamp.
+/// Waits if a file has just been changed. Otherwise it could change again after it is read, and
+/// keep its stamp.
 fn wait_for_next_tick(metadata: &Metadata) {
     let seconds = metadata.ctime();
     let nanos = metadata.ctime_nsec();

@@ -1,4 +1,5 @@
-//! Imports a source as a version with unchanged files: lists it, uploads what the fleet lacks, and then writes the index.
+//! Imports a source as a version with unchanged files: lists it, uploads what the fleet lacks, and
+//! then writes the index.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -17,8 +18,8 @@ use crate::Progress;
 use crate::error::DataError;
 use crate::source::counted;
 
-/// The digest of a version is that of this tag and, for each file, the length of its path as a little-endian `u64`, the path, and the
-/// digest of its bytes.
+/// The digest of a version is that of this tag and, for each file, the length of its path as a
+/// little-endian `u64`, the path, and the digest of its bytes.
 const TAG: &[u8] = b"bonfire files 1\n";
 /// Maximum size of a version. Its manifest lists all packs, and must fit into a message.
 const BYTES_MAX: u64 = 4 << 40;
@@ -56,7 +57,8 @@ pub struct Import<'a> {
     pub store: &'a dyn Store,
     /// Only the index is uploaded.
     pub is_in_place: bool,
-    /// Versions in the fleet, and journals of other imports. Files that have not changed since then are not read.
+    /// Versions in the fleet, and journals of other imports. Files that have not changed since then
+    /// are not read.
     pub versions: &'a [FileTree],
     pub journals: &'a [PathBuf],
     /// Where to write the journal of this import.
@@ -76,10 +78,12 @@ pub struct ImportedFiles {
 }
 
 impl Import<'_> {
-    /// - `progress`: gets the number of listed files as rows, and then the bytes. It returns false to cancel.
+    /// - `progress`: gets the number of listed files as rows, and then the bytes. It returns false
+    ///   to cancel.
     ///
     /// # Errors
-    /// Those of the source and the store; no files or too many; a file that keeps changing; [`DataError::Cancelled`].
+    /// Those of the source and the store; no files or too many; a file that keeps changing;
+    /// [`DataError::Cancelled`].
     pub fn run(
         &self,
         progress: &mut dyn FnMut(Progress) -> bool,
@@ -123,13 +127,18 @@ impl Import<'_> {
         let known = Known::new(earlier, &HashSet::new(), self.store);
         let mut tally = self.upload(&listing, known, self.journal, limits, &mut on_read)?;
 
-        // Workers would download the bytes of deleted files with these packs, and the fleet would keep them.
+        // Workers would download the bytes of deleted files with these packs, and the fleet would
+        // keep them.
         let is_wasteful = |(pack, used): &(&Pack, &u64)| {
             let unused = pack.data_bytes.saturating_sub(**used);
             unused > (**used).max(limits.pack_bytes / 64)
         };
-        let wasteful = tally.used.iter().filter(is_wasteful).map(|(pack, _)| *pack);
-        let wasteful: HashSet<Pack> = wasteful.collect();
+        let wasteful: HashSet<Pack> = tally
+            .used
+            .iter()
+            .filter(is_wasteful)
+            .map(|(pack, _)| *pack)
+            .collect();
         if !wasteful.is_empty() {
             let copy = self.scratch.join("journal");
             std::fs::copy(self.journal, &copy).map_err(|e| DataError::write(&copy, e))?;
@@ -233,10 +242,12 @@ impl Import<'_> {
                 go_on()?;
             }
         }
+
         let source = self.source.name();
         if tree.files == 0 {
             return Err(DataError::source(Path::new(&source), "there are no files"));
         }
+
         blobs.extend(tree.index.iter().chain(&tree.details));
         let version = Digest(*version.finalize().as_bytes());
         let files = blobs.into_iter().map(|blob| DatasetFile { blob, rows: 0 });
@@ -280,10 +291,12 @@ fn pack_all(
                 && is_of_kind
                 && !old.file.lacks_lines()
         };
+
         steps.push(match earlier.iter().position(is_same) {
             Some(same) => FileAction::Keep(earlier.swap_remove(same)),
             None => {
-                // Files in place are not held in memory. Their sizes only decide how often progress is shown.
+                // Files in place are not held in memory. Their sizes only decide how often progress
+                // is shown.
                 bytes += if !packer.is_in_place {
                     file.bytes
                 } else if Stored::needs_pass(&file.path) {
@@ -294,11 +307,13 @@ fn pack_all(
                 FileAction::Read(file, earlier)
             }
         });
+
         if steps.len() == BATCH_FILES_MAX || bytes >= packer.limits.pack_bytes {
             packer.add(std::mem::take(&mut steps))?;
             bytes = 0;
         }
     }
+
     packer.add(steps)?;
     packer.save()?;
     Ok(packer.tally)

@@ -1,6 +1,8 @@
-//! Files that stay in their bucket or on their shared disk. The index has their names, sizes, versions and rows.
+//! Files that stay in their bucket or on their shared disk. The index has their names, sizes,
+//! versions and rows.
 //!
-//! Each file is a pack of its own, without checksums. The digest of that pack stands for the file's address, size and stamp.
+//! Each file is a pack of its own, without checksums. The digest of that pack stands for the file's
+//! address, size and stamp.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -58,11 +60,13 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
             ))
         }
     };
+
     let mut stored = Stored::of(file);
     let pack = pack_of(source, file);
     if is_parquet(&file.path) {
         stored.pieces = row_groups(file.bytes, read)?;
     }
+
     let mut content = SourceContent {
         read,
         left: 0..file.bytes,
@@ -72,6 +76,7 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
         READ_BYTES.min(file.bytes) as usize,
         &mut content,
     ));
+
     let entry = Entry {
         file: stored,
         packs: (file.bytes > 0).then_some(pack).into_iter().collect(),

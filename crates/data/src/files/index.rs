@@ -8,7 +8,8 @@ use super::rows::TAR_BLOCK_BYTES;
 use super::{Pack, Piece, Span};
 use crate::error::DataError;
 
-/// The files of a version, in the order of their paths. Each takes 52 bytes and its path, and each row of a tar file 4 bytes.
+/// The files of a version, in the order of their paths. Each takes 52 bytes and its path, and each
+/// row of a tar file 4 bytes.
 #[derive(Debug, Default)]
 pub struct Index {
     files: Vec<Record>,
@@ -46,7 +47,8 @@ pub struct File<'a> {
 }
 
 impl File<'_> {
-    /// Where the rows of a tar file begin, and where the last one ends. Empty if it is damaged, has links, or is another file.
+    /// Where the rows of a tar file begin, and where the last one ends. Empty if it is damaged, has
+    /// links, or is another file.
     pub fn row_offsets(&self) -> Vec<u64> {
         let offsets = self.samples.iter().scan(0, |offset, blocks| {
             *offset += u64::from(*blocks) * TAR_BLOCK_BYTES;

@@ -1,7 +1,8 @@
 //! What earlier imports have uploaded, also those that were interrupted.
 //!
-//! An import appends its files to a journal as soon as their packs are uploaded. A journal has frames, each with its length and checksum:
-//! a part of an index, its details, the next part, and so on.
+//! An import appends its files to a journal as soon as their packs are uploaded. A journal has
+//! frames, each with its length and checksum: a part of an index, its details, the next part, and
+//! so on.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -89,7 +90,8 @@ pub(super) struct Known<'a> {
 }
 
 impl<'a> Known<'a> {
-    /// - `imports`: each ends at its first error, such as the place where its journal was cut off. Its other files are read again.
+    /// - `imports`: each ends at its first error, such as the place where its journal was cut off.
+    ///   Its other files are read again.
     /// - `excluded`: packs that are not to be used again.
     pub fn new(
         imports: Vec<Entries<'a>>,

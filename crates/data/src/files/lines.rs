@@ -1,4 +1,5 @@
-//! Counts the rows of JSON Lines. `python/bonfire/_reader/_lines.py` does the same for a folder, and the order of rows depends on both.
+//! Counts the rows of JSON Lines. `python/bonfire/_reader/_lines.py` does the same for a folder,
+//! and the order of rows depends on both.
 
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -20,8 +21,8 @@ pub(super) fn has_lines(path: &str) -> bool {
         || packed.is_some_and(|name| name.ends_with(".json"))
 }
 
-/// Runs of whole lines; none if the file is damaged. A compressed file can only be read from its start, so it is one piece, with the size
-/// of its text.
+/// Runs of whole lines; none if the file is damaged. A compressed file can only be read from its
+/// start, so it is one piece, with the size of its text.
 pub(super) fn pieces(path: &str, content: impl Read) -> Vec<Piece> {
     let found = match path.rsplit('.').next() {
         Some("gz") => cut(flate2::read::MultiGzDecoder::new(content), u64::MAX),
@@ -40,6 +41,7 @@ fn cut(text: impl Read, piece_bytes: u64) -> io::Result<Vec<Piece>> {
         offset: 0,
         bytes: 0,
     };
+
     loop {
         line.clear();
         let bytes = text

@@ -1,4 +1,5 @@
-//! The sorted list of the files of a source. It is kept in temporary files, so that memory does not grow with their number.
+//! The sorted list of the files of a source. It is kept in temporary files, so that memory does not
+//! grow with their number.
 
 use std::path::{Path, PathBuf};
 
@@ -66,9 +67,11 @@ impl Listing {
             }
             progress(files)
         })?;
+
         if files == 0 {
             return Err(DataError::source(&name, "there are no files"));
         }
+
         runs.push(write_run(&mut run, scratch, runs.len())?);
         Ok(Listing {
             source: name,
@@ -113,7 +116,8 @@ impl Sorted {
     /// The next file; `None` at the end.
     ///
     /// # Errors
-    /// A temporary file cannot be read, or a path is both a file and a folder, which a bucket allows.
+    /// A temporary file cannot be read, or a path is both a file and a folder, which a bucket
+    /// allows.
     pub fn take_next(&mut self) -> Result<Option<Listed>, DataError> {
         while let Some((file, rest)) = self.runs.pop() {
             self.insert(rest)?;

@@ -1,8 +1,9 @@
 //! Packs: blobs with the bytes of many small files, or with a part of a large one.
 //!
-//! A pack is its data, followed by the first 8 bytes of the BLAKE3 digest of each 16 KiB of it. So any range can be checked without the
-//! rest. The chunks are much smaller than the 256 KiB that readers ask for, because their pieces depend on a pattern, and cannot line up
-//! with them. Packs are stored, so none of this may change.
+//! A pack is its data, followed by the first 8 bytes of the BLAKE3 digest of each 16 KiB of it. So
+//! any range can be checked without the rest. The chunks are much smaller than the 256 KiB that
+//! readers ask for, because their pieces depend on a pattern, and cannot line up with them. Packs
+//! are stored, so none of this may change.
 
 use std::ops::Range;
 

@@ -118,7 +118,8 @@ impl Packer<'_> {
         (self.progress)(self.tally.done_bytes)
     }
 
-    /// Adds a file that is large, or has changed since it was listed. All its bytes are from one state of it.
+    /// Adds a file that is large, or has changed since it was listed. All its bytes are from one
+    /// state of it.
     fn add_alone(&mut self, mut file: Listed, earlier: Vec<Entry>) -> Result<(), DataError> {
         for _ in 0..READS_MAX {
             if file.bytes <= self.limits.small_bytes {
@@ -158,8 +159,8 @@ impl Packer<'_> {
             entry.packs = same.packs;
             entry.file.offset = same.file.offset;
         } else if !bytes.is_empty() {
-            // A pack begins with nothing unsaved, so where it ends does not depend on the files before it. A lost pack is then usually
-            // made again as it was.
+            // A pack begins with nothing unsaved, so where it ends does not depend on the files
+            // before it. A lost pack is then usually made again as it was.
             let filled = self.unsaved.pack.len();
             if filled == 0 || (filled + bytes.len()) as u64 > self.limits.pack_bytes {
                 self.save()?;
@@ -282,7 +283,8 @@ fn read_small(source: &dyn Source, file: &Listed) -> Result<Option<(Entry, Vec<u
     Ok(Some((entry, bytes)))
 }
 
-/// Uploads a large file pack by pack. It can be parsed at the same time, so that it is read only once.
+/// Uploads a large file pack by pack. It can be parsed at the same time, so that it is read only
+/// once.
 struct LargeFile<'a, 'b> {
     packer: &'a mut Packer<'b>,
     file: &'a Listed,

@@ -1,7 +1,7 @@
 //! The parts of an index, as they are stored.
 //!
-//! A part is a `u16` format number, and then [`Part`] in postcard, compressed with Zstandard. Its details have 40 bytes for each file: the
-//! digest, and the stamp as a little-endian `u64`.
+//! A part is a `u16` format number, and then [`Part`] in postcard, compressed with Zstandard. Its
+//! details have 40 bytes for each file: the digest, and the stamp as a little-endian `u64`.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -38,7 +38,8 @@ pub(super) struct Stored {
     pub offset: u64,
     /// The row groups of a Parquet file, or the runs of JSON Lines.
     pub pieces: Vec<Piece>,
-    /// For a tar file: the distances between its [`super::File::row_offsets`], in blocks of 512 bytes. The first is from the start.
+    /// For a tar file: the distances between its [`super::File::row_offsets`], in blocks of 512
+    /// bytes. The first is from the start.
     pub samples: Vec<u32>,
 }
 
@@ -90,8 +91,9 @@ impl Part {
             ));
         };
         let mut plain = Vec::new();
-        let decoder = zstd::Decoder::new(compressed).map_err(damaged)?;
-        let mut decoder = decoder.take(PART_BYTES_MAX);
+        let mut decoder = zstd::Decoder::new(compressed)
+            .map_err(damaged)?
+            .take(PART_BYTES_MAX);
         decoder.read_to_end(&mut plain).map_err(damaged)?;
         let part: Part = postcard::from_bytes(&plain).map_err(damaged)?;
         for (file, packs) in &part.files {
@@ -128,7 +130,8 @@ impl Part {
 }
 
 impl Stored {
-    /// Whether these packs can have its bytes. Those of a large file have only its bytes, and all but the last are equally large.
+    /// Whether these packs can have its bytes. Those of a large file have only its bytes, and all
+    /// but the last are equally large.
     fn fits(&self, packs: &[Pack]) -> bool {
         match packs {
             [] => self.bytes == 0,

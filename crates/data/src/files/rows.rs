@@ -1,4 +1,5 @@
-//! Finds the rows of tar, Parquet and JSONL files, so that a reader can choose its share without reading the others.
+//! Finds the rows of tar, Parquet and JSONL files, so that a reader can choose its share without
+//! reading the others.
 
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -58,10 +59,12 @@ pub(super) fn is_parquet(path: &str) -> bool {
     path.ends_with(".parquet")
 }
 
-/// The value of [`Stored::samples`]; `None` if the archive is damaged, or its rows would lack a member.
+/// The value of [`Stored::samples`]; `None` if the archive is damaged, or its rows would lack a
+/// member.
 ///
-/// As in WebDataset, a row is a run of regular files whose names are equal up to the first dot after the last slash. It begins where the
-/// entry before it ends, so it includes the entries with its long name.
+/// As in WebDataset, a row is a run of regular files whose names are equal up to the first dot
+/// after the last slash. It begins where the entry before it ends, so it includes the entries with
+/// its long name.
 pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
     let mut archive = tar::Archive::new(archive);
     let mut samples = Vec::new();
@@ -70,6 +73,7 @@ pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
     let mut entry_end = 0;
     let mut file_end = 0;
     let blocks = |bytes: u64| u32::try_from(bytes / TAR_BLOCK_BYTES).ok();
+
     for entry in archive.entries().ok()? {
         let entry = entry.ok()?;
         let kind = entry.header().entry_type();
@@ -89,10 +93,12 @@ pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
             file_end = entry_end;
         }
     }
+
     // A longer file without members is more likely a download that never began.
     if key.is_some() || EMPTY_TAR_BYTES.contains(&length) {
         samples.push(blocks(file_end - row_start)?);
     }
+
     Some(samples)
 }
 
@@ -149,7 +155,8 @@ fn piece_of(group: &RowGroupMetaData) -> Option<Piece> {
     })
 }
 
-/// The files that `bonfire.Dataset` cannot read, or not well. Each problem has their number and the first one.
+/// The files that `bonfire.Dataset` cannot read, or not well. Each problem has their number and the
+/// first one.
 #[derive(Default)]
 pub(super) struct RowProblems {
     without_rows: (usize, String),

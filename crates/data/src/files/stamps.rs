@@ -6,7 +6,8 @@ use std::time::SystemTime;
 
 use super::stamp;
 
-/// File systems that are built as an image. Their builder chooses all times and inodes, and may choose the same for other bytes.
+/// File systems that are built as an image. Their builder chooses all times and inodes, and may
+/// choose the same for other bytes.
 const IMAGES: [&str; 6] = [
     "squashfs",
     "erofs",
@@ -38,8 +39,8 @@ impl Stamps {
         }
     }
 
-    /// Programs such as `rsync` set the time of modification, so this also has the time of the last change, which they cannot set. The
-    /// inode shows if a link points elsewhere.
+    /// Programs such as `rsync` set the time of modification, so this also has the time of the last
+    /// change, which they cannot set. The inode shows if a link points elsewhere.
     pub fn of(&self, metadata: &Metadata) -> u64 {
         let facts = [
             metadata.len().to_le_bytes(),
@@ -52,7 +53,8 @@ impl Stamps {
         stamp(facts.as_flattened()) ^ self.salt_for(metadata.dev(), metadata.ctime())
     }
 
-    /// Where times say nothing about the bytes, a stamp holds for only one import. The next one reads the file again.
+    /// Where times say nothing about the bytes, a stamp holds for only one import. The next one
+    /// reads the file again.
     fn salt_for(&self, device: u64, changed_seconds: i64) -> u64 {
         let is_fixed = changed_seconds < REAL_SECONDS_MIN || self.images.contains(&device);
         if is_fixed { self.salt } else { 0 }

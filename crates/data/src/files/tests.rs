@@ -262,8 +262,9 @@ fn an_interrupted_import_goes_on_and_a_lost_pack_is_made_again() {
     assert_eq!(error.to_string(), "the store is full");
     let journal = fs::read(world.journal(0)).unwrap();
     fs::write(world.journal(0), &journal[..journal.len() - 1]).unwrap();
-    let resumed = world.import_from(&world.source(), None, &[world.journal(0)]);
-    let resumed = resumed.unwrap();
+    let resumed = world
+        .import_from(&world.source(), None, &[world.journal(0)])
+        .unwrap();
     world.check(&resumed, &files);
     assert!(resumed.read_files + 20 < files.len() as u64);
 
@@ -325,8 +326,9 @@ fn a_file_that_changes_during_the_import_is_not_mixed() {
             Some(_) => {}
         }
     };
-    let imported = world.import_from(&Changing(world.source(), change), None, &[]);
-    let imported = imported.unwrap();
+    let imported = world
+        .import_from(&Changing(world.source(), change), None, &[])
+        .unwrap();
     world.check(&imported, &files);
     assert!(imported.warnings[0].contains("1 file, such as \"a-b/.hidden\""));
 
@@ -335,8 +337,10 @@ fn a_file_that_changes_during_the_import_is_not_mixed() {
             world.write("empty", &vec![1; file.bytes as usize + 1]);
         }
     };
-    let error = world.import_from(&Changing(world.source(), grow), None, &[]);
-    let error = error.unwrap_err().to_string();
+    let error = world
+        .import_from(&Changing(world.source(), grow), None, &[])
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("empty: it keeps changing"), "{error}");
 }
 

@@ -43,7 +43,8 @@ impl<'a> Unpacker<'a> {
         })
     }
 
-    /// Writes what one of [`Index::packs`] contains. Packs may come in any order, and from several threads.
+    /// Writes what one of [`Index::packs`] contains. Packs may come in any order, and from several
+    /// threads.
     ///
     /// - `blob`: the whole pack, whose digest has been checked.
     ///

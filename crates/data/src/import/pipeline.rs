@@ -1,5 +1,5 @@
-//! Processes blocks in parallel: one thread computes digest and statistics, another writes files, while the caller reads the next blocks.
-//! All three share their columns among all cores.
+//! Processes blocks in parallel: one thread computes digest and statistics, another writes files,
+//! while the caller reads the next blocks. All three share their columns among all cores.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -19,7 +19,8 @@ use crate::notice::Notice;
 use crate::stats::DatasetStatistics;
 use crate::version::VersionHasher;
 
-/// Maximum number of values in queued blocks, so that only few blocks of a wide table or of large images are in memory.
+/// Maximum number of values in queued blocks, so that only few blocks of a wide table or of large
+/// images are in memory.
 const QUEUED_VALUES_MAX: usize = 1 << 24;
 /// Maximum number of queued blocks.
 const QUEUED_BLOCKS_MAX: usize = 4;
@@ -196,7 +197,8 @@ impl<T> Drop for Stage<T> {
     fn drop(&mut self) {
         self.blocks = None;
         if let Some(thread) = self.thread.take() {
-            // The thread's error does not matter: this is dropped unfinished only after another error.
+            // The thread's error does not matter: this is dropped unfinished only after another
+            // error.
             let _ = thread.join();
         }
     }

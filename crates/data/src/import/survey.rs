@@ -1,4 +1,5 @@
-//! Draws a sample from all over a source, without importing it, so that the order of its rows does not matter.
+//! Draws a sample from all over a source, without importing it, so that the order of its rows does
+//! not matter.
 
 use std::path::Path;
 
@@ -17,11 +18,12 @@ use crate::stats::DatasetStatistics;
 /// A sample has about this many cells, within these limits for its rows.
 const CELLS: u64 = 400_000;
 const ROWS: (u64, u64) = (BLOCK_ROWS, 20_000);
-/// The bytes that are read of a larger source: the first number, or up to the second if the rows of the sample need more.
+/// The bytes that are read of a larger source: the first number, or up to the second if the rows of
+/// the sample need more.
 const BYTES: (u64, u64) = (16 << 20, 256 << 20);
 
-/// Replaces the first rows of a source with a sample of all rows, and says which rows these are. The notices stay those of `first`, with
-/// one more if the sample is not from the whole source.
+/// Replaces the first rows of a source with a sample of all rows, and says which rows these are.
+/// The notices stay those of `first`, with one more if the sample is not from the whole source.
 ///
 /// - `first`: what [`super::peek`] has found with the same options.
 ///
@@ -37,8 +39,9 @@ pub fn survey(
     } else {
         (CELLS / first.columns.len().max(1) as u64).clamp(ROWS.0, ROWS.1)
     };
-    let bytes = (first.bytes / first.rows_expected.max(1)).saturating_mul(rows);
-    let bytes = bytes.clamp(BYTES.0, BYTES.1);
+    let bytes = (first.bytes / first.rows_expected.max(1))
+        .saturating_mul(rows)
+        .clamp(BYTES.0, BYTES.1);
     survey_within(source, options, first, rows as usize, bytes)
 }
 
@@ -53,15 +56,18 @@ fn survey_within(
     if first.is_all {
         return Ok((first, Rows::All(first_rows)));
     }
+
     let mut reader = SourceReader::open_thinned(source, options, bytes, &mut |_| true)?;
     let format = reader.format();
     if format == Format::Text {
         return Ok((first, Rows::First(first_rows))); // lines of text leave nothing to find out
     }
+
     let is_thinned = reader.log().thinning().is_some();
     let (read, schema, sample) = match read_sample(&mut reader, options, rows_max) {
         Ok(found) => found,
-        // The error would name a wrong position. If the source has such a fault, its import will name the right one.
+        // The error would name a wrong position. If the source has such a fault, its import will
+        // name the right one.
         Err(_) if is_thinned || matches!(format, Format::Parquet | Format::Images) => {
             first.notices.push(Notice::source(format!(
                 "only the first {first_rows} rows were looked at, since some later ones cannot be read like them"
@@ -70,23 +76,27 @@ fn survey_within(
         }
         Err(error) => return Err(error),
     };
+
     let rows_expected = if is_thinned {
         let share = reader.log().bytes().max(1) as f64 / first.bytes as f64;
         ((read as f64 / share).round() as u64).max(read)
     } else {
         read
     };
+
     if reader.is_cut() {
         first.notices.push(Notice::source(format!(
             "only the first {read} of about {rows_expected} rows were looked at, since such a file can only be read from its beginning. \
              If its rows are sorted, check the spec, or convert the file to Parquet"
         )));
     }
+
     let rows = sample.0.num_rows() as u64;
     let is_all = !is_thinned && read <= rows_max as u64;
     let of = if reader.is_cut() { read } else { rows_expected };
     let mut statistics = DatasetStatistics::new(&schema.plans);
     statistics.add(&sample.0);
+
     let peek = Peek {
         columns: statistics.finish(),
         date_settings: schema.date_settings,
@@ -96,6 +106,7 @@ fn survey_within(
         sample,
         ..first
     };
+
     Ok(if is_all {
         (peek, Rows::All(rows))
     } else {
@@ -127,8 +138,9 @@ fn read_sample(
     Ok((reservoir.seen, schema, RowSample(batch)))
 }
 
-/// Keeps the rows with the smallest keys. The keys are multiples of the golden ratio, so these rows are spread evenly, without a fixed
-/// step that a pattern in the rows could have too. Source: Knuth, The Art of Computer Programming, section 6.4.
+/// Keeps the rows with the smallest keys. The keys are multiples of the golden ratio, so these rows
+/// are spread evenly, without a fixed step that a pattern in the rows could have too. Source:
+/// Knuth, The Art of Computer Programming, section 6.4.
 struct Reservoir {
     rows_max: usize,
     /// Each with the keys of its rows.
@@ -166,8 +178,12 @@ impl Reservoir {
         if self.kept <= self.rows_max {
             return Ok(());
         }
-        let keys = self.chunks.iter().flat_map(|(_, keys)| keys);
-        let mut keys: Vec<u64> = keys.copied().collect();
+        let mut keys: Vec<u64> = self
+            .chunks
+            .iter()
+            .flat_map(|(_, keys)| keys)
+            .copied()
+            .collect();
         self.key_max = *keys.select_nth_unstable(self.rows_max - 1).1;
         self.kept = 0;
         for (chunk, keys) in std::mem::take(&mut self.chunks) {
@@ -198,7 +214,8 @@ mod tests {
 
     const ALL: u64 = 100_000;
 
-    /// Surveys files whose column `n` counts the rows, and compares its mean and the number of rows within 3 %.
+    /// Surveys files whose column `n` counts the rows, and compares its mean and the number of rows
+    /// within 3 %.
     #[track_caller]
     fn check(files: &[(String, Vec<u8>)], bytes: u64, is_whole: bool) {
         let folder = tempfile::tempdir().unwrap();

@@ -168,6 +168,7 @@ fn version_depends_on_rows_and_not_on_the_format() {
         TableFormat::Parquet,
     )
     .unwrap();
+
     let version =
         |path: &Path, types: &[(&str, ColumnKind)]| import_file(path, types).unwrap().0.version;
     let expected = version(&csv, &[]);
@@ -183,6 +184,7 @@ fn version_depends_on_rows_and_not_on_the_format() {
         version(&write_file(at, "b.csv", "n,c\n1,x\n,y\n2.25,\n"), &[]),
         expected
     );
+
     assert_ne!(
         version(&write_file(at, "b.csv", "n,d\n1,x\n,y\n2.5,\n"), &[]),
         expected
@@ -436,6 +438,7 @@ fn error_for_a_full_disk_names_the_file_and_leaves_no_files() {
         let DataError::Write { path, source } = &error else {
             panic!("room {room}: {error}")
         };
+
         assert_eq!(source.kind(), io::ErrorKind::StorageFull, "room {room}");
         assert!(
             path.starts_with(directory.path()),
@@ -444,6 +447,7 @@ fn error_for_a_full_disk_names_the_file_and_leaves_no_files() {
         );
         assert!(file_names(directory.path()).is_empty(), "room {room}");
     }
+
     import_file(&example_file("digits.csv"), &[]).unwrap();
 }
 

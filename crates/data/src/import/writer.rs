@@ -43,11 +43,12 @@ impl Write for SharedBlob {
     }
 }
 
-/// Maximum number of columns of an ordinary table. In a wider one, dictionaries and Zstandard are turned off, since each column would need
-/// 60 to 100 KB of memory for them, even with few rows.
+/// Maximum number of columns of an ordinary table. In a wider one, dictionaries and Zstandard are
+/// turned off, since each column would need 60 to 100 KB of memory for them, even with few rows.
 const NARROW_MAX: usize = 1_024;
 
-/// Maximum number of row groups in a file. Tiny images would otherwise exceed the 32,767 that Parquet allows.
+/// Maximum number of row groups in a file. Tiny images would otherwise exceed the 32,767 that
+/// Parquet allows.
 const GROUPS_MAX: usize = 8_192;
 
 /// Encodes and compresses the columns of each block on all cores.
@@ -151,7 +152,8 @@ impl DatasetWriter {
         }
     }
 
-    /// Turns off the dictionary for columns of mostly different numbers: they are written faster and the file is no larger.
+    /// Turns off the dictionary for columns of mostly different numbers: they are written faster
+    /// and the file is no larger.
     fn drop_dictionaries(&mut self, first: &RecordBatch) {
         let mut properties = self.properties.clone().into_builder();
         for (column, field) in first.columns().iter().zip(first.schema().fields()) {

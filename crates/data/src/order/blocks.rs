@@ -1,7 +1,8 @@
 //! The order of small data, and of all data in version 1 of the rows.
 //!
-//! Blocks of 4,096 rows are permuted and grouped into windows of `window_blocks` blocks; then the rows inside each window are permuted.
-//! Reading a window touches only its blocks, and any step can be computed without the steps before it.
+//! Blocks of 4,096 rows are permuted and grouped into windows of `window_blocks` blocks; then the
+//! rows inside each window are permuted. Reading a window touches only its blocks, and any step can
+//! be computed without the steps before it.
 
 use bonfire_spec::dataset::BLOCK_ROWS;
 use bonfire_spec::spec::Shuffle;
@@ -15,7 +16,8 @@ const AUTO_BLOCKS: u64 = 64;
 
 /// Number of blocks in a shuffle window, from 1 to `blocks`.
 ///
-/// `train_bytes` and `blocks` are those of the prepared training rows, so the result is the same on every machine.
+/// `train_bytes` and `blocks` are those of the prepared training rows, so the result is the same on
+/// every machine.
 pub(super) fn window_blocks(shuffle: Shuffle, train_bytes: u64, blocks: u64) -> u64 {
     let window = match shuffle {
         Shuffle::Auto if train_bytes < AUTO_BYTES => blocks,
@@ -97,7 +99,8 @@ impl BlockEpoch {
         let rows = self.rows_in(last) - start;
         let row_in_window =
             Permutation::new(rows, key(&[self.key, window])).apply(position - start);
-        // Rows after the short block are moved back by its missing rows, as if all blocks were full.
+        // Rows after the short block are moved back by its missing rows, as if all blocks were
+        // full.
         let is_after_short_block = self.short_block >= first
             && self.short_block < last
             && row_in_window >= (self.short_block - first + 1) * BLOCK_ROWS - self.missing_rows;
@@ -111,7 +114,8 @@ impl BlockEpoch {
 
     /// The number of the window to which a position belongs.
     pub fn window(&self, position: u64) -> u64 {
-        // The rows after the short block come earlier by less than a block, so by at most one window.
+        // The rows after the short block come earlier by less than a block, so by at most one
+        // window.
         let window = position / (self.order.window * BLOCK_ROWS);
         window + u64::from(position >= self.rows_in((window + 1) * self.order.window))
     }

@@ -1,12 +1,15 @@
 //! The order of large data, in which each virtual shard has a part of the stored rows to itself.
 //!
-//! 1. The chunks, which are the units of a download, are dealt to the windows of the epoch: of any `windows` neighbours, each window gets
-//!    one. So a window is an even sample of the whole data, also if that is sorted. Within a window, the chunks are permuted.
-//! 2. This sequence of rows is cut into the windows, which consist of whole steps, and each window into [`LANES`] stretches.
+//! 1. The chunks, which are the units of a download, are dealt to the windows of the epoch: of any
+//!    `windows` neighbours, each window gets one. So a window is an even sample of the whole data,
+//!    also if that is sorted. Within a window, the chunks are permuted.
+//! 2. This sequence of rows is cut into the windows, which consist of whole steps, and each window
+//!    into [`LANES`] stretches.
 //! 3. Each batch is cut into as many parts. Part l takes its rows from stretch l, at random.
 //!
-//! A virtual shard is a range of a batch, and so of the lanes: exactly if their number is a power of two up to [`LANES`]. Otherwise
-//! neighbours share a lane. The order does not depend on that number, which may therefore change within an epoch.
+//! A virtual shard is a range of a batch, and so of the lanes: exactly if their number is a power
+//! of two up to [`LANES`]. Otherwise neighbours share a lane. The order does not depend on that
+//! number, which may therefore change within an epoch.
 //!
 //! The results of stored sweeps depend on all of this, so none of it may change.
 
@@ -18,9 +21,11 @@ use bonfire_spec::spec::Shuffle;
 
 use crate::permute::{Permutation, key};
 
-/// Also the minimum number of chunks in the data and in a window. With fewer, a shard of sorted rows would see too few classes.
+/// Also the minimum number of chunks in the data and in a window. With fewer, a shard of sorted
+/// rows would see too few classes.
 const LANES: u64 = 256;
-/// A window of `auto` has at most about this many chunks, which is at most 1 GiB unless a chunk is a single row.
+/// A window of `auto` has at most about this many chunks, which is at most 1 GiB unless a chunk is
+/// a single row.
 const AUTO_CHUNKS: u64 = 4_096;
 
 /// How an epoch is divided.
@@ -170,7 +175,8 @@ impl LaneEpoch {
         first * batches.size + start + rows.apply(taken)
     }
 
-    /// Step 1: the stored chunk at an index of the sequence. The hands are about the windows, which end with steps instead of chunks.
+    /// Step 1: the stored chunk at an index of the sequence. The hands are about the windows, which
+    /// end with steps instead of chunks.
     fn chunk(&self, index: u64) -> u64 {
         let chunks = self.order.chunks;
         let hands = self.order.windows;
@@ -179,7 +185,8 @@ impl LaneEpoch {
         let end = part_start(hand + 1, hands, chunks);
         let round =
             Permutation::new(end - start, key(&[self.chunk_key, hand])).apply(index - start);
-        // Each round deals the next `hands` stored chunks. The last one deals the rest, to the hands that are one chunk larger.
+        // Each round deals the next `hands` stored chunks. The last one deals the rest, to the
+        // hands that are one chunk larger.
         let full_rounds = chunks / hands;
         let (dealt, turn) = if round < full_rounds {
             (hands, hand)
@@ -190,7 +197,8 @@ impl LaneEpoch {
     }
 }
 
-/// Where a part begins if `0..total` is cut into nearly equal `parts`. [`super::shard_positions`] cuts in the same way.
+/// Where a part begins if `0..total` is cut into nearly equal `parts`. [`super::shard_positions`]
+/// cuts in the same way.
 fn part_start(part: u64, parts: u64, total: u64) -> u64 {
     (u128::from(part) * u128::from(total) / u128::from(parts)) as u64
 }

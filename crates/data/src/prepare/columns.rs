@@ -162,9 +162,11 @@ fn table_columns(
             )));
         }
     }
+
     for name in preparation.embed.keys() {
         column_index(dataset, name, "embed")?;
     }
+
     let is_feature = features(preparation);
     let mut columns = Vec::new();
     for (i, column) in dataset.columns.iter().enumerate() {
@@ -193,13 +195,16 @@ fn table_columns(
             }
         }
     }
+
     if columns.is_empty() {
         return Err(DataError::request("no features are left beside the label"));
     }
+
     Ok(InputColumns::Table(columns))
 }
 
-/// Tells by its name whether a column is a feature as it is. The parts of a date may be features without that.
+/// Tells by its name whether a column is a feature as it is. The parts of a date may be features
+/// without that.
 pub(super) fn features(preparation: &Preparation) -> impl Fn(&str) -> bool {
     let features = Patterns::new(&preparation.features);
     let drop = Patterns::new(&preparation.drop);
@@ -215,7 +220,8 @@ pub(super) fn features(preparation: &Preparation) -> impl Fn(&str) -> bool {
 /// The indices of the same columns in the validation dataset.
 ///
 /// # Errors
-/// A column is missing or has another kind. Truth values may be numbers in one dataset and texts in the other.
+/// A column is missing or has another kind. Truth values may be numbers in one dataset and texts in
+/// the other.
 pub(super) fn same_columns(
     dataset: &DatasetManifest,
     valid: &DatasetManifest,

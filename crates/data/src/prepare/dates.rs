@@ -57,9 +57,11 @@ impl SeenDates {
         Some(x)
     }
 
-    /// The parts that vary and have gone through a whole period. Others would only tell the model how late a row is.
+    /// The parts that vary and have gone through a whole period. Others would only tell the model
+    /// how late a row is.
     ///
-    /// A network gets an input for each value of a part, so it gets no days, which would be too many.
+    /// A network gets an input for each value of a part, so it gets no days, which would be too
+    /// many.
     pub fn inputs(&self, for_trees: bool) -> Vec<DateInput> {
         let days = (self.last - self.first) / self.per_day;
         let values = |part: DatePart| &self.values[part as usize];

@@ -1,6 +1,8 @@
-//! Divides a preparation into steps with parts, so that several machines can do it together. The result is that of one machine.
+//! Divides a preparation into steps with parts, so that several machines can do it together. The
+//! result is that of one machine.
 //!
-//! A part needs the results of all earlier steps. They are JSON, and name the blobs that the part has written.
+//! A part needs the results of all earlier steps. They are JSON, and name the blobs that the part
+//! has written.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +29,8 @@ const PARTS_MAX: usize = 512;
 pub enum PrepareStep {
     /// Decodes the images in a file of the dataset.
     Decode,
-    /// Decides which rows are for training, validation and test. It has one part, which reads no images.
+    /// Decides which rows are for training, validation and test. It has one part, which reads no
+    /// images.
     Split,
     /// Writes a file of prepared rows.
     Write,
@@ -52,7 +55,8 @@ pub struct Division<'a> {
 }
 
 impl<'a> Division<'a> {
-    /// `None` if the encoding depends on statistics of all rows, or if there is too little to divide.
+    /// `None` if the encoding depends on statistics of all rows, or if there is too little to
+    /// divide.
     pub fn of(
         dataset: &'a DatasetManifest,
         valid: Option<&'a DatasetManifest>,

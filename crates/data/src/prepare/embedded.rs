@@ -1,4 +1,5 @@
-//! Texts and images in a table. In training their features are stored; for new rows, the network computes them.
+//! Texts and images in a table. In training their features are stored; for new rows, the network
+//! computes them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::tokenizer::Tokenizer;
 const IMAGES_MAX: usize = 32;
 const TEXTS_MAX: usize = 256;
 
-/// Whether a cell has no image or no text. Words such as `NA` count as none in every format, since they do in CSV.
+/// Whether a cell has no image or no text. Words such as `NA` count as none in every format, since
+/// they do in CSV.
 pub(super) fn is_empty(values: &Values<'_>, row: usize) -> bool {
     let is_blank = |text: &str| text.is_empty() || ALWAYS_NULL.contains(&text);
     values.is_null(row)
@@ -84,8 +86,8 @@ impl FeatureSums {
             |text: &str| DataError::request(format!("data.embed: column {column} {text}"));
         let input = preparation
             .head_on(column)
-            .and_then(|head| head.fixed_encoding());
-        let input = input.ok_or_else(|| problem("does not fit its network"))?;
+            .and_then(|head| head.fixed_encoding())
+            .ok_or_else(|| problem("does not fit its network"))?;
         if self.filled == 0 {
             return Err(problem("is empty in all training rows; remove it"));
         }
@@ -145,6 +147,7 @@ impl ColumnNetwork {
             encoded.map_err(|(row, problem)| (first + row, problem))?;
             let mut input = format.empty();
             let mut filled = Vec::new();
+
             for (row, bytes) in bytes.chunks_exact(row_bytes).enumerate() {
                 if is_filled(row) {
                     format.append(&mut input, bytes);
@@ -153,9 +156,11 @@ impl ColumnNetwork {
                     write(first + row, None);
                 }
             }
+
             if filled.is_empty() {
                 continue;
             }
+
             let all = (self.compute)(&input, filled.len()).map_err(|problem| (first, problem))?;
             if all.len() != filled.len() * width {
                 return Err((
@@ -163,14 +168,17 @@ impl ColumnNetwork {
                     "the network does not fit the description of the model".to_owned(),
                 ));
             }
+
             for (row, features) in filled.into_iter().zip(all.chunks_exact(width)) {
                 check_finite(features).map_err(|problem| (row, problem.to_owned()))?;
                 write(row, Some(features));
             }
         }
+
         if let Some((own, used)) = self.tokenizer.as_ref().zip(encoder.tokenizer.as_ref()) {
             own.add_cut(used.texts_cut());
         }
+
         Ok(())
     }
 }

@@ -25,10 +25,11 @@ pub(super) struct Encoder {
     context: usize,
     /// For the texts of a pretrained model.
     pub tokenizer: Option<Tokenizer>,
-    /// Whether texts are prompts that a language model is to continue. A line feed is put before each, as in training, and only the last
-    /// `context` bytes are used.
+    /// Whether texts are prompts that a language model is to continue. A line feed is put before
+    /// each, as in training, and only the last `context` bytes are used.
     pub has_prompts: bool,
-    /// For new rows: the texts that stand for a missing value, unless they are categories of the model.
+    /// For new rows: the texts that stand for a missing value, unless they are categories of the
+    /// model.
     pub nulls: Option<NullValues>,
     /// For new rows: whether dates may have another unit than in training.
     pub converts_dates: bool,
@@ -112,6 +113,7 @@ impl Encoder {
         };
         let mut bytes = 0;
         let mut width = 0;
+
         let column = |encoding: &Encoding| {
             let (numbers, size) = match encoding {
                 Encoding::Image { .. } => (pixels, 4),
@@ -134,6 +136,7 @@ impl Encoder {
                 accepted: Accepted::new(encoding.column(), empty, None),
             }
         };
+
         Encoder {
             columns: encodings.iter().map(column).collect(),
             pixels,
@@ -165,8 +168,10 @@ impl Encoder {
 
     /// Sets what is known about the columns from the training data. Other columns are ignored.
     pub fn accept(&mut self, accepted: &[Accepted]) {
-        let by_name = accepted.iter().map(|one| (one.column.as_str(), one));
-        let by_name: HashMap<&str, &Accepted> = by_name.collect();
+        let by_name: HashMap<&str, &Accepted> = accepted
+            .iter()
+            .map(|one| (one.column.as_str(), one))
+            .collect();
         for column in &mut self.columns {
             if let Some(accepted) = by_name.get(column.encoding.column()) {
                 column.accepted = (*accepted).clone();
@@ -252,7 +257,8 @@ impl Encoder {
         results.find_first(Result::is_err).unwrap_or(Ok(()))
     }
 
-    /// Like [`Encoder::encode`], for several columns with their indices. All cores take tiles of rows that fit into their caches.
+    /// Like [`Encoder::encode`], for several columns with their indices. All cores take tiles of
+    /// rows that fit into their caches.
     ///
     /// # Errors
     /// The first bad row, the index of its first bad column, and the problem.
@@ -290,13 +296,15 @@ impl Encoder {
             });
             errors.min()
         };
+
         rows.par_chunks_mut(tile_rows * row_bytes)
             .enumerate()
             .find_map_first(encode_tile)
             .map_or(Ok(()), Err)
     }
 
-    /// Writes the inputs for the features of a text or an image in a table. `None` is an empty cell.
+    /// Writes the inputs for the features of a text or an image in a table. `None` is an empty
+    /// cell.
     ///
     /// - `index`: that of the encoding.
     pub fn write_features(&self, index: usize, features: Option<&[f32]>, row: &mut [u8]) {
@@ -398,6 +406,7 @@ impl Encoder {
             }
             _ => {}
         }
+
         Ok(())
     }
 }

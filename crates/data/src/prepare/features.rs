@@ -1,6 +1,8 @@
-//! The features that a pretrained network computes for each row of a dataset version. All splits and labels share them.
+//! The features that a pretrained network computes for each row of a dataset version. All splits
+//! and labels share them.
 //!
-//! They take long, so they are stored in pieces. Each piece has a manifest of its own, and that of all rows lists the same files.
+//! They take long, so they are stored in pieces. Each piece has a manifest of its own, and that of
+//! all rows lists the same files.
 
 #[cfg(test)]
 mod tests;
@@ -29,7 +31,8 @@ use crate::prepared::TARGET_BYTES;
 
 /// Maximum number of rows between two reports of progress.
 const ROWS_MAX: usize = 256;
-/// Coordinators keep the manifest of each piece in memory, so the pieces of a large dataset have several blocks.
+/// Coordinators keep the manifest of each piece in memory, so the pieces of a large dataset have
+/// several blocks.
 const PIECES_MAX: u64 = 256;
 
 /// Which features to compute.
@@ -43,7 +46,8 @@ pub struct FeatureJob<'a> {
     pub stored: &'a [PreparedManifest],
 }
 
-/// The keys of the pieces of a dataset with that many rows, in their order. The last piece has none, since it completes the whole.
+/// The keys of the pieces of a dataset with that many rows, in their order. The last piece has
+/// none, since it completes the whole.
 pub fn feature_piece_keys(preparation: &Preparation, rows: u64) -> Vec<Digest> {
     let key = preparation.key().hex();
     let size = piece_rows(rows);
@@ -56,9 +60,11 @@ pub(super) fn piece_rows(rows: u64) -> u64 {
     rows.div_ceil(PIECES_MAX * BLOCK_ROWS).max(1) * BLOCK_ROWS
 }
 
-/// Writes the features of all rows, in their order, as training rows with the target 0. A missing image has features that mean nothing.
+/// Writes the features of all rows, in their order, as training rows with the target 0. A missing
+/// image has features that mean nothing.
 ///
-/// - `compute`: returns the features for the input of a number of rows. It is called on this thread, while others decode the next rows.
+/// - `compute`: returns the features for the input of a number of rows. It is called on this
+///   thread, while others decode the next rows.
 /// - `store`: gets the manifest of each new piece that has a key, once its files are written.
 ///
 /// # Errors
@@ -135,8 +141,9 @@ fn prepare_pieces(
         checksums: ChecksumBlobs::new(),
     };
     let mut whole = empty.clone();
-    let keys = feature_piece_keys(preparation, dataset.rows).into_iter();
-    let mut keys = keys.skip(only.unwrap_or(0));
+    let mut keys = feature_piece_keys(preparation, dataset.rows)
+        .into_iter()
+        .skip(only.unwrap_or(0));
     for piece in job.stored {
         if keys.next() != Some(piece.key) {
             return Err(DataError::request("the features belong to other rows"));
@@ -171,6 +178,7 @@ fn prepare_pieces(
             report(progress, first + rows as u64, dataset.rows)?;
             current = next.transpose()?;
         }
+
         let mut piece = empty.clone();
         piece.train = writer.finish(&mut out, &mut piece.checksums)?;
         out.keep()?;
@@ -198,8 +206,8 @@ pub(super) fn append(whole: &mut PreparedManifest, piece: &PreparedManifest) {
 /// Consecutive rows of one column, and the number of the first.
 type Slice = (u64, RecordBatch);
 
-/// Divides the rows into those that are computed together. This affects the last digits of features, so it does not depend on the piece at
-/// which a job begins.
+/// Divides the rows into those that are computed together. This affects the last digits of
+/// features, so it does not depend on the piece at which a job begins.
 struct Slices<'a> {
     blocks: BlockReader<'a>,
     /// What is left of the current block.

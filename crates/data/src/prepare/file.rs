@@ -30,12 +30,14 @@ use crate::options::ImportOptions;
 use crate::source::{Format, RawChunk, RawRows, SourceReader};
 use crate::table::Table;
 
-/// Maximum size in bytes of the rows that are encoded at a time, and of their predictions, unless a single row has more.
+/// Maximum size in bytes of the rows that are encoded at a time, and of their predictions, unless a
+/// single row has more.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of unreadable image files that the notes name.
 const UNREADABLE_MAX: usize = 100;
 
-/// The kind of the column with the correct answers. Classes are numbers if all their names are, so that the class 1 may be written `1.0`.
+/// The kind of the column with the correct answers. Classes are numbers if all their names are, so
+/// that the class 1 may be written `1.0`.
 fn label_kind(output: &OutputShape) -> ColumnKind {
     let is_number = |name: &String| name.parse().is_ok_and(|x: f64| number::text(x) == *name);
     match output {
@@ -66,7 +68,8 @@ pub struct EncodedRows {
     label: Option<(usize, Categories)>,
     /// The column with the sample weights.
     weight: Option<usize>,
-    /// What they are divided by, to be about 1 as in training: their mean in the first block that has any.
+    /// What they are divided by, to be about 1 as in training: their mean in the first block that
+    /// has any.
     weight_unit: OnceCell<f64>,
     /// For each encoding, the counts of its values so far.
     tallies: Vec<Tally>,
@@ -88,7 +91,8 @@ pub struct EncodedRows {
 }
 
 impl EncodedRows {
-    /// Opens a file in any format that can be imported. Columns that the model does not use are ignored.
+    /// Opens a file in any format that can be imported. Columns that the model does not use are
+    /// ignored.
     ///
     /// - `with_label`: whether the correct answers are needed as well.
     ///
@@ -102,8 +106,8 @@ impl EncodedRows {
         EncodedRows::open_keeping(source, model, with_label, &[])
     }
 
-    /// Like [`EncodedRows::open`]. The columns in `keep` are also copied: see [`EncodedRows::take_kept`]. Image files
-    /// always keep their names.
+    /// Like [`EncodedRows::open`]. The columns in `keep` are also copied: see
+    /// [`EncodedRows::take_kept`]. Image files always keep their names.
     ///
     /// # Errors
     /// As there.
@@ -129,7 +133,8 @@ impl EncodedRows {
         Ok(rows)
     }
 
-    /// Reads the file like the training file. If it then lacks columns of the model, tries the other forms that it may have.
+    /// Reads the file like the training file. If it then lacks columns of the model, tries the
+    /// other forms that it may have.
     fn open_any_form(
         source: &Path,
         mut model: ModelColumns,
@@ -148,7 +153,8 @@ impl EncodedRows {
         {
             return Ok(rows);
         }
-        // Columns have numbers as names if the training file had no header. A few rows may not show that this file has none.
+        // Columns have numbers as names if the training file had no header. A few rows may not show
+        // that this file has none.
         let is_numbered = |(name, _): &(&str, ColumnKind)| name.parse::<u32>().is_ok();
         if model.reading.header.is_none() && model.columns().iter().all(is_numbered) {
             model.reading.header = Some(false);
@@ -175,6 +181,7 @@ impl EncodedRows {
         if let Some(label) = &label {
             types.insert(label.clone(), label_kind(&model.output));
         }
+
         let mut options = ImportOptions {
             features: types.keys().cloned().collect(),
             types,
@@ -187,6 +194,7 @@ impl EncodedRows {
             embedded: model.embedded_images().map(str::to_owned).collect(),
             ..ImportOptions::default()
         };
+
         let encoder = model.encoder();
         let outputs = match &model.output {
             OutputShape::Classes { names, .. } => names.len(),
@@ -204,6 +212,7 @@ impl EncodedRows {
             };
             return Err(DataError::source(source, problem));
         }
+
         let mut block = rows.read_block(rows_max)?;
         if block.is_empty() {
             return Err(DataError::source(
@@ -211,6 +220,7 @@ impl EncodedRows {
                 "empty: there are no rows",
             ));
         }
+
         let mut inference = SchemaInference::new(&rows);
         inference.add(&rows, &mut block)?;
         let weight = model
@@ -221,6 +231,7 @@ impl EncodedRows {
             options.features.push(name.clone());
             options.types.insert(name.clone(), ColumnKind::Numeric);
         }
+
         let mut used = options.types.keys();
         if let Some(column) = used.clone().find(|name| !inference.has_column(name)) {
             let columns = join_names(inference.names());
@@ -228,6 +239,7 @@ impl EncodedRows {
                 format!("the model needs the column {column}; columns of the file: {columns}");
             return Err(DataError::source(rows.first_file(), problem));
         }
+
         if used.any(|name| inference.is_unclear(&rows, name)) {
             inference = infer_from_all(
                 &mut SourceReader::open(source, &options, &mut |_| true)?,
@@ -236,6 +248,7 @@ impl EncodedRows {
             rows = SourceReader::open(source, &options, &mut |_| true)?;
             block = rows.read_block(rows_max)?;
         }
+
         let all_names = inference.names().to_vec();
         if let Some(lines @ 1..) = model.reading.skip
             && matches!(rows.format(), Format::Csv | Format::Workbook)
@@ -246,6 +259,7 @@ impl EncodedRows {
             );
             rows.log().note(Notice::source(text));
         }
+
         let numeric =
             (model.columns().into_iter()).filter(|(_, kind)| *kind == ColumnKind::Numeric);
         let notes = |name: &str| {
@@ -255,40 +269,52 @@ impl EncodedRows {
                     .notes(name, &model.reading, model.is_order_assumed),
             )
         };
-        let date_notes = numeric.filter_map(|(name, _)| notes(name));
-        let date_notes: Vec<String> = date_notes.flatten().collect();
+
+        let date_notes: Vec<String> = numeric
+            .filter_map(|(name, _)| notes(name))
+            .flatten()
+            .collect();
         let mut plans = inference.finish(&rows, &options)?.plans;
         let is_needed = |plan: &ColumnPlan| options.types.contains_key(&plan.name);
         let is_used = plans.iter().map(is_needed).collect();
         plans.retain(is_needed);
         let listed_nulls = model.reading.null_values.clone().unwrap_or_default();
         let listed_nulls = Arc::new(NullValues::new(Some(listed_nulls)));
+
         for plan in &mut plans {
             plan.is_for_model = true;
             match plan.kind {
-                // Whether other texts, such as NA, are missing values depends on the categories of the model.
+                // Whether other texts, such as NA, are missing values depends on the categories of
+                // the model.
                 ColumnKind::Categorical => plan.nulls = Arc::clone(&listed_nulls),
                 ColumnKind::Image => plan.width = model.pixels(),
                 _ => {}
             }
         }
+
         let names = plans.iter().map(|plan| plan.name.as_str());
         let indices: HashMap<&str, usize> = names.zip(0..).collect();
-        let columns = model.columns().into_iter().map(|(name, _)| indices[name]);
-        let columns: Vec<usize> = columns.collect();
+        let columns: Vec<usize> = model
+            .columns()
+            .into_iter()
+            .map(|(name, _)| indices[name])
+            .collect();
         let classes = match &model.output {
             OutputShape::Classes { names, .. } => &names[..],
             _ => &[],
         };
         let label = label.map(|label| (indices[label.as_str()], Categories::new(classes)));
+
         let weight = weight.map(|name| indices[name.as_str()]);
         for (index, column) in columns.iter().enumerate() {
             plans[*column].takes_truth_values = encoder.accepted(index).truth_values;
         }
+
         if let Some((column, _)) = &label {
             plans[*column].takes_truth_values =
                 !classes.is_empty() && classes.iter().all(|class| truth(class).is_some());
         }
+
         Ok(EncodedRows {
             tallies: vec![Tally::default(); columns.len()],
             date_notes,
@@ -341,12 +367,14 @@ impl EncodedRows {
         std::mem::take(&mut self.kept_values)
     }
 
-    /// If the model reads an image or a text: its hash in each row that was returned last, as [`super::fingerprints`] computes it.
+    /// If the model reads an image or a text: its hash in each row that was returned last, as
+    /// [`super::fingerprints`] computes it.
     pub fn fingerprints(&self) -> &[u64] {
         &self.fingerprints
     }
 
-    /// Assumptions about the form of the file, such as its header, and the files and columns that are not used.
+    /// Assumptions about the form of the file, such as its header, and the files and columns that
+    /// are not used.
     pub fn assumptions(&self) -> Vec<String> {
         self.rows
             .note_other_images(self.schema.has_encoded_images());
@@ -363,12 +391,16 @@ impl EncodedRows {
         of_file.map(|notice| notice.text).chain(unused).collect()
     }
 
-    /// Notes about columns whose values so far are unknown, far out or missing, and about image files that were left out.
+    /// Notes about columns whose values so far are unknown, far out or missing, and about image
+    /// files that were left out.
     pub fn notes(&self) -> Vec<String> {
         let tallies = self.tallies.iter().enumerate();
         let notes = tallies.flat_map(|(index, tally)| tally.notes(self.encoder.accepted(index)));
-        let unreadable = self.unreadable.iter().take(UNREADABLE_MAX);
-        let unreadable = unreadable.map(|problem| format!("left out: {problem}"));
+        let unreadable = self
+            .unreadable
+            .iter()
+            .take(UNREADABLE_MAX)
+            .map(|problem| format!("left out: {problem}"));
         let more = self.unreadable.len().saturating_sub(UNREADABLE_MAX);
         let more =
             (more > 0).then(|| format!("{more} more images cannot be read, and are left out"));
@@ -414,8 +446,8 @@ impl EncodedRows {
         Ok(Some(encoded))
     }
 
-    /// The next block that has rows. Image files that cannot be read are left out. In a table, such a row is an error, because the
-    /// predictions would no longer be in the rows of the table.
+    /// The next block that has rows. Image files that cannot be read are left out. In a table, such
+    /// a row is an error, because the predictions would no longer be in the rows of the table.
     fn next_readable(&mut self) -> Result<Option<RecordBatch>, DataError> {
         while let Some(rows_before) = self.block.first().map(|chunk| chunk.rows_before) {
             let mut block = std::mem::take(&mut self.block);

@@ -1,4 +1,5 @@
-//! Hashes of the training and validation rows of a dataset version, to find copies. They are only comparable within one process.
+//! Hashes of the training and validation rows of a dataset version, to find copies. They are only
+//! comparable within one process.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -20,8 +21,9 @@ pub struct Fingerprints {
     pub validation: Vec<u64>,
 }
 
-/// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else its features and its label. The rows of a
-/// language model are its lines that are not blank; all of `dataset` count as training rows.
+/// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else
+/// its features and its label. The rows of a language model are its lines that are not blank; all
+/// of `dataset` count as training rows.
 ///
 /// # Errors
 /// See [`super::prepare`].
@@ -38,6 +40,7 @@ pub fn fingerprints(
         features: &[],
         first_image: None,
     };
+
     if let (Task::LanguageModel, Some(text)) = (preparation.task, &preparation.text) {
         let lines = |dataset| {
             lines(
@@ -51,6 +54,7 @@ pub fn fingerprints(
             validation: valid.map(lines).transpose()?.unwrap_or_default(),
         });
     }
+
     let (label_column, input, selection) = select(&job)?;
     let (label, splitter) = count(&job, &selection, &input, label_column, &mut |_| true)?;
     let mut found = Fingerprints::default();
@@ -74,6 +78,7 @@ pub fn fingerprints(
         })
     };
     add(&job, &selection, splitter)?;
+
     if let Some(valid) = valid {
         let job = PrepareRequest {
             dataset: valid,
@@ -89,6 +94,7 @@ pub fn fingerprints(
         };
         add(&job, &selection, Splitter::All(part))?;
     }
+
     Ok(found)
 }
 

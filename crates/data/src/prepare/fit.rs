@@ -1,4 +1,5 @@
-//! Computes encodings from the training rows: means and standard deviations, categories, and the range of pixels.
+//! Computes encodings from the training rows: means and standard deviations, categories, and the
+//! range of pixels.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,15 @@ use crate::block::{Values, map_columns};
 use crate::error::DataError;
 use crate::stats::Moments;
 
-/// For trees, the rows of this many categories of a column are counted. Further ones are unknown to the model.
+/// For trees, the rows of this many categories of a column are counted. Further ones are unknown to
+/// the model.
 const COUNTED_CATEGORIES_MAX: usize = 1 << 21;
 /// Of these, trees keep the most frequent ones, up to this number and this length of all names.
 const CATEGORIES_MAX: usize = 250_000;
 const CATEGORY_BYTES_MAX: usize = 8 << 20;
 
-/// Each step of a mean waits for the division of the step before. Meanwhile, the processor can work on other columns.
+/// Each step of a mean waits for the division of the step before. Meanwhile, the processor can work
+/// on other columns.
 const SIDE_BY_SIDE: usize = 4;
 
 /// Collects the statistics of the training rows.
@@ -83,10 +86,12 @@ impl Fit {
 
     /// Adds rows of a block. Each column keeps the order of its rows.
     ///
-    /// - `rows`: the index of each row, and whether the row is for training. The other rows are only checked.
+    /// - `rows`: the index of each row, and whether the row is for training. The other rows are
+    ///   only checked.
     ///
     /// # Errors
-    /// The first bad row, the index of its first bad column among those that the model reads, and the problem.
+    /// The first bad row, the index of its first bad column among those that the model reads, and
+    /// the problem.
     pub fn add<'a>(
         &mut self,
         columns: impl Iterator<Item = &'a Values<'a>>,
@@ -187,11 +192,13 @@ impl Fit {
             features += encoding.width().unwrap_or(1);
             encodings.push(encoding);
         }
+
         if features as u64 > FEATURES_MAX {
             return Err(DataError::request(format!(
                 "the columns become {features} features, and at most {FEATURES_MAX} are possible: drop those with the most categories"
             )));
         }
+
         Ok(encodings)
     }
 }
@@ -219,6 +226,7 @@ impl ColumnState {
             }
             return Ok(());
         }
+
         match (self, values) {
             (ColumnState::Numbers(state), Values::Numbers(numbers)) => {
                 let x = finite(numbers.value(row))?;
@@ -259,6 +267,7 @@ impl ColumnState {
             }
             _ => {}
         }
+
         Ok(())
     }
 }
@@ -288,6 +297,7 @@ impl Numbers {
         } else {
             Some(mean_and_std()?.0)
         };
+
         let number = match self.sample {
             Some(sample) => {
                 let (offset, scale) = sample.offset_and_scale();
@@ -308,6 +318,7 @@ impl Numbers {
                 }
             }
         };
+
         Ok(match self.dates {
             Some(dates) => Encoding::Date {
                 column: name.to_owned(),
@@ -348,10 +359,12 @@ pub(super) fn mean_and_std(moments: &Moments, column: &str) -> Result<(f64, f64)
     Ok((mean, if std > 0.0 { std } else { 1.0 }))
 }
 
-/// The factor for pixels: 1/255 for bytes, 1 if all numbers are between -1 and 1, otherwise 1 divided by the largest number.
+/// The factor for pixels: 1/255 for bytes, 1 if all numbers are between -1 and 1, otherwise 1
+/// divided by the largest number.
 ///
-/// Numbers count as bytes if they are integers from 0 on and the largest is between 128 and 255. This depends on the training rows and not
-/// on the type in the file, so that the result does not depend on the file format.
+/// Numbers count as bytes if they are integers from 0 on and the largest is between 128 and 255.
+/// This depends on the training rows and not on the type in the file, so that the result does not
+/// depend on the file format.
 fn scale(largest: f32, are_integers: bool) -> f64 {
     if largest <= 1.0 {
         1.0

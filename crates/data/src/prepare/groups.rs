@@ -10,7 +10,8 @@ use super::value_map::ValueMap;
 use crate::error::DataError;
 use crate::permute::{Permutation, key};
 
-/// Part of the key for the shuffle of groups, so that it differs from the shuffles of rows, which use the same seed.
+/// Part of the key for the shuffle of groups, so that it differs from the shuffles of rows, which
+/// use the same seed.
 const GROUPS_KEY: u64 = u64::MAX;
 
 /// Assigns a part to each value of the column to split by.
@@ -30,22 +31,24 @@ pub(super) fn parts(
     // Sorted, because the random choice depends on the order of the groups.
     let numbers: BTreeMap<_, _> = counts.numbers.into_iter().collect();
     let texts: BTreeMap<_, _> = counts.texts.into_iter().collect();
+
     // Values with the same key are the same group or time, and keys sort by time.
     let keys: Vec<u64> = match split.by {
         SplitBy::Time => {
             let dates = texts.keys().map(String::as_str);
-            let order = date_order(dates.clone());
-            let order = order.map_err(|error| refused(error.to_string()))?;
+            let order = date_order(dates.clone()).map_err(|error| refused(error.to_string()))?;
             let dates = dates.map(|date| microseconds(date, order).map_or(0, ordered_integer));
             let numbers = numbers.keys().map(|bits| ordered_real(*bits));
             numbers.chain(dates).collect()
         }
         _ => (0..(numbers.len() + texts.len()) as u64).collect(),
     };
+
     let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
     for (key, rows) in keys.iter().zip(numbers.values().chain(texts.values())) {
         *sizes.entry(*key).or_insert(0) += rows;
     }
+
     let distinct = sizes.len() as u64;
     let parts = split.parts();
     if distinct < parts {
@@ -58,6 +61,7 @@ pub(super) fn parts(
             "the usable rows have {values}, and each of the {parts} parts needs a {what} of its own"
         )));
     }
+
     let rows: Vec<u64> = sizes.values().copied().collect();
     let parts = match (split.by, fold) {
         (SplitBy::Time, _) => by_time(&rows, split),
@@ -72,8 +76,8 @@ pub(super) fn parts(
     })
 }
 
-/// Selects groups at random for testing, then for validation, until each part is as close to its share as possible. The others are for
-/// training.
+/// Selects groups at random for testing, then for validation, until each part is as close to its
+/// share as possible. The others are for training.
 fn by_group(rows: &[u64], split: &Split) -> Vec<RowPart> {
     let mut free = random_order(rows.len(), split);
     let mut parts = vec![RowPart::Unused; rows.len()];
@@ -90,8 +94,8 @@ fn by_group(rows: &[u64], split: &Split) -> Vec<RowPart> {
     parts
 }
 
-/// Selects groups at random for testing, then distributes the others over the folds: the largest first, each to the fold with the fewest
-/// rows.
+/// Selects groups at random for testing, then distributes the others over the folds: the largest
+/// first, each to the fold with the fewest rows.
 fn by_fold(rows: &[u64], split: &Split, fold: u32) -> Vec<RowPart> {
     let mut free = random_order(rows.len(), split);
     let mut parts = vec![RowPart::Train; rows.len()];
@@ -101,7 +105,8 @@ fn by_fold(rows: &[u64], split: &Split, fold: u32) -> Vec<RowPart> {
             parts[group] = RowPart::Test;
         }
     }
-    free.sort_by_key(|group| std::cmp::Reverse(rows[*group])); // stable: groups of equal size keep their random order
+    // stable: groups of equal size keep their random order.
+    free.sort_by_key(|group| std::cmp::Reverse(rows[*group]));
     let mut folds: BTreeSet<(u64, u32)> = (0..split.folds).map(|fold| (0, fold)).collect();
     for group in free {
         let Some((sum, smallest)) = folds.pop_first() else {
@@ -122,7 +127,8 @@ pub(super) fn random_order(groups: usize, split: &Split) -> Vec<usize> {
     (0..count).map(|i| order.apply(i) as usize).collect()
 }
 
-/// Removes from `free` the groups, in order, that fit into `target` rows, then the smallest other one if that gets closer to the target.
+/// Removes from `free` the groups, in order, that fit into `target` rows, then the smallest other
+/// one if that gets closer to the target.
 ///
 /// Selects at least one group and leaves at least `left_min`.
 fn select(free: &mut Vec<usize>, rows: &[u64], target: u64, left_min: usize) -> Vec<usize> {
@@ -149,8 +155,8 @@ fn select(free: &mut Vec<usize>, rows: &[u64], target: u64, left_min: usize) -> 
     selected
 }
 
-/// The newest times are for testing, those before them for validation, and the oldest for training. Each boundary is where the number of
-/// rows is closest to the share.
+/// The newest times are for testing, those before them for validation, and the oldest for training.
+/// Each boundary is where the number of rows is closest to the share.
 fn by_time(rows: &[u64], split: &Split) -> Vec<RowPart> {
     let mut parts = vec![RowPart::Unused; rows.len()];
     let mut start = 0;
@@ -193,7 +199,8 @@ fn count_for<'a>(rows: impl Iterator<Item = &'a u64>, target: u64) -> usize {
     count
 }
 
-/// The parts that get rows, in the order in which they are filled, each with its number of rows. `None` means all remaining rows.
+/// The parts that get rows, in the order in which they are filled, each with its number of rows.
+/// `None` means all remaining rows.
 fn targets(rows: &[u64], split: &Split) -> Vec<(RowPart, Option<u64>)> {
     let shares = split.shares(rows.iter().sum(), false);
     let train = (!split.is_whole()).then_some(shares.train);

@@ -1,11 +1,14 @@
 //! The steps in which several machines prepare encoded images.
 //!
-//! Whether a row is for training depends on the labels of all rows, and a prepared file has images from many files of the dataset. So
-//! that each of those is downloaded only once, the images are decoded first, and put in their places later:
+//! Whether a row is for training depends on the labels of all rows, and a prepared file has images
+//! from many files of the dataset. So that each of those is downloaded only once, the images are
+//! decoded first, and put in their places later:
 //!
-//! 1. Decode: a file of the dataset gives the pixels of all its rows, and a small copy of itself without the images.
+//! 1. Decode: a file of the dataset gives the pixels of all its rows, and a small copy of itself
+//!    without the images.
 //! 2. Split: these copies are prepared as usual, but with the number of its image in each row.
-//! 3. Write: a file of prepared rows is a stretch of those rows, with the pixels in place of the numbers.
+//! 3. Write: a file of prepared rows is a stretch of those rows, with the pixels in place of the
+//!    numbers.
 
 use std::ops::Range;
 use std::path::Path;
@@ -39,7 +42,8 @@ const NUMBER_BYTES: usize = 8;
 
 /// The result of decoding: the pixels, their checksums, and the file without images.
 type DecodedImages = (PreparedPart, ChecksumBlobs, DatasetFile);
-/// The result of writing: files with the index of their part (train, valid or test), and their checksums.
+/// The result of writing: files with the index of their part (train, valid or test), and their
+/// checksums.
 type Written = (Vec<(usize, DatasetFile)>, ChecksumBlobs);
 
 pub(super) struct ImagePreparation<'a> {
@@ -113,10 +117,11 @@ impl<'a> ImagePreparation<'a> {
         let failed = |error| DataError::write(&path, io_error(error));
         let mut next = blocks.next()?;
         let schema = next.as_ref().ok_or_else(invalid)?.1.schema();
+
         let properties = WriterProperties::builder();
         let properties = properties.set_max_row_group_row_count(Some(BLOCK_ROWS as usize));
-        let copy = ArrowWriter::try_new(&mut copy_blob, schema, Some(properties.build()));
-        let mut copy = copy.map_err(failed)?;
+        let mut copy = ArrowWriter::try_new(&mut copy_blob, schema, Some(properties.build()))
+            .map_err(failed)?;
         while let Some((first, block)) = next {
             let mut images = vec![0; block.num_rows() * self.image_bytes];
             let rest = self.decode_block(&block, &mut images, &path)?;
@@ -127,6 +132,7 @@ impl<'a> ImagePreparation<'a> {
             report(progress, first + block.num_rows() as u64, rows)?;
             next = blocks.next()?;
         }
+
         copy.close().map_err(failed)?;
         let mut checksums = ChecksumBlobs::new();
         let pixels = pixels.finish(out, &mut checksums)?;
@@ -134,8 +140,8 @@ impl<'a> ImagePreparation<'a> {
         serde_json::to_string(&decoded).map_err(|_| invalid())
     }
 
-    /// Writes the pixels, and returns the block without images. In their place is what is wrong with them, usually nothing. That only
-    /// becomes an error if the row is used.
+    /// Writes the pixels, and returns the block without images. In their place is what is wrong
+    /// with them, usually nothing. That only becomes an error if the row is used.
     fn decode_block(
         &self,
         block: &RecordBatch,
@@ -232,12 +238,14 @@ impl<'a> ImagePreparation<'a> {
             pixel_files.extend(pixels.files);
             checksums.extend(of_pixels);
         }
+
         let images = StoredRows {
             files: &pixel_files,
             checksums: &checksums,
             row_bytes: self.image_bytes as u64,
             blobs,
         };
+
         let total = files.iter().map(|(_, rows)| rows.end - rows.start).sum();
         let mut written = Written::default();
         let mut done = 0;
@@ -248,6 +256,7 @@ impl<'a> ImagePreparation<'a> {
                 row_bytes: numbered.row_bytes.into(),
                 blobs,
             };
+
             // What follows the number in each row: its target, and perhaps its weight.
             let mut numbers = Vec::new();
             let mut ends = Vec::new();
@@ -257,6 +266,7 @@ impl<'a> ImagePreparation<'a> {
                 ends.push(end.to_vec());
                 Ok(())
             })?;
+
             let mut writer = PartWriter::new(self.row_bytes(numbered));
             let mut ends = ends.iter();
             images.read(&numbers, &mut |image| {
@@ -265,9 +275,11 @@ impl<'a> ImagePreparation<'a> {
                 done += 1;
                 report(progress, done, total)
             })?;
+
             let new = writer.finish(out, &mut written.1)?.files;
             written.0.extend(new.into_iter().map(|file| (*index, file)));
         }
+
         serde_json::to_string(&written).map_err(|_| invalid())
     }
 
@@ -284,8 +296,11 @@ impl<'a> ImagePreparation<'a> {
             checksums.extend(one.1);
         }
         let part = |index: usize, rows: u64| {
-            let files = files.iter().filter(|(of, _)| *of == index);
-            let files: Vec<DatasetFile> = files.map(|(_, file)| *file).collect();
+            let files: Vec<DatasetFile> = files
+                .iter()
+                .filter(|(of, _)| *of == index)
+                .map(|(_, file)| *file)
+                .collect();
             if files.iter().map(|file| file.rows).sum::<u64>() == rows {
                 Ok(PreparedPart { rows, files })
             } else {

@@ -84,6 +84,7 @@ impl LabelCounts {
             LabelCounts::Value { rows } => return Ok(Label::Value { rows }),
             LabelCounts::Classes(ValueMap { numbers, texts }) => (numbers, texts),
         };
+
         let name = |bits: &u64| number::text(f64::from_bits(*bits));
         let mut counts: BTreeMap<String, u64> = merge_spellings(&texts);
         counts.extend(numbers.iter().map(|(bits, count)| (name(bits), *count)));
@@ -97,6 +98,7 @@ impl LabelCounts {
             };
             return Err(DataError::request(problem));
         }
+
         if let Some(name) = names
             .iter()
             .find(|n| needs_both && counts.get(*n).is_some_and(|c| *c < 2))
@@ -109,12 +111,14 @@ impl LabelCounts {
             );
             return Err(DataError::request(problem));
         }
+
         let rows = names.iter().map(|name| counts[name]).collect();
         let categories = Categories::new(&names);
         let class = |text: String| categories.find(&text).map(|class| (text, class));
         let texts = texts.into_keys().filter_map(class).collect();
         let class = |bits: &u64| Some((*bits, categories.find(&name(bits))?));
         let numbers = numbers.keys().filter_map(class).collect();
+
         Ok(Label::Classes(LabelClasses {
             names,
             rows,
@@ -137,7 +141,8 @@ impl Label {
         }
     }
 
-    /// The class of a usable row, or 0 if there are no classes. `None` for a value that the dataset does not contain.
+    /// The class of a usable row, or 0 if there are no classes. `None` for a value that the dataset
+    /// does not contain.
     pub fn class(&self, label: &Values<'_>, row: usize) -> Option<usize> {
         match self {
             Label::Classes(classes) => {

@@ -24,7 +24,8 @@ impl NumberSample {
         }
     }
 
-    /// 0 and 1, unless `(x - offset) / scale` keeps more values apart. A placeholder counts once, however many rows have it.
+    /// 0 and 1, unless `(x - offset) / scale` keeps more values apart. A placeholder counts once,
+    /// however many rows have it.
     pub fn offset_and_scale(mut self) -> (f64, f64) {
         self.values.sort_by(f64::total_cmp);
         self.values.dedup();

@@ -1,4 +1,5 @@
-//! Reads some rows of files that an earlier step of a preparation has written, and downloads little else.
+//! Reads some rows of files that an earlier step of a preparation has written, and downloads little
+//! else.
 
 use std::borrow::Cow;
 
@@ -45,8 +46,10 @@ impl StoredRows<'_> {
     fn read_file(&self, file: &DatasetFile, rows: &[u64], act: Act<'_>) -> Result<(), DataError> {
         let size = self.row_bytes;
         let chunk = chunk_rows(self.row_bytes);
-        let checksums = self.checksums.get(&file.blob.digest);
-        let checksums = checksums.and_then(|blob| self.blobs.read(*blob).ok());
+        let checksums = self
+            .checksums
+            .get(&file.blob.digest)
+            .and_then(|blob| self.blobs.read(*blob).ok());
         // The first row of the range that has these rows, and its bytes.
         let read_range = |rows: &[u64]| {
             let checksums = checksums.as_ref()?;
@@ -57,6 +60,7 @@ impl StoredRows<'_> {
             let is_whole = bytes.len() as u64 == range.end - range.start;
             (is_whole && are_intact(checksums, start, &bytes, size)).then_some((start, bytes))
         };
+
         let chunks_max = (RANGE_BYTES_MAX / (chunk * size)).max(1);
         let is_adjacent = |a: &u64, b: &u64| {
             let a = a / chunk;
@@ -70,7 +74,8 @@ impl StoredRows<'_> {
             let read = |rows: &&[u64]| is_needed.then(|| read_range(rows)).flatten();
             let all: Vec<_> = ranges.par_iter().map(read).collect();
             for (rows, range) in ranges.iter().zip(all) {
-                // A small file has no checksums. If a range is damaged, the digest of the file shows whether the stored copy is.
+                // A small file has no checksums. If a range is damaged, the digest of the file
+                // shows whether the stored copy is.
                 if range.is_none() && whole.is_none() {
                     whole = Some(self.blobs.read(file.blob).map_err(DataError::Download)?);
                 }
@@ -84,6 +89,7 @@ impl StoredRows<'_> {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -16,10 +16,12 @@ use crate::nulls::NullValues;
 use crate::number::Decimal;
 use crate::source::{RawChunk, RawRows};
 
-/// Maximum number of values in all encoded images of a request, after they are resized. Tiny files would otherwise fill the memory.
+/// Maximum number of values in all encoded images of a request, after they are resized. Tiny files
+/// would otherwise fill the memory.
 const IMAGE_VALUES_MAX: usize = 1 << 25;
 
-/// Encodes rows given as JSON objects. `null` is a missing value, and keys that the model does not use are ignored.
+/// Encodes rows given as JSON objects. `null` is a missing value, and keys that the model does not
+/// use are ignored.
 pub struct RequestEncoder {
     model: ModelColumns,
     encoder: Encoder,
@@ -35,8 +37,9 @@ impl RequestEncoder {
         }
     }
 
-    /// Replaces each value by the one that it means: a number in the unit of the training data, the name of a category, or null. Returns
-    /// notes about columns whose values are unknown, far out or missing.
+    /// Replaces each value by the one that it means: a number in the unit of the training data, the
+    /// name of a category, or null. Returns notes about columns whose values are unknown, far out
+    /// or missing.
     ///
     /// # Errors
     /// A text in a numeric column is not a number; the message names the row.
@@ -119,12 +122,14 @@ impl RequestEncoder {
         if let Some(values) = self.encode_fast(&rows) {
             return Ok(model.batch(rows.len(), BatchInput::Values(values)));
         }
+
         let rows_max = IMAGE_VALUES_MAX / self.encoder.bytes.max(1);
         if model.encoded_images().is_some() && rows.len() > rows_max {
             return Err(DataError::request(format!(
                 "a request can have at most {rows_max} images for this model; send them in several requests"
             )));
         }
+
         let columns = model.columns();
         // The decimal separator does not matter any more, because all numbers were converted.
         let format = NumberFormat::Number(Decimal::Point);
@@ -132,6 +137,7 @@ impl RequestEncoder {
         let mut schema = Schema::of(columns.iter().map(plan).collect());
         schema.images = ImageReadOptions::OfRequest;
         let mut objects = Vec::with_capacity(rows.len());
+
         for (row, mut given) in rows.into_iter().enumerate() {
             let mut object = Map::new();
             for (name, _) in &columns {
@@ -146,6 +152,7 @@ impl RequestEncoder {
             }
             objects.push(object);
         }
+
         let chunk = RawChunk {
             file: Path::new("rows").into(),
             rows_before: 0,
@@ -158,7 +165,8 @@ impl RequestEncoder {
         model.encode_block(&self.encoder, &batch, &indices, 0)
     }
 
-    /// Encodes rows faster, without Arrow tables. `None` if a value is missing, or a category is unknown.
+    /// Encodes rows faster, without Arrow tables. `None` if a value is missing, or a category is
+    /// unknown.
     pub(super) fn encode_fast(&self, rows: &[Map<String, Value>]) -> Option<Vec<f32>> {
         let pixels = self.model.pixels() as usize;
         let mut all = Vec::with_capacity(rows.len() * self.model.encodings.len());
@@ -200,6 +208,7 @@ impl RequestEncoder {
                 }
             }
         }
+
         all.iter().all(|value| value.is_finite()).then_some(all)
     }
 }

@@ -20,7 +20,8 @@ use crate::error::DataError;
 use crate::import::Progress;
 use crate::stats::Moments;
 
-/// Prepares the rows in three passes: counts them, computes statistics of the training rows, and writes them.
+/// Prepares the rows in three passes: counts them, computes statistics of the training rows, and
+/// writes them.
 ///
 /// - `valid`: the validation dataset, if validation rows are not taken from the main dataset.
 pub(super) fn prepare(
@@ -62,8 +63,8 @@ pub(super) fn prepare(
             };
             let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
             let features = columns::same_columns(dataset, valid, &features)?;
-            let selection = Selection::new(&valid_job, label_column, &features, None, is_text);
-            let selection = selection.map_err(DataError::in_valid)?;
+            let selection = Selection::new(&valid_job, label_column, &features, None, is_text)
+                .map_err(DataError::in_valid)?;
             let all = Splitter::All(valid_part);
             let added = statistics.add(&valid_job, &selection, &label, all, progress);
             added.map_err(DataError::in_valid)?;
@@ -109,8 +110,9 @@ pub(super) fn prepare(
         .network
         .as_ref()
         .filter(|_| preparation.has_features);
-    let computed = network.map(|network| network.architecture.features());
-    let computed = computed.or(job.first_image.map(|_| images::NUMBER_WIDTH));
+    let computed = network
+        .map(|network| network.architecture.features())
+        .or(job.first_image.map(|_| images::NUMBER_WIDTH));
     let no_shape = InputShape::Features(0);
     let mut encoder = match computed {
         Some(features) => Encoder::of_features(features),
@@ -137,8 +139,9 @@ pub(super) fn prepare(
         }
     };
 
-    let input = input.filter(|_| computed.is_none());
-    let input = input.unwrap_or(InputShape::Features(encoder.width));
+    let input = input
+        .filter(|_| computed.is_none())
+        .unwrap_or(InputShape::Features(encoder.width));
     let has_weights = preparation.weight.is_some();
     let mean_weight = has_weights.then(|| statistics.weights / statistics.rows[0] as f64);
     let mut writer = Writer::new(encoder, &label, &output, mean_weight)?;
@@ -180,9 +183,11 @@ pub(super) fn select(
         return Err(DataError::request("the label is also used as a feature"));
     }
     let split = &preparation.split;
-    let split_column = split.column.as_ref().filter(|_| split.by != SplitBy::Row);
-    let split_column =
-        split_column.map(|name| columns::column_index(dataset, name, "split.column"));
+    let split_column = split
+        .column
+        .as_ref()
+        .filter(|_| split.by != SplitBy::Row)
+        .map(|name| columns::column_index(dataset, name, "split.column"));
     let is_text = matches!(input_columns, InputColumns::Text { .. });
     let selection = Selection::new(
         job,
@@ -194,7 +199,8 @@ pub(super) fn select(
     Ok((label_column, input_columns, selection))
 }
 
-/// First pass: counts usable rows, by class if there are classes, and by group or time if the split needs it.
+/// First pass: counts usable rows, by class if there are classes, and by group or time if the split
+/// needs it.
 pub(super) fn count(
     job: &PrepareRequest<'_>,
     selection: &Selection,
@@ -219,6 +225,7 @@ pub(super) fn count(
     } else {
         &label_only
     };
+
     let mut counts = LabelCounts::new(job.preparation.task == Task::Classification);
     let mut by_group = ValueMap::default();
     scan(job, scanned, 0, progress, |first, values, rows| {
@@ -236,6 +243,7 @@ pub(super) fn count(
         }
         Ok(())
     })?;
+
     let split = &job.preparation.split;
     let needs_both =
         selection.split.is_none() && split.by != SplitBy::None && job.preparation.valid.is_none();
@@ -310,8 +318,7 @@ impl Statistics {
                 used.push((row, is_train));
 if !is_train { return Ok(()); }
 for &(index, position, source) in &embedded {
-    let features = job.features_of(source, &values[position], first, row);
-    let features = features.map_err(|e| selection.error(job, position, row_index, e))?;
+    let features = job.features_of(source, &values[position], first, row).map_err(|e| selection.error(job, position, row_index, e))?;
     self.fit.add_features(index, features.as_deref());
 }
                 self.weights += selection.weight_of(job, values, first, row)?;

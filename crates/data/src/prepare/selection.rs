@@ -98,8 +98,8 @@ impl Selection {
         self.columns.iter().enumerate().map(values).collect()
     }
 
-    /// Whether a row is used. It needs a weight above 0, and a group or time if the split is by one. `missing` decides about the other
-    /// columns.
+    /// Whether a row is used. It needs a weight above 0, and a group or time if the split is by
+    /// one. `missing` decides about the other columns.
     ///
     /// - `first`: the index of the block's first row.
     pub fn is_used(
@@ -125,7 +125,8 @@ impl Selection {
         }
     }
 
-    /// The sample weight of a row: 1 if there are no weights, and 0 if it is empty and such rows are left out.
+    /// The sample weight of a row: 1 if there are no weights, and 0 if it is empty and such rows
+    /// are left out.
     pub fn weight_of(
         &self,
         job: &PrepareRequest<'_>,
@@ -163,10 +164,12 @@ impl Selection {
             if !column.is_null(row) || (self.is_text && !is_label) {
                 continue;
             }
+
             let fills = matches!(self.missing, Missing::Fill | Missing::Mean);
             if self.embedded[position].is_some() && (fills || !is_image) {
                 continue;
             }
+
             let name = &job.dataset.columns[self.columns[position]].name;
             let problem = match self.missing {
                 Missing::Drop => return Ok(false),
@@ -189,6 +192,7 @@ impl Selection {
             };
             return Err(DataError::value(first + row as u64, name, problem));
         }
+
         Ok(true)
     }
 
@@ -207,10 +211,12 @@ impl Selection {
     }
 }
 
-/// How often the rows are read, for the progress display. A row counts as done in equal parts, so that the total is that of the dataset.
+/// How often the rows are read, for the progress display. A row counts as done in equal parts, so
+/// that the total is that of the dataset.
 const PASSES: u64 = 3;
 
-/// Reads all rows once. Calls `act` for each block with the index of its first row, its values and its number of rows.
+/// Reads all rows once. Calls `act` for each block with the index of its first row, its values and
+/// its number of rows.
 pub(super) fn scan(
     job: &PrepareRequest<'_>,
     selection: &Selection,

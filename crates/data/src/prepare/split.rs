@@ -33,7 +33,8 @@ pub(super) enum Splitter {
     All(RowPart),
 }
 
-/// The split of a class. Its rows are permuted; the first ones are for training, the next ones for validation, and so on.
+/// The split of a class. Its rows are permuted; the first ones are for training, the next ones for
+/// validation, and so on.
 #[derive(Clone, Debug)]
 pub(super) struct ClassSplit {
     permutation: Permutation,
@@ -46,7 +47,8 @@ pub(super) struct ClassSplit {
 
 impl Splitter {
     /// - `counts[c]`: usable rows of class c.
-    /// - `needs_both`: whether each class needs a row for training and one for validation, so at least two rows.
+    /// - `needs_both`: whether each class needs a row for training and one for validation, so at
+    ///   least two rows.
     /// - `fold`: the fold used for validation, if there are folds.
     pub fn of_rows(split: &Split, fold: Option<u32>, counts: &[u64], needs_both: bool) -> Splitter {
         let class = |(c, rows): (usize, &u64)| {

@@ -1,4 +1,5 @@
-//! Distributes groups over folds so that each fold has about the same share of each class (`data.split.stratify`).
+//! Distributes groups over folds so that each fold has about the same share of each class
+//! (`data.split.stratify`).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::import::Progress;
 /// The rows of each class that a group has.
 type GroupClassCounts = BTreeMap<usize, u64>;
 
-/// Assigns the groups in `parts` to the folds again, after a pass that counts their classes. Test groups stay what they are.
+/// Assigns the groups in `parts` to the folds again, after a pass that counts their classes. Test
+/// groups stay what they are.
 ///
 /// # Errors
 /// A file cannot be read, or `progress` cancels.
@@ -30,6 +32,7 @@ pub(super) fn stratify(
     let (Some(fold), Some(column)) = (job.preparation.fold, selection.split) else {
         return Ok(());
     };
+
     // Sorted, because the random choice depends on the order of the groups.
     let mut indices = ValueMap::default();
     let mut free = Vec::new();
@@ -39,12 +42,14 @@ pub(super) fn stratify(
             free.push(part);
         }
     }
+
     for (text, part) in parts.texts.iter_mut().collect::<BTreeMap<_, _>>() {
         if *part != RowPart::Test {
             indices.texts.insert(text.clone(), free.len());
             free.push(part);
         }
     }
+
     let mut groups = vec![GroupClassCounts::new(); free.len()];
     scan(job, selection, 0, progress, |first, values, rows| {
         for row in 0..rows {
@@ -57,6 +62,7 @@ pub(super) fn stratify(
         }
         Ok(())
     })?;
+
     let folds = folds_of(&groups, &job.preparation.split);
     for (part, own) in free.into_iter().zip(folds) {
         *part = if own == fold {
@@ -65,16 +71,19 @@ pub(super) fn stratify(
             RowPart::Train
         };
     }
+
     Ok(())
 }
 
-/// The fold of each group. Those with the largest share of a class come first. Each goes to a fold that lacks its rarest class, if there is
-/// one, and otherwise to where it adds least to the variance of the classes' shares, much as in scikit-learn's `StratifiedGroupKFold`.
+/// The fold of each group. Those with the largest share of a class come first. Each goes to a fold
+/// that lacks its rarest class, if there is one, and otherwise to where it adds least to the
+/// variance of the classes' shares, much as in scikit-learn's `StratifiedGroupKFold`.
 fn folds_of(groups: &[GroupClassCounts], split: &Split) -> Vec<u32> {
     let mut totals = GroupClassCounts::new();
     for (class, rows) in groups.iter().flatten() {
         *totals.entry(*class).or_default() += rows;
     }
+
     let share = |class: &usize, rows: &u64| *rows as f64 / totals[class] as f64;
     let largest = |group: &GroupClassCounts| {
         let shares = group.iter().map(|(class, rows)| share(class, rows));
@@ -82,9 +91,11 @@ fn folds_of(groups: &[GroupClassCounts], split: &Split) -> Vec<u32> {
     };
     let largest: Vec<f64> = groups.iter().map(largest).collect();
     let mut order = random_order(groups.len(), split);
-    order.sort_by(|a, b| largest[*b].total_cmp(&largest[*a])); // stable: equal groups keep their random order
+    // stable: equal groups keep their random order.
+    order.sort_by(|a, b| largest[*b].total_cmp(&largest[*a]));
     let mut folds = vec![(GroupClassCounts::new(), 0_u64); split.folds as usize];
     let mut chosen = vec![0; groups.len()];
+
     for index in order {
         let group = &groups[index];
         let rarest = group.keys().min_by_key(|class| totals[*class]);
@@ -97,8 +108,9 @@ fn folds_of(groups: &[GroupClassCounts], split: &Split) -> Vec<u32> {
             // The bits of positive numbers sort like the numbers.
             (has_rarest, overlap.abs().to_bits(), *size)
         };
-        let best = (0..folds.len()).min_by_key(|fold| cost(&folds[*fold]));
-        let best = best.unwrap_or(0);
+        let best = (0..folds.len())
+            .min_by_key(|fold| cost(&folds[*fold]))
+            .unwrap_or(0);
         let (classes, size) = &mut folds[best];
         for (class, rows) in group {
             *classes.entry(*class).or_default() += rows;
@@ -106,6 +118,7 @@ fn folds_of(groups: &[GroupClassCounts], split: &Split) -> Vec<u32> {
         }
         chosen[index] = best as u32;
     }
+
     chosen
 }
 
@@ -115,7 +128,8 @@ mod tests {
 
     use super::*;
 
-    /// `groups`: the rows of two classes in each. `expected`: the same for each of three folds, sorted.
+    /// `groups`: the rows of two classes in each. `expected`: the same for each of three folds,
+    /// sorted.
     #[track_caller]
     fn check(groups: &[[u64; 2]], expected: [[u64; 2]; 3]) {
         let classes = |rows: &[u64; 2]| -> GroupClassCounts {

@@ -136,9 +136,11 @@ fn digits_are_split_by_class_and_standardised() {
         (InputShape::Features(64), 260)
     );
     assert_eq!(manifest.train.rows + manifest.valid.rows, 1_797);
+
     let OutputShape::Classes { names, counts } = &manifest.output else {
         panic!()
     };
+
     assert_eq!(names.join(""), "0123456789");
     let (train, valid) = all(&prepared);
     for (class, count) in counts.iter().enumerate() {
@@ -153,6 +155,7 @@ fn digits_are_split_by_class_and_standardised() {
         assert_eq!(t, *count);
         assert_eq!(t, (0.8 * (t + v) as f64).round() as u64, "class {class}");
     }
+
     for feature in 0..64 {
         let column: Vec<f64> = values(&train)
             .iter()
@@ -168,6 +171,7 @@ fn digits_are_split_by_class_and_standardised() {
             "feature {feature}: {mean} {std}"
         );
     }
+
     let (again, _) = TestDataset::shipped("digits.parquet")
         .prepare(&preparation)
         .unwrap();
@@ -200,6 +204,7 @@ fn image_pixels_are_scaled() {
             scale: 1.0 / 16.0
         }]
     );
+
     let (train, _) = all(&prepared);
     assert_eq!(values(&train).len(), 64 * train.rows);
     assert!(
@@ -303,9 +308,11 @@ fn categories_are_one_hot_and_missing_values_are_filled_or_dropped() {
     preparation.missing = Missing::Mean;
     let (manifest, prepared) = data.prepare(&preparation).unwrap();
     assert_eq!(manifest.input, InputShape::Features(3));
+
     let Encoding::Standardise { mean, fill, .. } = &manifest.encodings[0] else {
         panic!()
     };
+
     assert_eq!(Some(*mean), *fill);
     assert_eq!(
         manifest.encodings[1],
@@ -326,6 +333,7 @@ fn categories_are_one_hot_and_missing_values_are_filled_or_dropped() {
         1,
         "the row without a category: {one_hot:?}"
     );
+
     assert_eq!(one_hot.iter().filter(|h| **h == [1.0, 0.0]).count(), 2);
     preparation.missing = Missing::Drop;
     let (manifest, _) = data.prepare(&preparation).unwrap();
@@ -370,6 +378,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         |p| p.task = Task::Regression,
         "label: column label is not numeric, but a regression needs numbers",
     );
+
     check_refused(
         VALID_CSV,
         |p| p.drop = vec!["*".to_owned()],
@@ -391,6 +400,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         },
         "data.image.column: column n contains no images but single values",
     );
+
     check_refused(
         VALID_CSV,
         |p| {
@@ -406,6 +416,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         |_| {},
         "label: column label has a single class, a, but a classification needs at least two",
     );
+
     check_refused(
         "n,label\n1,a\n2,a\n3,5\n",
         |_| {},
@@ -420,6 +431,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         },
         "split: train gets none of the 2 usable rows: increase data.split.train, or add rows",
     );
+
     check_refused(
         "n,label\n1,1\n2,2\n",
         |p| {
@@ -433,6 +445,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         |_| {},
         "row 2, column n: no value: set data.missing: mean to fill it in, or data.missing: drop to leave such rows out",
     );
+
     check_refused(
         "n,label\n1,a\n2,\n3,b\n4,b\n",
         |p| p.missing = Missing::Mean,
@@ -448,6 +461,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         |_| {},
         "row 4, column n: -inf is not a finite number",
     );
+
     check_refused(
         "n,label\n1,2\n2,inf\n",
         |p| p.task = Task::Regression,

@@ -12,7 +12,8 @@ use crate::nulls::Missing;
 use crate::number::{self, Decimal};
 
 impl ModelColumns {
-    /// Converts the texts in a numeric column to numbers, in the same way as those in files. Returns the rows that had a text.
+    /// Converts the texts in a numeric column to numbers, in the same way as those in files.
+    /// Returns the rows that had a text.
     ///
     /// - `notes`: gets those about dates.
     ///
@@ -26,14 +27,16 @@ impl ModelColumns {
     ) -> Result<Vec<usize>, DataError> {
         let column = &accepted.column;
         let nulls = self.nulls();
-        let texts = rows.iter().filter_map(|row| row.get(column)?.as_str());
-        let texts: Vec<&str> = texts
+        let texts: Vec<&str> = rows
+            .iter()
+            .filter_map(|row| row.get(column)?.as_str())
             .filter(|text| nulls.classify(text) == Missing::No)
             .collect();
         let mut dates = DateTexts::default();
         for text in &texts {
             dates.add(text);
         }
+
         notes.extend(dates.notes(column, &self.reading, self.is_order_assumed));
         let format = match dates.choose(self.reading.day_first) {
             Some((format, _)) => NumberFormat::Date(format),
@@ -43,6 +46,7 @@ impl ModelColumns {
         plan.takes_truth_values = accepted.truth_values;
         let are_dates = matches!(plan.number_format, NumberFormat::Date(date) if !date.is_time());
         let mut changed = Vec::new();
+
         for (row, object) in rows.iter_mut().enumerate() {
             if let Some(value) = object.get_mut(column)
                 && let Some(text) = value.as_str()
@@ -57,6 +61,7 @@ impl ModelColumns {
                 }
             }
         }
+
         Ok(changed)
     }
 

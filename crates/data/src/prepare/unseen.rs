@@ -31,9 +31,11 @@ pub struct ModelColumns {
     pub weight: Option<String>,
     /// How the files of the dataset are written. New files are read in the same way.
     pub reading: Reading,
-    /// Whether its `day_first` is that of the dataset. The same rows may also have been imported from a source with another order.
+    /// Whether its `day_first` is that of the dataset. The same rows may also have been imported
+    /// from a source with another order.
     pub is_order_assumed: bool,
-    /// The decimal separator of the dataset, `.` or `,`, if known. Ambiguous numbers in new rows are read accordingly.
+    /// The decimal separator of the dataset, `.` or `,`, if known. Ambiguous numbers in new rows
+    /// are read accordingly.
     pub default_decimal: Option<String>,
     /// For the texts of a pretrained model.
     pub tokenizer: Option<Tokenizer>,
@@ -65,7 +67,8 @@ impl ModelColumns {
         }
     }
 
-    /// Sets what the columns accept. Without it, numbers are neither converted nor compared with a range.
+    /// Sets what the columns accept. Without it, numbers are neither converted nor compared with a
+    /// range.
     pub fn accept(&mut self, accepted: Vec<Accepted>) {
         self.accepted = accepted;
     }
@@ -96,7 +99,8 @@ impl ModelColumns {
         self.encodings.iter().filter(is_image).map(Encoding::column)
     }
 
-    /// A picture of the image in a row of a batch, as an address for a web page. `None` if the model reads no image.
+    /// A picture of the image in a row of a batch, as an address for a web page. `None` if the
+    /// model reads no image.
     pub fn picture(&self, batch: &Batch, row: usize) -> Option<String> {
         let (InputShape::Image([channels, height, width]), BatchInput::Values(values)) =
             (&self.input, &batch.input)
@@ -188,6 +192,7 @@ impl ModelColumns {
                     "column {name} is not of the kind that the model needs"
                 ))
             })?;
+
             if let Some(embedded) = encoding.embedded() {
                 let network = self.networks.get(name).zip(batch.project(&[*column]).ok());
                 let (network, cells) = network.ok_or_else(|| {
@@ -201,16 +206,19 @@ impl ModelColumns {
                 })?;
                 continue;
             }
+
             if matches!(values, Values::Pixels(_) | Values::Encoded(_))
                 && let Some(row) = (0..rows).find(|row| values.is_null(*row))
             {
                 let problem = "no image, and the model needs one: remove such rows";
                 return Err(DataError::value(first + row as u64, name, problem));
             }
+
             let encoded = encoder.encode(i, &values, |_| true, &mut bytes, encoder.bytes.max(1));
             encoded
                 .map_err(|(row, problem)| DataError::value(first + row as u64, name, problem))?;
         }
+
         let input = InputFormat::of(&self.input, &self.encodings).read(&bytes, encoder.bytes);
         Ok(self.batch(rows, input))
     }

@@ -1,7 +1,8 @@
-//! Language models: all texts in file order, joined by line feeds, are cut into windows of `context` + 1 bytes that begin `context` bytes
-//! apart.
+//! Language models: all texts in file order, joined by line feeds, are cut into windows of
+//! `context` + 1 bytes that begin `context` bytes apart.
 //!
-//! The first bytes are for training, the next ones for validation, and the last ones for testing. No window crosses a boundary.
+//! The first bytes are for training, the next ones for validation, and the last ones for testing.
+//! No window crosses a boundary.
 
 use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
 use bonfire_spec::spec::Missing;

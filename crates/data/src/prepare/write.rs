@@ -114,8 +114,8 @@ impl<'a> Writer<'a> {
             for (index, position) in selection.features.iter().enumerate() {
                 if let Some(source) = selection.embedded[*position] {
                     for row in (0..count).filter(|row| is_used(*row)) {
-                        let features = job.features_of(source, &values[*position], first, row);
-                        let features = features
+                        let features = job
+                            .features_of(source, &values[*position], first, row)
                             .map_err(|e| selection.error(job, *position, first + row as u64, e))?;
                         self.encoder.write_features(
                             index,
@@ -125,12 +125,11 @@ impl<'a> Writer<'a> {
                     }
                 }
             }
-            let columns = selection
+            let columns: Vec<_> = selection
                 .features
                 .iter()
                 .enumerate()
-                .filter(|(_, position)| selection.embedded[**position].is_none());
-            let columns: Vec<_> = columns
+                .filter(|(_, position)| selection.embedded[**position].is_none())
                 .map(|(index, position)| (index, &values[*position]))
                 .collect();
             self.encoder
@@ -146,8 +145,7 @@ impl<'a> Writer<'a> {
                 for (row, bytes) in (first..).zip(rows.chunks_exact_mut(row_bytes)) {
                     let input = features
                         .train_input(row)
-                        .filter(|input| input.len() == self.encoder.bytes);
-                    let input = input
+                        .filter(|input| input.len() == self.encoder.bytes)
                         .ok_or_else(|| DataError::request(format!("row {row} has no features")))?;
                     bytes[..input.len()].copy_from_slice(input);
                 }

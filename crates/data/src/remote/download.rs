@@ -15,7 +15,8 @@ use super::{MappedRows, RemotePart, lock};
 use crate::checksums::chunk_rows;
 use crate::error::DataError;
 
-/// Number of ranges that are read at a time. Most are single chunks, whose time is that of the request.
+/// Number of ranges that are read at a time. Most are single chunks, whose time is that of the
+/// request.
 const THREADS: usize = 16;
 /// Adjacent chunks are read together, up to this size.
 const RANGE_BYTES_MAX: u64 = 1 << 20;
@@ -47,7 +48,8 @@ impl RemotePart {
         memory.make_read_only().map_err(DataError::Download)
     }
 
-    /// Like [`RemotePart::download_to_memory`], with a file that has no name. Problems of the disk are [`DataError::Write`].
+    /// Like [`RemotePart::download_to_memory`], with a file that has no name. Problems of the disk
+    /// are [`DataError::Write`].
     pub(super) fn download_to_disk(
         &self,
         rows: &RowSet,
@@ -85,6 +87,7 @@ impl RemotePart {
                 Ok(())
             }
         };
+
         let size = self.row_bytes();
         let chunk_rows = chunk_rows(self.row_bytes());
         // Each with the index of its file.
@@ -102,11 +105,16 @@ impl RemotePart {
                 )),
             }
         }
+
         let range_chunks = (RANGE_BYTES_MAX / (chunk_rows * size)).max(1);
-        let ranges = missing.chunk_by(|(file, a), (next_file, b)| {
-            file == next_file && a.number + 1 == b.number && !b.number.is_multiple_of(range_chunks)
-        });
-        let ranges: Vec<&[(usize, &Chunk)]> = ranges.collect();
+        let ranges: Vec<&[(usize, &Chunk)]> = missing
+            .chunk_by(|(file, a), (next_file, b)| {
+                file == next_file
+                    && a.number + 1 == b.number
+                    && !b.number.is_multiple_of(range_chunks)
+            })
+            .collect();
+
         // The files that have no checksums, or of which a range was damaged.
         let unchecked = Mutex::new(BTreeSet::new());
         in_parallel(ranges.len(), &|job| {
@@ -126,6 +134,7 @@ impl RemotePart {
                 }
             }
         })?;
+
         // The digest of the whole file shows whether the stored copy is damaged.
         let unchecked = unchecked
             .into_inner()
@@ -139,6 +148,7 @@ impl RemotePart {
                 self.write_rows(chunks, &bytes, file.rows.start, write)?;
             }
         }
+
         Ok(())
     }
 
@@ -187,7 +197,8 @@ fn in_parallel(
             if job >= jobs {
                 return Ok(());
             }
-            run(job).inspect_err(|_| next.store(jobs, Ordering::Relaxed))?; // stops the other threads
+            // Stops the other threads.
+            run(job).inspect_err(|_| next.store(jobs, Ordering::Relaxed))?;
         }
     };
     std::thread::scope(|scope| {

@@ -1,4 +1,5 @@
-//! Gets checked bytes of a file with prepared rows: from the cache of this machine if they are there, and otherwise from the fleet.
+//! Gets checked bytes of a file with prepared rows: from the cache of this machine if they are
+//! there, and otherwise from the fleet.
 
 use std::fs::File;
 use std::io;
@@ -13,24 +14,28 @@ use bonfire_spec::id::Digest;
 use super::{BlobReader, lock};
 use crate::checksums::{CHECKSUM_BYTES, are_intact, chunk_rows};
 
-/// The extension of a sparse file beside the place of a blob in the cache, with those of its chunks that were downloaded so far.
+/// The extension of a sparse file beside the place of a blob in the cache, with those of its chunks
+/// that were downloaded so far.
 ///
-/// Nothing records which these are: a hole fails its checksum, like a damaged chunk. So processes share such a file without locks, and may
-/// be killed at any time. The owner of the cache creates and deletes it.
+/// Nothing records which these are: a hole fails its checksum, like a damaged chunk. So processes
+/// share such a file without locks, and may be killed at any time. The owner of the cache creates
+/// and deletes it.
 pub const CHUNKS_EXTENSION: &str = "chunks";
 
 pub(super) struct RemoteFile {
     pub rows: Range<u64>,
     pub blob: BlobRef,
     pub checksums: Option<BlobRef>,
-    /// The content of that blob once it is read. `None` if the checksums are read with each range instead.
+    /// The content of that blob once it is read. `None` if the checksums are read with each range
+    /// instead.
     pub kept_checksums: Option<Mutex<Option<Vec<u8>>>>,
     /// The place of the whole blob in the cache.
     pub cached: Option<PathBuf>,
 }
 
 impl RemoteFile {
-    /// The bytes of some chunks, which are counted from the start of the file. `None` if there are no checksums, or a chunk is damaged.
+    /// The bytes of some chunks, which are counted from the start of the file. `None` if there are
+    /// no checksums, or a chunk is damaged.
     pub fn read_chunks(
         &self,
         blobs: &dyn BlobReader,
@@ -100,7 +105,8 @@ impl RemoteFile {
         })
     }
 
-    /// If this fails, for example because the disk is full, the bytes are downloaded again when they are needed.
+    /// If this fails, for example because the disk is full, the bytes are downloaded again when
+    /// they are needed.
     fn keep(&self, offset: u64, bytes: &[u8]) {
         if let Some(whole) = &self.cached {
             let sparse = whole.with_extension(CHUNKS_EXTENSION);

@@ -1,4 +1,5 @@
-//! The rows of a piece, as a bit for each row of the chunks that have some. So a piece of millions of small rows needs little memory.
+//! The rows of a piece, as a bit for each row of the chunks that have some. So a piece of millions
+//! of small rows needs little memory.
 
 use std::collections::BTreeMap;
 

@@ -81,6 +81,7 @@ fn stored(fault: Fault) -> (Arc<Store>, PreparedManifest) {
     let mut files = Vec::new();
     let mut checksums = BTreeMap::new();
     let mut writer = ChecksumWriter::new(ROW_BYTES);
+
     for first in (0..ROWS).step_by(2 * BLOCK_ROWS as usize) {
         let rows = (2 * BLOCK_ROWS).min(ROWS - first);
         let row = |row| (row as f32).to_le_bytes().repeat(ROW_BYTES as usize / 4);
@@ -90,6 +91,7 @@ fn stored(fault: Fault) -> (Arc<Store>, PreparedManifest) {
         checksums.insert(blob.digest, store.put(&writer.take()));
         files.push(DatasetFile { blob, rows });
     }
+
     let manifest = PreparedManifest {
         key: Digest::of(b"key"),
         version: Digest::of(b"version"),
@@ -197,7 +199,8 @@ fn pieces_stay_within_their_limits_and_end_with_windows() {
     assert_eq!(sizes((1 << 30, 0), 300_000, 130_000), [260_000, 40_000]);
 }
 
-/// Downloads a piece with these ascending rows. Also returns the number of chunks that were downloaded for it.
+/// Downloads a piece with these ascending rows. Also returns the number of chunks that were
+/// downloaded for it.
 fn download(
     store: &Store,
     part: &RemotePart,
@@ -207,8 +210,9 @@ fn download(
     let mut selected = RowSetBuilder::new(chunk_rows(ROW_BYTES));
     rows.iter().for_each(|row| selected.insert(*row));
     let selected = selected.finish();
-    let bytes = part.download_to_memory(&selected, earlier, &AtomicBool::new(false));
-    let bytes = bytes.unwrap();
+    let bytes = part
+        .download_to_memory(&selected, earlier, &AtomicBool::new(false))
+        .unwrap();
     let bytes_read = store.bytes_read.swap(0, Ordering::Relaxed);
     let expected = rows
         .iter()

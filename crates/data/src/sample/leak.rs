@@ -1,8 +1,10 @@
 //! Decides whether one column alone predicts the label nearly perfectly.
 //!
-//! Each row is predicted from the other rows with the same value or, for a number that appears once, with the nearest one. No row predicts
-//! itself, so an id explains nothing. The squared error is compared with that of always predicting the mean. Classes count as one-hot
-//! vectors, so that a rare class must be found, too. Numbers count by their ranks, so that a few extreme ones do not decide.
+//! Each row is predicted from the other rows with the same value or, for a number that appears
+//! once, with the nearest one. No row predicts itself, so an id explains nothing. The squared error
+//! is compared with that of always predicting the mean. Classes count as one-hot vectors, so that a
+//! rare class must be found, too. Numbers count by their ranks, so that a few extreme ones do not
+//! decide.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +54,7 @@ impl Target {
             }
             BatchTarget::Tokens(_) => return None,
         };
+
         let dimensions = rows.iter().map(|(index, _)| index + 1).max()?;
         let mut sum = Sum::new(dimensions);
         let count = rows.len() as f64;
@@ -73,7 +76,8 @@ impl Target {
         for (row, value) in values.iter().enumerate() {
             groups.entry(*value).or_default().push(row);
         }
-        // Values that appear once are one group, as with the number of a complaint that only those have who left.
+        // Values that appear once are one group, as with the number of a complaint that only those
+        // have who left.
         let (single, repeated): (Vec<_>, Vec<_>) =
             groups.into_values().partition(|rows| rows.len() == 1);
         let single = single.concat();
@@ -114,7 +118,8 @@ impl Target {
         errors.try_fold(0.0, add).is_some()
     }
 
-    /// The squared errors if each of these rows is predicted by the mean of the others. A single row does not count.
+    /// The squared errors if each of these rows is predicted by the mean of the others. A single
+    /// row does not count.
     fn error_within(&self, rows: &[usize], sum: &mut Sum) -> f64 {
         if rows.len() < 2 {
             return 0.0;

@@ -30,7 +30,8 @@ pub(crate) struct RawChunk {
     pub file: Arc<Path>,
     /// Number of data rows of the file before this chunk. Not used if there are `positions`.
     pub rows_before: u64,
-    /// For each row its line and its row number in the file, both from 1. Skipped rows are counted, too. Empty for formats without lines.
+    /// For each row its line and its row number in the file, both from 1. Skipped rows are counted,
+    /// too. Empty for formats without lines.
     pub positions: Vec<(u64, u64)>,
     pub rows: usize,
     pub content: RawRows,

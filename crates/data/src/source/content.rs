@@ -16,7 +16,8 @@ use crate::signature::{self, Family, START_BYTES};
 /// Bytes of a text from which its format is judged.
 const TEXT_BYTES: u64 = 1 << 16;
 
-/// The format in which a source is read, given its first file. Adds a notice if that is not the format of the extension.
+/// The format in which a source is read, given its first file. Adds a notice if that is not the
+/// format of the extension.
 ///
 /// # Errors
 /// The file has a format that cannot be read.
@@ -46,7 +47,8 @@ pub(super) fn true_format(
     Ok(found)
 }
 
-/// The format of a file that is expected to have the format `named`. It stays so unless the content clearly has another.
+/// The format of a file that is expected to have the format `named`. It stays so unless the content
+/// clearly has another.
 ///
 /// # Errors
 /// The file cannot be read, or has a format that cannot.
@@ -69,6 +71,7 @@ pub(super) fn of_file(named: Format, path: &Path, reading: &Reading) -> Result<F
         }
         _ => {}
     }
+
     let text = TextFile::open(path, ImportLog::default(), reading.encoding.as_deref())?;
     start.clear();
     // The reader of the format reports a damaged file, with the position.
@@ -97,7 +100,8 @@ fn of_text(named: Format, text: &[u8]) -> Format {
     }
 }
 
-/// Whether a text begins with an object or a list of objects that ends with its line, or beyond the text.
+/// Whether a text begins with an object or a list of objects that ends with its line, or beyond the
+/// text.
 fn is_json(text: &[u8]) -> bool {
     let mut signs = text.iter().filter(|byte| !byte.is_ascii_whitespace());
     let first = (signs.next(), signs.next());

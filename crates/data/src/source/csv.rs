@@ -42,12 +42,14 @@ pub(super) struct CsvRows {
     is_kept: Vec<bool>,
     headings: Vec<Heading>,
     has_header: bool,
-    /// Whether a complete row has ended with an empty cell. Excel leaves out such cells in some rows.
+    /// Whether a complete row has ended with an empty cell. Excel leaves out such cells in some
+    /// rows.
     has_empty_ends: bool,
     /// Whether a row with too few values has been read.
     has_short_rows: bool,
     record: ByteRecord,
-    /// Lines of empty rows that have not been returned yet. They are data only if another row follows.
+    /// Lines of empty rows that have not been returned yet. They are data only if another row
+    /// follows.
     empty_lines: VecDeque<u64>,
     /// Whether `record` is a row that has not been returned yet.
     has_row: bool,
@@ -60,7 +62,8 @@ pub(super) struct CsvRows {
     log: ImportLog,
 }
 
-/// Whether a file is clearly a table, whatever its extension says. False if it cannot be read as text.
+/// Whether a file is clearly a table, whatever its extension says. False if it cannot be read as
+/// text.
 pub(super) fn is_table(path: &Path, reading: &Reading) -> bool {
     let text = TextFile::open(path, ImportLog::default(), reading.encoding.as_deref()).ok();
     let start = text.and_then(|text| Start::read(Box::new(text), None, reading, true).ok());
@@ -90,12 +93,14 @@ impl CsvRows {
             lines_before,
             parser: mut reader,
         } = start(text)?;
+
         // The first column may be a row index, which does not count.
         let columns = dialect.rows.first().map_or(0, Vec::len);
         check_column_count(path, columns.saturating_sub(1))?;
         let mut header = Header::detect(&dialect.rows, reading.header, &reading.nulls, |name| {
             reading.is_named(name)
         });
+
         if dialect.rows.is_empty() {
             let problem = match reading.skip {
                 Some(lines @ 1..) => format!("empty: nothing follows line {lines} (data.skip)"),
@@ -103,7 +108,9 @@ impl CsvRows {
             };
             return Err(DataError::source(path, problem));
         }
-        // Without a header, only a value shows that the delimiter at the end of the first rows begins a column.
+
+        // Without a header, only a value shows that the delimiter at the end of the first rows
+        // begins a column.
         let last = header.names.len() - 1;
         if !header.is_present
             && header.names[last].is_none()
@@ -111,11 +118,13 @@ impl CsvRows {
         {
             header.names[last] = Some(last.to_string());
         }
+
         if dialect.delimiter == BLANKS && reading.delimiter.is_none() {
             log.note(Notice::source(
                 "blanks are read as separators. If they are part of the values, set data.delimiter: \",\" (with init or dataset add: --delimiter ,)",
             ));
         }
+
         let mut record = ByteRecord::new();
         let mut titles = Vec::new();
         for i in 0..dialect.preamble_rows + usize::from(header.is_present) {
@@ -127,6 +136,7 @@ impl CsvRows {
                 titles.push(excerpt(&String::from_utf8_lossy(first)).into_owned());
             }
         }
+
         match titles.as_slice() {
             [] => {}
             [only] => log.note(Notice::source(format!(
@@ -136,6 +146,7 @@ impl CsvRows {
                 "the rows from {first:?} to {last:?} above the header are left out"
             ))),
         }
+
         header.notices.into_iter().for_each(|n| log.note(n));
         let is_kept = header.names.iter().map(Option::is_some).collect();
         let names: Vec<String> = header.names.into_iter().flatten().collect();
@@ -147,6 +158,7 @@ impl CsvRows {
                 "read as one column; if {separator:?} separates values, set data.delimiter: {separator:?} (with init or dataset add: --delimiter '{separator}')"
             )));
         }
+
         let headings: Vec<Heading> = names.into_iter().map(|n| Heading::new(n, None)).collect();
         check_names(path, &headings)?;
         Ok(CsvRows {
@@ -173,7 +185,8 @@ impl CsvRows {
         DataError::at(&self.path, Some(self.line()), self.row, None, problem)
     }
 
-    /// Reads the next row that has a value into `record`, unless it is already there. Returns false at the end.
+    /// Reads the next row that has a value into `record`, unless it is already there. Returns false
+    /// at the end.
     fn advance(&mut self) -> Result<bool, DataError> {
         while !self.has_row {
             let read = self.reader.read_byte_record(&mut self.record);
@@ -205,6 +218,7 @@ impl CsvRows {
         if self.reader.get_ref().is_cut_off {
             return Some("the file ends inside a quoted value".to_owned());
         }
+
         let have = self.record.len();
         let want = self.is_kept.len();
         let is_longer = have > want && self.record.iter().skip(want).any(|cell| !cell.is_empty());
@@ -220,19 +234,23 @@ impl CsvRows {
             };
             return Some(format!("{}: {advice}", self.counts()));
         }
+
         if have < want && self.delimiter == BLANKS {
             return Some(format!("{}: write NA for a missing value", self.counts()));
         }
+
         if have == 1 && self.headings.len() > 2 {
             return Some(format!(
                 "{}: remove lines that are not rows of the table, such as footnotes",
                 self.counts()
             ));
         }
+
         // If invalid rows are to be skipped, a short row is rather one that was cut off.
         if self.is_short() && self.log.skips_rows() && !self.has_empty_ends {
             return Some(self.counts());
         }
+
         let mut unnamed = (1..want)
             .filter(|index| !self.is_kept[*index])
             .filter_map(|index| self.record.get(index));
@@ -262,7 +280,8 @@ impl CsvRows {
         format!("{have} {values}, the {first} has {want}")
     }
 
-    /// Adds a notice for the first row with too few values, and remembers whether rows may end with empty cells.
+    /// Adds a notice for the first row with too few values, and remembers whether rows may end with
+    /// empty cells.
     fn check_end(&mut self) {
         if !self.is_short() {
             let last = self.is_kept.iter().rposition(|kept| *kept).unwrap_or(0);
@@ -278,8 +297,7 @@ impl CsvRows {
 
     /// The current row as a line of text.
     fn text(&self) -> String {
-        let cells = self.record.iter().map(String::from_utf8_lossy);
-        let cells: Vec<_> = cells.collect();
+        let cells: Vec<_> = self.record.iter().map(String::from_utf8_lossy).collect();
         cells.join(&char::from(self.delimiter).to_string())
     }
 
@@ -347,6 +365,7 @@ impl RowReader for CsvRows {
             self.total_line = is_total.then(|| self.line());
             positions.push((self.line(), self.row));
         }
+
         let columns = cells.iter_mut().map(|c| RawColumn::Cells(c.finish()));
         let content = RawRows::Columns(columns.collect());
         Ok(RawChunk::with_lines(&self.path, positions, content))

@@ -1,5 +1,6 @@
-//! Finds the files of a source: one file, a folder or a pattern. They must have one format and are sorted by path. Other files, such as a
-//! readme or the extra files that Spark writes, are listed with the reason why they are not read.
+//! Finds the files of a source: one file, a folder or a pattern. They must have one format and are
+//! sorted by path. Other files, such as a readme or the extra files that Spark writes, are listed
+//! with the reason why they are not read.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -102,10 +103,12 @@ pub(crate) struct Files {
 
 /// Finds the files of a source.
 ///
-/// - `needs_images`: whether text and JSON files in a folder that has more images are taken for notes.
+/// - `needs_images`: whether text and JSON files in a folder that has more images are taken for
+///   notes.
 ///
 /// # Errors
-/// Nothing is found, an extension is unknown, there is more than one format, a folder cannot be listed, or `progress` cancels.
+/// Nothing is found, an extension is unknown, there is more than one format, a folder cannot be
+/// listed, or `progress` cancels.
 pub(crate) fn find_files(
     source: &Path,
     needs_images: bool,
@@ -123,8 +126,9 @@ pub(crate) fn find_files(
             Format::Workbook => extension(source).is_none().then_some(Format::Workbook),
             format => Some(format),
         };
-        let format = Format::of(source).or_else(of_content);
-        let format = format.ok_or_else(|| unknown_extension(source))?;
+        let format = Format::of(source)
+            .or_else(of_content)
+            .ok_or_else(|| unknown_extension(source))?;
         let paths = vec![source.to_owned()];
         return Ok(Files {
             format,
@@ -144,6 +148,7 @@ pub(crate) fn find_files(
         let mut found: Vec<_> = images.extract_if(.., |file| !is_image(file)).collect();
         let is_text = |f: &PathBuf| matches!(extension(f).as_deref(), Some("txt" | "json"));
         let prefers_images = needs_images && images.len() >= found.len();
+
         if !images.is_empty()
             && found
                 .iter()
@@ -156,6 +161,7 @@ pub(crate) fn find_files(
         } else {
             other_images = images;
         }
+
         // Beside files of a clear format, these may be anything.
         let is_unclear = |f: &PathBuf| matches!(extension(f).as_deref(), Some("data" | "dat"));
         if !found.iter().all(|f| is_unclear(f) || is_note(f)) {
@@ -165,6 +171,7 @@ pub(crate) fn find_files(
                 |f| !is_unclear(f),
             );
         }
+
         found
     } else if source.exists() {
         let problem = "neither a file nor a folder: a pipe or a device cannot be read twice";
@@ -184,6 +191,7 @@ pub(crate) fn find_files(
         return Err(DataError::read(source, error));
     };
     files.sort_unstable();
+
     remove_notes(&mut files, &mut unread);
     let Some(first) = files.first() else {
         let reasons: String = unread
@@ -193,10 +201,12 @@ pub(crate) fn find_files(
         let problem = format!("no data files; {READABLE}{reasons}");
         return Err(DataError::source(source, problem));
     };
+
     let Some(format) = most_common(&files) else {
         let unreadable = files.iter().find(|f| Format::of(f).is_none());
         return Err(unknown_extension(unreadable.unwrap_or(first)));
     };
+
     if let Some(other) = files.iter().find(|f| Format::of(f) != Some(format)) {
         let example = files.iter().find(|f| Format::of(f) == Some(format));
         let problem = format!(
@@ -206,6 +216,7 @@ pub(crate) fn find_files(
         );
         return Err(DataError::source(other, problem));
     }
+
     let paths = files;
     Ok(Files {
         format,
@@ -226,8 +237,8 @@ fn unknown_extension(file: &Path) -> DataError {
     DataError::source(file, problem)
 }
 
-/// Removes files that describe the data, such as a README.txt beside CSV files, if their format differs from that of the other files. If
-/// all files have one format, all are data.
+/// Removes files that describe the data, such as a README.txt beside CSV files, if their format
+/// differs from that of the other files. If all files have one format, all are data.
 fn remove_notes(files: &mut Vec<PathBuf>, unread: &mut Unread) {
     let data = files
         .iter()
@@ -247,7 +258,8 @@ fn is_note(path: &Path) -> bool {
     word.is_some_and(|word| NOTES.contains(&word))
 }
 
-/// The format of most files, or the first one if there is a tie. `None` if most files have no known format.
+/// The format of most files, or the first one if there is a tie. `None` if most files have no known
+/// format.
 fn most_common(files: &[PathBuf]) -> Option<Format> {
     let count = |format| files.iter().filter(|f| Format::of(f) == format).count();
     let mut best = (None, 0);
@@ -264,7 +276,8 @@ fn most_common(files: &[PathBuf]) -> Option<Format> {
     best.0
 }
 
-/// Whether a file or folder is not data: it is hidden, or belongs to Spark, such as `_SUCCESS` and `_delta_log`.
+/// Whether a file or folder is not data: it is hidden, or belongs to Spark, such as `_SUCCESS` and
+/// `_delta_log`.
 fn is_hidden(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
@@ -310,7 +323,8 @@ fn list_folder(
     Ok(())
 }
 
-/// Reports a pass over the files of a source, which takes minutes if there are millions. While they are listed, there is no total.
+/// Reports a pass over the files of a source, which takes minutes if there are millions. While they
+/// are listed, there is no total.
 pub(crate) fn report_files(
     done: usize,
     total: Option<usize>,
@@ -335,8 +349,8 @@ fn check_count(source: &Path, found: &[PathBuf]) -> Result<(), DataError> {
     Err(DataError::source(source, problem))
 }
 
-/// The files that match a pattern: `*` and `?` within a name, `**` for folders at any depth. Hidden files and folders match only if the
-/// pattern contains their names.
+/// The files that match a pattern: `*` and `?` within a name, `**` for folders at any depth. Hidden
+/// files and folders match only if the pattern contains their names.
 fn expand_pattern(
     pattern: &Path,
     text: &str,

@@ -1,4 +1,5 @@
-//! Matches the columns of the files of a source. All files have the columns of the first one, and may have new ones.
+//! Matches the columns of the files of a source. All files have the columns of the first one, and
+//! may have new ones.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use crate::notice::Notice;
 pub(super) type NewColumns = HashMap<String, PathBuf>;
 
 impl SourceReader {
-    /// The columns of a file, followed by those in the names of its folders. `None` if each row names its columns.
+    /// The columns of a file, followed by those in the names of its folders. `None` if each row
+    /// names its columns.
     pub(super) fn headings_of(&self, path: &Path, reader: &dyn RowReader) -> Option<Vec<Heading>> {
         let partitions = files::partitions(&self.path, path).into_iter();
         let added = partitions.map(|(name, _)| Heading::new(name, None));
@@ -28,8 +30,11 @@ impl SourceReader {
         for path in self.files.as_slice() {
             // Errors and notices are reported when the rows of the file are read.
             let log = ImportLog::new(self.log.skips_rows());
-            let reader = self.open_reader(path, log).ok().flatten();
-            let reader = reader.filter(|reader| !reader.is_empty());
+            let reader = self
+                .open_reader(path, log)
+                .ok()
+                .flatten()
+                .filter(|reader| !reader.is_empty());
             let headings = reader.and_then(|reader| self.headings_of(path, &*reader));
             for heading in headings.into_iter().flatten() {
                 if names.insert(heading.name.clone()) {
@@ -49,8 +54,8 @@ impl SourceReader {
 
 /// Checks that a file has the columns of the first one, and no unknown ones.
 ///
-/// Returns for each expected column its position in the file, or `None` for a new column that the file lacks. The list is empty if the file
-/// has all columns in the same order.
+/// Returns for each expected column its position in the file, or `None` for a new column that the
+/// file lacks. The list is empty if the file has all columns in the same order.
 ///
 /// - `new_columns`: `None` if they are refused.
 pub(super) fn match_headings(
@@ -75,6 +80,7 @@ pub(super) fn match_headings(
             );
             return Err(DataError::source(path, problem));
         }
+
         order.push(position);
         // A file in which a column is empty does not say the column's kind.
         match (column.kind, position.and_then(|at| headings[at].kind)) {
@@ -92,6 +98,7 @@ pub(super) fn match_headings(
             _ => {}
         }
     }
+
     let used: HashSet<usize> = order.iter().flatten().copied().collect();
     if let Some(extra) = (0..headings.len()).find(|at| !used.contains(at)) {
         let name = excerpt(&headings[extra].name);
@@ -99,6 +106,7 @@ pub(super) fn match_headings(
         let problem = format!("column {name:?} is not in {}{reason}", first_file.display());
         return Err(DataError::source(path, problem));
     }
+
     let is_same = order.iter().zip(0..).all(|(found, at)| *found == Some(at));
     Ok(if is_same { Vec::new() } else { order })
 }

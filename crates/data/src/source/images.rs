@@ -1,4 +1,5 @@
-//! Image files as rows: each has the image, its class, and the name of its file. The class is the folder of the file.
+//! Image files as rows: each has the image, its class, and the name of its file. The class is the
+//! folder of the file.
 
 mod layout;
 mod sets;
@@ -25,7 +26,8 @@ use crate::options::Reading;
 
 /// Extensions of the formats that can be decoded.
 pub(super) const DECODED: [&str; 5] = ["jpg", "jpeg", "jfif", "png", "webp"];
-/// Files in these formats count as images, so that they are listed as unreadable and not left out in silence.
+/// Files in these formats count as images, so that they are listed as unreadable and not left out
+/// in silence.
 pub(super) const OTHERS: [&str; 8] = ["avif", "bmp", "gif", "heic", "heif", "jxl", "tif", "tiff"];
 
 /// Whether a text ends like the name of a JPEG, PNG or WebP file.
@@ -177,11 +179,13 @@ fn notes(layout: &ImageFolderLayout, root: &Path, names: &[PathBuf]) -> Vec<Stri
             listed(layout.sets.keys())
         ));
     }
-    let without_class = names
+
+    let without_class: Vec<PathBuf> = names
         .iter()
         .zip(&layout.classes)
-        .filter(|(_, class)| class.is_none());
-    let without_class: Vec<PathBuf> = without_class.map(|(name, _)| root.join(name)).collect();
+        .filter(|(_, class)| class.is_none())
+        .map(|(name, _)| root.join(name))
+        .collect();
     if !without_class.is_empty() && (without_class.len() < names.len() || !layout.sets.is_empty()) {
         notes.push(format!(
             "no label for {} ({}): not in the folder of a class. Folders such as train and test are no classes",
@@ -189,17 +193,20 @@ fn notes(layout: &ImageFolderLayout, root: &Path, names: &[PathBuf]) -> Vec<Stri
             listed(without_class.iter())
         ));
     }
+
     for folder in &layout.doubtful {
         notes.push(format!(
             "the folder {} is read as a class; if it is a set of images from all classes, move it elsewhere",
             root.join(folder).display()
         ));
     }
+
     if !layout.inner.is_empty() {
         notes.push(format!(
             "folders within a class are no classes ({}); if they should be, name the folder that contains them",
             listed(layout.inner.iter().map(|folder| root.join(folder)))
         ));
     }
+
     notes
 }

@@ -1,4 +1,5 @@
-//! Collects what an import reports besides rows: notices, skipped rows, the digest of the source, and the bytes read so far.
+//! Collects what an import reports besides rows: notices, skipped rows, the digest of the source,
+//! and the bytes read so far.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -108,7 +109,8 @@ impl ImportLog {
     pub fn take_skipped(&self) -> Vec<SkippedRow> {
         let skipped = &mut self.0.borrow_mut().skipped;
         let mut rows = skipped.as_mut().map(std::mem::take).unwrap_or_default();
-        // A block is parsed before its values are checked, so rows that cannot be parsed were added first.
+        // A block is parsed before its values are checked, so rows that cannot be parsed were added
+        // first.
         rows.sort_by(|a, b| (&a.error.file, a.error.row).cmp(&(&b.error.file, b.error.row)));
         rows
     }

@@ -1,5 +1,5 @@
-//! JSON: each object is a row and its keys are the columns. A file has one object per line, an array of objects, or a table as pandas
-//! writes it.
+//! JSON: each object is a row and its keys are the columns. A file has one object per line, an
+//! array of objects, or a table as pandas writes it.
 
 mod document;
 
@@ -32,7 +32,8 @@ pub(super) struct JsonRows {
 }
 
 impl JsonRows {
-    /// - `may_be_document`: whether the name says that the file may be a single JSON document. Otherwise its content must be clear.
+    /// - `may_be_document`: whether the name says that the file may be a single JSON document.
+    ///   Otherwise its content must be clear.
     ///
     /// # Errors
     /// The file cannot be read, or its document does not contain a table.
@@ -68,11 +69,13 @@ impl JsonRows {
         Ok(None)
     }
 
-    /// Finds out whether the file has one object per line, objects of several lines, or a single object with all rows.
+    /// Finds out whether the file has one object per line, objects of several lines, or a single
+    /// object with all rows.
     fn detect_layout(&mut self, may_be_document: bool) -> Result<(), DataError> {
         let Some((first, line)) = self.filled_line(1)? else {
             return Ok(());
         };
+
         let parsed = self.parse(&first);
         let second = self.filled_line(2)?;
         let continues =
@@ -86,10 +89,12 @@ impl JsonRows {
             self.pending = std::iter::once((first, line)).chain(second).collect();
             return Ok(());
         }
+
         let mut text = first;
         if let Some((second, _)) = second {
             text = format!("{text}\n{second}");
         }
+
         while let Some(line) = self.lines.next_line(1)? {
             text.push('\n');
             text.push_str(&line);
@@ -101,6 +106,7 @@ impl JsonRows {
                 return Err(self.lines.error(1, problem));
             }
         }
+
         let rows = match parsed.or_else(|_| self.parse(&text)) {
             Ok(object) => document::rows(Value::Object(object)),
             Err(problem) => document::objects(&text).ok_or(problem),

@@ -71,8 +71,10 @@ impl TextReader {
 
     /// Whether the first non-blank characters are `signs`.
     pub fn begins_with(&mut self, signs: &[u8]) -> Result<bool, DataError> {
-        let start = self.reader.fill_buf();
-        let start = start.map_err(|e| io_error(&self.path, e))?;
+        let start = self
+            .reader
+            .fill_buf()
+            .map_err(|e| io_error(&self.path, e))?;
         let found = start.iter().filter(|b| !b.is_ascii_whitespace());
         Ok(found.take(signs.len()).eq(signs))
     }
@@ -82,18 +84,23 @@ impl TextReader {
         if self.array_position == ArrayPosition::After {
             return self.end_array(row);
         }
+
         self.bytes.clear();
         self.line_number = self.line_number.max(1);
         let mut depth = 0_u32;
         let mut quoted = false;
         let mut escaped = false;
+
         loop {
-            let chunk = self.reader.fill_buf();
-            let chunk = chunk.map_err(|e| io_error(&self.path, e))?;
+            let chunk = self
+                .reader
+                .fill_buf()
+                .map_err(|e| io_error(&self.path, e))?;
             if chunk.is_empty() {
                 let problem = "the array is not closed: the file is incomplete".to_owned();
                 return Err(self.error(row, problem));
             }
+
             let mut used = 0;
             let mut is_complete = false;
             for byte in chunk {
@@ -131,10 +138,12 @@ impl TextReader {
                     }
                     _ => {}
                 }
+
                 if !(is_between_elements && byte.is_ascii_whitespace()) {
                     self.bytes.push(*byte);
                 }
             }
+
             self.reader.consume(used);
             if is_complete {
                 return Ok(Some(String::from_utf8_lossy(&self.bytes).into_owned()));

@@ -1,6 +1,8 @@
-//! Reads a source as a stream of raw rows: finds its files and their format, and reads them in chunks.
+//! Reads a source as a stream of raw rows: finds its files and their format, and reads them in
+//! chunks.
 //!
-//! A reader only knows its format, and reads one chunk at a time. `convert` decides the types of the columns.
+//! A reader only knows its format, and reads one chunk at a time. `convert` decides the types of
+//! the columns.
 
 mod chunk;
 mod content;
@@ -45,7 +47,8 @@ use crate::import::Progress;
 use crate::number::Decimal;
 use crate::options::{ImportOptions, Reading};
 
-/// Maximum size of a row of text in bytes, so that an unclosed quote does not read the whole file into memory.
+/// Maximum size of a row of text in bytes, so that an unclosed quote does not read the whole file
+/// into memory.
 pub(crate) const ROW_BYTES_MAX: u64 = 64 << 20;
 
 /// A block ends once its columns of bytes, such as encoded images, have this size.
@@ -116,7 +119,8 @@ pub(crate) struct SourceReader {
 
 struct OpenFile {
     reader: Box<dyn RowReader>,
-    /// For each column of the source, its position in the current file, if that has it. Empty if the order is the same.
+    /// For each column of the source, its position in the current file, if that has it. Empty if
+    /// the order is the same.
     order: Vec<Option<usize>>,
     /// Columns encoded in the names of the file's folders.
     partitions: Vec<(String, Option<String>)>,
@@ -128,7 +132,8 @@ impl SourceReader {
     /// Finds the files of `source` and opens the first.
     ///
     /// # Errors
-    /// Nothing is found, there is more than one format, a file cannot be read, or `progress` cancels.
+    /// Nothing is found, there is more than one format, a file cannot be read, or `progress`
+    /// cancels.
     pub fn open(
         source: &Path,
         options: &ImportOptions,
@@ -137,7 +142,8 @@ impl SourceReader {
         SourceReader::open_thinned(source, options, u64::MAX, progress)
     }
 
-    /// Like [`SourceReader::open`], but reads only about `bytes` of a larger source, if its format allows that.
+    /// Like [`SourceReader::open`], but reads only about `bytes` of a larger source, if its format
+    /// allows that.
     pub fn open_thinned(
         source: &Path,
         options: &ImportOptions,
@@ -150,6 +156,7 @@ impl SourceReader {
             other_images,
             unread,
         } = find_files(source, options.needs_images, progress)?;
+
         let log = ImportLog::new(options.unreadable_max.is_some());
         unread.notices().for_each(|notice| log.note(notice));
         let is_filled = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() > 0);
@@ -164,9 +171,11 @@ impl SourceReader {
                 Err(error) => return Err(DataError::read(file, error)),
             };
         }
+
         if bytes_total > bytes {
             log.set_thinning(Thinning::plan(format, &mut files, bytes));
         }
+
         // All images together are like one file.
         let images = (format == Format::Images)
             .then(|| std::mem::replace(&mut files, vec![source.to_owned()]))
@@ -263,7 +272,8 @@ impl SourceReader {
         self.is_cut
     }
 
-    /// Reads `rows` rows, or fewer at the end of the source or if they have many bytes. Each chunk comes from one file.
+    /// Reads `rows` rows, or fewer at the end of the source or if they have many bytes. Each chunk
+    /// comes from one file.
     pub fn read_block(&mut self, rows: usize) -> Result<Vec<RawChunk>, DataError> {
         let mut chunks = Vec::new();
         let mut have = 0;
@@ -302,12 +312,14 @@ impl SourceReader {
             if self.file_count > 1 && path.metadata().is_ok_and(|file| file.len() == 0) {
                 continue;
             }
+
             self.check_format(&path)?;
             let thinning = self.log.thinning();
             let enough = thinning.map(|thinning| thinning.enough(&path, self.log.bytes()));
             let Some(mut reader) = self.open_reader(&path, self.log.clone())? else {
                 continue;
             };
+
             let partitions = files::partitions(&self.path, &path);
             let mut order = Vec::new();
             if let Some(headings) = self.headings_of(&path, &*reader) {
@@ -327,6 +339,7 @@ impl SourceReader {
                 let expected = self.headings.as_deref_mut().unwrap_or_default();
                 order = match_headings(&path, &headings, first, new, expected)?;
             }
+
             self.decimal = reader.default_decimal();
             self.open = Some(OpenFile {
                 reader,
@@ -334,8 +347,10 @@ impl SourceReader {
                 partitions,
                 enough,
             });
+
             return Ok(());
         }
+
         Ok(())
     }
 
@@ -358,7 +373,8 @@ impl SourceReader {
         }
     }
 
-    /// `None` if the file is to be left out: it contains no text, not even a header, and there are others.
+    /// `None` if the file is to be left out: it contains no text, not even a header, and there are
+    /// others.
     fn open_reader(
         &self,
         path: &Path,
@@ -440,7 +456,8 @@ impl OpenFile {
     }
 }
 
-/// Checks the number of columns. Readers do this before they read rows, since each column takes memory.
+/// Checks the number of columns. Readers do this before they read rows, since each column takes
+/// memory.
 pub(crate) fn check_column_count(path: &Path, columns: usize) -> Result<(), DataError> {
     if columns <= COLUMNS_MAX {
         return Ok(());

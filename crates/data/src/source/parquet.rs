@@ -49,8 +49,10 @@ impl ParquetRows {
             let excluded: Vec<String> = index.cloned().collect();
             let rows = metadata.metadata().file_metadata().num_rows();
             let fields = metadata.schema().fields().iter().enumerate();
-            let kept = fields.filter(|(_, field)| !excluded.contains(field.name()));
-            let kept: Vec<usize> = kept.map(|(i, _)| i).collect();
+            let kept: Vec<usize> = fields
+                .filter(|(_, field)| !excluded.contains(field.name()))
+                .map(|(i, _)| i)
+                .collect();
             let batch_rows = batch_rows(metadata.metadata());
             let thinned = log
                 .thinning()
@@ -67,12 +69,14 @@ impl ParquetRows {
             Ok((rows, reader?, types, excluded))
         });
         let (rows, reader, types, excluded) = opened?;
+
         if !excluded.is_empty() {
             let names = excluded.join(", ");
             log.note(Notice::source(format!(
                 "the row index of a pandas table ({names}) is left out"
             )));
         }
+
         let fields = reader.schema.fields().iter();
         let headings: Vec<Heading> = fields
             .map(|field| Heading::new(field.name().as_str(), types.kind(field)))
@@ -80,6 +84,7 @@ impl ParquetRows {
         if headings.is_empty() && rows > 0 {
             return Err(DataError::source(path, "empty: there are no columns"));
         }
+
         check_names(path, &headings)?;
         Ok(ParquetRows {
             path: path.into(),
@@ -117,6 +122,7 @@ impl RowReader for ParquetRows {
         if count < batch.num_rows() {
             self.rest = Some(batch.slice(count, batch.num_rows() - count));
         }
+
         let batch = batch.slice(0, count);
         let rows_before = self.rows_read;
         self.rows_read += count as u64;
@@ -134,6 +140,7 @@ impl RowReader for ParquetRows {
                     None => RawColumn::Array(self.types.with_class_names(heading, array)),
                 },
             );
+
         Ok(Some(RawChunk {
             file: self.path.clone(),
             rows_before,
@@ -151,7 +158,8 @@ impl RowReader for ParquetRows {
     }
 }
 
-/// The number of rows that are decoded at a time: a block, or fewer if rows are large, as with encoded images.
+/// The number of rows that are decoded at a time: a block, or fewer if rows are large, as with
+/// encoded images.
 fn batch_rows(metadata: &ParquetMetaData) -> usize {
     let groups = metadata.row_groups().iter();
     let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1));
@@ -159,7 +167,8 @@ fn batch_rows(metadata: &ParquetMetaData) -> usize {
     rows.clamp(1, BLOCK_ROWS.cast_signed()) as usize
 }
 
-/// Runs the Parquet decoder. If it fails or panics, because the file is damaged, the error names the file.
+/// Runs the Parquet decoder. If it fails or panics, because the file is damaged, the error names
+/// the file.
 pub(crate) fn run_decoder<T>(
     path: &Path,
     decode: impl FnOnce() -> Result<T, ParquetError>,

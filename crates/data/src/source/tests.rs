@@ -14,7 +14,8 @@ use bonfire_spec::spec::{ColumnKind, Reading};
 use crate::import::peek;
 use crate::options::ImportOptions;
 
-/// Reads a file with this name and content, and compares its columns or its error. `DIR` stands for its directory.
+/// Reads a file with this name and content, and compares its columns or its error. `DIR` stands for
+/// its directory.
 #[track_caller]
 fn check(name: &str, content: impl AsRef<[u8]>, expected: Result<&str, &str>) {
     check_typed(name, content, &[], expected);
@@ -38,7 +39,8 @@ fn check_typed(
     assert_eq!(found, expected.map(str::to_owned).map_err(str::to_owned));
 }
 
-/// Describes the columns as `NAME:KIND-NULLS`, followed by the number of rows and `+` if there are more.
+/// Describes the columns as `NAME:KIND-NULLS`, followed by the number of rows and `+` if there are
+/// more.
 fn describe(path: &Path, options: &ImportOptions, directory: &Path) -> Result<String, String> {
     match peek(path, options) {
         Ok(preview) => {
@@ -79,6 +81,7 @@ fn csv_files_are_read() {
         "a,b\n\"line\nbreak\",1\n",
         Ok("a:categorical b:numeric 1"),
     );
+
     check_typed(
         "a.csv",
         "zip\n02134\n",
@@ -91,6 +94,7 @@ fn csv_files_are_read() {
         &[("t", ColumnKind::Text)],
         Ok("zip:numeric t:text 1"),
     );
+
     let long = format!("a\n{}", "1\n".repeat(5_000));
     check("a.csv", long, Ok("a:numeric 4096+"));
 }
@@ -118,11 +122,13 @@ fn null_texts_in_numeric_columns_are_missing_values() {
             Ok("a:categorical-1 2"),
         );
     }
+
     check(
         "a.csv",
         "a,b\nNone,1\nNA,2\n",
         Ok("a:numeric-2 b:numeric 2"),
     );
+
     for word in ["-", "?", "n.a.", "#DIV/0!"] {
         check(
             "a.csv",
@@ -199,6 +205,7 @@ fn sentences_are_text_and_other_strings_are_categories() {
         csv(&|i| sentence(i % 20)),
         Ok("y:numeric t:categorical 30"),
     );
+
     check(
         "a.csv",
         csv(&|i| format!("row {i}")),
@@ -212,6 +219,7 @@ fn sentences_are_text_and_other_strings_are_categories() {
         )
     };
     check("a.csv", csv(&chinese), Ok("y:numeric t:text 30"));
+
     let types = [("t", ColumnKind::Categorical)];
     check_typed(
         "a.csv",
@@ -241,6 +249,7 @@ fn errors_in_csv_files_have_a_position() {
             "DIR/a.csv: line 3, row 2: 3 values, the header has 2: give all rows the same columns, and put values that contain the delimiter in quotes",
         ),
     );
+
     check(
         "a.csv",
         "id,note\n1,\"5 inch\n2,b\n3,c\n",
@@ -257,6 +266,7 @@ fn errors_in_csv_files_have_a_position() {
             "DIR/a.csv: line 3, row 2, column a: \"x\" is not a number: the option `types` declares this column as numeric",
         ),
     );
+
     check_typed(
         "a.csv",
         "b\n1\n",
@@ -304,6 +314,7 @@ fn errors_in_json_lines_have_a_position() {
             "DIR/a.jsonl: line 1, row 1: not a JSON object: invalid type: sequence, expected a map at character 0",
         ),
     );
+
     check("a.jsonl", "{\"a\":{}}\n", Ok("a:text 1"));
     check("a.jsonl", "{\"i\":[1,2]}\n{\"i\":[1]}\n", Ok("i:text 2"));
     check_typed(
@@ -316,6 +327,7 @@ fn errors_in_json_lines_have_a_position() {
     );
     check("a.jsonl", "{\"i\":[1,\"x\"]}\n", Ok("i:text 1"));
     check("a.jsonl", "{\"i\":[]}\n{\"i\":[]}\n", Ok("i:text 2"));
+
     check(
         "a.jsonl",
         "\n",
@@ -393,6 +405,7 @@ fn folders_and_patterns_are_read_as_one_source() {
             "DIR/d/z*.csv: no data files; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp",
         ),
     );
+
     check_many(&files, "d/*", Ok("x:numeric 3"));
     let files = [("d/a.csv", "x\n1\n"), ("d/b.doc", ""), ("d/c.doc", "")];
     check_many(

@@ -57,6 +57,7 @@ impl TextFile {
             }
             _ => DataError::read(path, e),
         };
+
         let file = HashedFile::open(path, log.clone())?;
         let mut file = BufReader::with_capacity(CHUNK, file);
         let outer = signature::recognise(file.fill_buf().map_err(failed)?);
@@ -64,6 +65,7 @@ impl TextFile {
         let start = source.fill_buf().map_err(failed)?;
         let start = &start[..start.len().min(DETECTION_BYTES)];
         let is_empty = start.is_empty();
+
         if let Some(found) = signature::recognise(start) {
             let problem =
                 match outer.filter(|outer| outer.family == Family::Archive && *outer != found) {
@@ -75,6 +77,7 @@ impl TextFile {
                 };
             return Err(DataError::source(path, problem));
         }
+
         let encoding = match encoding {
             Some(label) => Some(Encoding::for_label(label.as_bytes()).ok_or_else(|| {
                 DataError::request(format!(
@@ -83,15 +86,18 @@ impl TextFile {
             })?),
             None => detect_utf16(start),
         };
+
         if let Some(problem) = failed_download(start) {
             return Err(DataError::source(path, problem));
         }
+
         if encoding.is_none() && start.contains(&0) {
             return Err(DataError::source(
                 path,
                 "not a text file: it contains NUL bytes",
             ));
         }
+
         let encoding = match encoding {
             Some(other) if other != UTF_8 => {
                 Charset::Other(other.new_decoder_with_bom_removal(), other)
@@ -103,6 +109,7 @@ impl TextFile {
                 Charset::Utf8 { has_notice: false }
             }
         };
+
         Ok(TextFile {
             is_empty,
             source,
@@ -258,7 +265,8 @@ fn detect_utf16(start: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
-/// Recognises what failed downloads leave instead of the data, such as an HTML page, and says what to do.
+/// Recognises what failed downloads leave instead of the data, such as an HTML page, and says what
+/// to do.
 fn failed_download(start: &[u8]) -> Option<&'static str> {
     let text = start.trim_ascii_start().to_ascii_lowercase();
     if text.starts_with(b"version https://git-lfs") {

@@ -1,6 +1,8 @@
-//! Reads a source that is too large for a sample only at some places, which are spread evenly over its files.
+//! Reads a source that is too large for a sample only at some places, which are spread evenly over
+//! its files.
 //!
-//! Nothing that is stored may come from such a reader: rows are missing, and line numbers are wrong.
+//! Nothing that is stored may come from such a reader: rows are missing, and line numbers are
+//! wrong.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -35,7 +37,8 @@ pub(crate) struct Thinning {
 }
 
 impl Thinning {
-    /// Leaves out files, and decides how to read about `bytes` of the others. `None` if the format can only be read whole.
+    /// Leaves out files, and decides how to read about `bytes` of the others. `None` if the format
+    /// can only be read whole.
     pub(super) fn plan(format: Format, files: &mut Vec<PathBuf>, bytes: u64) -> Option<Thinning> {
         let (files_max, places) = match format {
             Format::Csv | Format::Json => OF_TEXT,
@@ -54,8 +57,9 @@ impl Thinning {
         })
     }
 
-    /// The whole lines that begin at the places of a text file. `None` if a line is not sure to be a row: the file is compressed or in
-    /// UTF-16, a quoted value has a line break, or a JSON object has several lines.
+    /// The whole lines that begin at the places of a text file. `None` if a line is not sure to be
+    /// a row: the file is compressed or in UTF-16, a quoted value has a line break, or a JSON
+    /// object has several lines.
     pub(super) fn lines(self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         let mut file = BufReader::new(File::open(path)?);
         let start = file.fill_buf()?;
@@ -84,10 +88,13 @@ impl Thinning {
         Ok(Some(text))
     }
 
-    /// The row groups of a Parquet file that have a place, and the rows to read, counted within these groups.
+    /// The row groups of a Parquet file that have a place, and the rows to read, counted within
+    /// these groups.
     pub(super) fn rows(self, metadata: &ParquetMetaData) -> (Vec<usize>, RowSelection) {
-        let sizes = metadata.row_groups().iter();
-        let sizes = sizes.map(|group| u64::try_from(group.num_rows()).unwrap_or(0));
+        let sizes = metadata
+            .row_groups()
+            .iter()
+            .map(|group| u64::try_from(group.num_rows()).unwrap_or(0));
         let places = self.ranges(sizes.clone().sum(), 1);
         let mut groups = Vec::new();
         let mut selected = Vec::new();
@@ -114,8 +121,9 @@ impl Thinning {
         (groups, selection)
     }
 
-    /// The counts of bytes at which enough of a file has been read, if it is read from its beginning. Once all its bytes have been read,
-    /// its remaining rows cost little, so that count is not included.
+    /// The counts of bytes at which enough of a file has been read, if it is read from its
+    /// beginning. Once all its bytes have been read, its remaining rows cost little, so that count
+    /// is not included.
     ///
     /// - `before`: the count before the file is opened.
     pub(super) fn enough(self, path: &Path, before: u64) -> Range<u64> {

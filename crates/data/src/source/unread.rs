@@ -49,9 +49,11 @@ impl Unread {
 
 fn notice<'a>(paths: impl ExactSizeIterator<Item = &'a PathBuf> + Clone, reason: &str) -> Notice {
     let folders = paths.clone().filter(|path| path.is_dir()).count();
-    let counts = [(paths.len() - folders, "file"), (folders, "folder")];
-    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    let counts: Vec<String> = counts.map(|(count, noun)| counted(count, noun)).collect();
+    let counts: Vec<String> = [(paths.len() - folders, "file"), (folders, "folder")]
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, noun)| counted(count, noun))
+        .collect();
     let verb = if paths.len() == 1 { "is" } else { "are" };
     let counts = counts.join(" and ");
     Notice::source(format!(
@@ -67,11 +69,14 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
 /// The first paths, and the number of the others.
 pub(super) fn listed(paths: impl ExactSizeIterator<Item: AsRef<Path>>) -> String {
     let more = paths.len().saturating_sub(NAMED_MAX);
-    let shown = paths.take(NAMED_MAX).map(|path| {
-        let name = path.as_ref().to_string_lossy();
-        name.replace(char::is_control, " ")
-    });
-    let shown = shown.collect::<Vec<_>>().join(", ");
+    let shown = paths
+        .take(NAMED_MAX)
+        .map(|path| {
+            let name = path.as_ref().to_string_lossy();
+            name.replace(char::is_control, " ")
+        })
+        .collect::<Vec<_>>()
+        .join(", ");
     match more {
         0 => shown,
         _ => format!("{shown} and {more} more"),

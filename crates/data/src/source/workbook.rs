@@ -18,7 +18,8 @@ const WORKBOOK_BYTES_MAX: u64 = 1 << 30;
 
 /// Reads one sheet.
 ///
-/// - `sheet`: its name, or `None` for the first one. If there is only one sheet, its name does not matter.
+/// - `sheet`: its name, or `None` for the first one. If there is only one sheet, its name does not
+///   matter.
 ///
 /// # Errors
 /// The file is not a workbook, or the sheet does not exist.
@@ -36,6 +37,7 @@ pub(super) fn open(
         );
         return Err(DataError::source(path, problem));
     }
+
     log.add_bytes(bytes);
     log.hash_file(path)?;
     let wrong =
@@ -63,12 +65,14 @@ pub(super) fn open(
         }
         _ => names.first().cloned().unwrap_or_default(),
     };
+
     if sheet.is_none() && names.len() > 1 {
         log.note(Notice::source(format!(
             "only the first of {} sheets is read, {name:?}; set data.sheet to read another",
             names.len()
         )));
     }
+
     let range = book.worksheet_range(&name).map_err(wrong)?;
     // The values can be used even if the formulas cannot be read.
     if let Ok(formulas) = book.worksheet_formula(&name) {
@@ -76,21 +80,28 @@ pub(super) fn open(
             .into_iter()
             .for_each(|notice| log.note(notice));
     }
+
     let mut text = csv::WriterBuilder::new()
         .flexible(true)
         .from_writer(Vec::new());
     let first_row = range.start().map_or(0, |(row, _)| row);
     let mut lines = "\n".repeat(first_row as usize).into_bytes();
-    // Excel stores a time of day as a number below 1. In a column with dates, such a number is a date instead.
+
+    // Excel stores a time of day as a number below 1. In a column with dates, such a number is a
+    // date instead.
     let is_date = |value: &Data| matches!(value, Data::DateTime(at) if at.is_datetime() && at.as_f64() >= 1.0);
     let has_dates = |column: usize| range.rows().any(|row| is_date(&row[column]));
     let has_dates: Vec<bool> = (0..range.width()).map(has_dates).collect();
+
     for row in range.rows() {
-        let cells = row.iter().zip(&has_dates);
-        let cells = cells.map(|(value, has_dates)| cell(value, *has_dates));
+        let cells = row
+            .iter()
+            .zip(&has_dates)
+            .map(|(value, has_dates)| cell(value, *has_dates));
         text.write_record(cells)
             .map_err(|e| DataError::source(path, e.to_string()))?;
     }
+
     let text = text.into_inner().unwrap_or_default();
     lines.extend(text);
     log.add_lines(&lines);
@@ -100,15 +111,18 @@ pub(super) fn open(
 /// Opens a workbook in the format of its extension, or else in any other.
 fn open_any(path: &Path) -> Result<Sheets<BufReader<File>>, calamine::Error> {
     open_workbook_auto(path).or_else(|error| {
-        let book = open_workbook(path).map(Sheets::Xlsx).ok();
-        let book = book.or_else(|| open_workbook(path).map(Sheets::Xls).ok());
-        let book = book.or_else(|| open_workbook(path).map(Sheets::Xlsb).ok());
-        let book = book.or_else(|| open_workbook(path).map(Sheets::Ods).ok());
+        let book = open_workbook(path)
+            .map(Sheets::Xlsx)
+            .ok()
+            .or_else(|| open_workbook(path).map(Sheets::Xls).ok())
+            .or_else(|| open_workbook(path).map(Sheets::Xlsb).ok())
+            .or_else(|| open_workbook(path).map(Sheets::Ods).ok());
         book.ok_or(error)
     })
 }
 
-/// A cell as text. Dates are written as in ISO 8601, times and durations in seconds, and errors are missing values.
+/// A cell as text. Dates are written as in ISO 8601, times and durations in seconds, and errors are
+/// missing values.
 ///
 /// - `has_dates`: whether the column has dates. Otherwise it may have times of day.
 fn cell(cell: &Data, has_dates: bool) -> String {
@@ -131,8 +145,10 @@ fn cell(cell: &Data, has_dates: bool) -> String {
 
 /// Seconds of a time or duration such as `PT08H30M00S`.
 fn seconds(iso: &str) -> Option<f64> {
-    let parts = iso.strip_prefix("PT")?.split(['H', 'M', 'S']);
-    let parts = parts.zip([3_600.0, 60.0, 1.0]);
+    let parts = iso
+        .strip_prefix("PT")?
+        .split(['H', 'M', 'S'])
+        .zip([3_600.0, 60.0, 1.0]);
     parts
         .map(|(part, unit)| Some(part.parse::<f64>().ok()? * unit))
         .sum()

@@ -1,4 +1,5 @@
-//! A Bloom filter with one hash, for a full table of counts. Most further numbers are not in that table, which is too large for the cache.
+//! A Bloom filter with one hash, for a full table of counts. Most further numbers are not in that
+//! table, which is too large for the cache.
 
 const BITS: u32 = 20;
 
@@ -13,7 +14,8 @@ impl NumberFilter {
         NumberFilter(words)
     }
 
-    /// Keeps the numbers that may be in the table. Has no branch, so that the processor waits for many words at once.
+    /// Keeps the numbers that may be in the table. Has no branch, so that the processor waits for
+    /// many words at once.
     pub fn retain(&self, numbers: &mut Vec<u64>) {
         let mut kept = 0;
         for index in 0..numbers.len() {

@@ -34,7 +34,8 @@ impl Sample {
         selected
     }
 
-    /// Makes the sample smaller if it has too many rows. Returns for each row of the sample whether it stays.
+    /// Makes the sample smaller if it has too many rows. Returns for each row of the sample whether
+    /// it stays.
     pub fn shrink(&mut self) -> Option<Vec<bool>> {
         if self.hashes.len() <= SAMPLE_MAX {
             return None;

@@ -17,9 +17,11 @@ use crate::source::run_decoder;
 /// Maximum size of a CSV or JSON table in bytes.
 const TABLE_BYTES_MAX: u64 = 4 << 30;
 
-/// Reads a table in the format of its extension: Parquet, CSV, or JSON (an array of objects, or an object per line).
+/// Reads a table in the format of its extension: Parquet, CSV, or JSON (an array of objects, or an
+/// object per line).
 ///
-/// A CSV column has integers, numbers or booleans if all its cells can be read as such, otherwise texts. An empty cell is null.
+/// A CSV column has integers, numbers or booleans if all its cells can be read as such, otherwise
+/// texts. An empty cell is null.
 ///
 /// # Errors
 /// The extension is not supported, the file cannot be read, or it is not a table.

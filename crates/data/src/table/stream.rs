@@ -17,7 +17,8 @@ use crate::error::{DataError, io_error};
 
 type BufferedFile = BufWriter<AtomicFile>;
 
-/// Writes a table block by block. All blocks have the same column names and kinds. The file appears complete or not at all.
+/// Writes a table block by block. All blocks have the same column names and kinds. The file appears
+/// complete or not at all.
 pub struct TableWriter {
     path: PathBuf,
     output: FormatWriter,
@@ -27,7 +28,8 @@ pub struct TableWriter {
 enum FormatWriter {
     /// With a flag that says whether the header has been written.
     Csv(Box<csv::Writer<BufferedFile>>, bool),
-    /// For a JSON array: with the text to write before the next object. For JSON lines: with `None`.
+    /// For a JSON array: with the text to write before the next object. For JSON lines: with
+    /// `None`.
     Json(BufferedFile, Option<&'static str>),
     /// The writer is created with the first block, because it needs the schema.
     Parquet(
@@ -76,7 +78,8 @@ impl TableWriter {
         })
     }
 
-    /// Names the columns that contain texts. Parquet needs the type of a column even for a block in which it has no values.
+    /// Names the columns that contain texts. Parquet needs the type of a column even for a block in
+    /// which it has no values.
     pub fn set_text_columns(&mut self, names: impl IntoIterator<Item = String>) {
         self.text_columns = names.into_iter().collect();
     }
@@ -148,14 +151,16 @@ impl FormatWriter {
                     return Ok(());
                 };
                 // A column without values does not show its type.
-                let typed = arrays.into_iter().zip(schema.fields().iter());
-                let typed = typed.map(|(array, field)| {
-                    if array.null_count() == rows {
-                        new_null_array(field.data_type(), rows)
-                    } else {
-                        array
-                    }
-                });
+                let typed = arrays
+                    .into_iter()
+                    .zip(schema.fields().iter())
+                    .map(|(array, field)| {
+                        if array.null_count() == rows {
+                            new_null_array(field.data_type(), rows)
+                        } else {
+                            array
+                        }
+                    });
                 let batch = RecordBatch::try_new(schema.clone(), typed.collect());
                 writer
                     .write(&batch.map_err(std::io::Error::other)?)

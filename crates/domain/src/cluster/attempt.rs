@@ -1,25 +1,39 @@
-//! Starts and ends attempts. An attempt ends when its worker reports that, or when its worker is lost.
+//! Starts and ends attempts. An attempt ends when its worker reports that, or when its worker is
+//! lost.
+
+pub(super) mod event_order;
+pub(super) mod events;
+pub(super) mod eviction;
+pub(super) mod fallback;
+pub(super) mod group;
+pub(super) mod in_place_restart;
+pub(super) mod notes;
+pub(super) mod places;
+pub(super) mod preemption;
+pub(super) mod rejoin;
 
 use bonfire_search::Event;
 
-use super::fleet::QUEUE_PER_SLOT;
+
 use super::sweep::SweepState;
 use super::trial::{AttemptRecord, StopRequest, Trial, TrialState};
 use super::{Cluster, Outcome};
-use crate::checkpoint::Checkpoint;
-use crate::command::Admission;
-use crate::effect::{Effect, Refusal};
-use crate::fault::{AttemptEnd, Blame, Failure, LESS_MEMORY, LostCause, Retry};
 use crate::id::{AttemptId, TrialId, WallMs, WorkerId};
+use crate::messages::command::Admission;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::checkpoint::Checkpoint;
+use crate::model::fault::{AttemptEnd, Blame, Failure, LESS_MEMORY, LostCause, Retry};
+use crate::model::place::Place;
 use crate::numerics;
-use crate::placement::{Place, numerics_class};
+use crate::placement::{QUEUE_PER_SLOT, numerics_class};
 
-/// A trial fails if this many jobs in a row are killed under it without a new checkpoint. It may be the cause, and would else get new jobs
-/// for ever.
+/// A trial fails if this many jobs in a row are killed under it without a new checkpoint. It may be
+/// the cause, and would else get new jobs for ever.
 const JOB_ENDS_MAX: u32 = 10;
 
 impl Cluster {
-    /// Starts an attempt with one member on each of these places. If one of them is taken, no member starts.
+    /// Starts an attempt with one member on each of these places. If one of them is taken, no
+    /// member starts.
     pub(super) fn start_attempt(
         &mut self,
         AttemptId { trial: id, attempt }: AttemptId,
@@ -31,14 +45,20 @@ impl Cluster {
             self.check_free(id, place, places)?;
             self.check_open(place)?;
         }
+
         self.check_slots_fit(id.sweep, places)?;
-        let worker = self.fleet.workers.get(&first.worker);
-        let worker = worker.ok_or(Refusal::NoSuchWorker)?;
+        let worker = self
+            .fleet
+            .workers
+            .get(&first.worker)
+            .ok_or(Refusal::NoSuchWorker)?;
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
-        let numerics = spec.map(|spec| numerics_class(&worker.info, spec, first.slot));
-        let numerics = numerics.unwrap_or_default();
+        let numerics = spec
+            .map(|spec| numerics_class(&worker.info, spec, first.slot))
+            .unwrap_or_default();
         let is_repeatable = spec.is_some_and(|spec| numerics::is_repeatable(spec));
         let name = self.fleet.worker_names(places.iter().map(Place::first));
+
         let sweep = self.sweep_mut(id.sweep)?;
         let running = sweep.state == SweepState::Running;
         let external = sweep.spec.is_external();
@@ -46,17 +66,21 @@ impl Cluster {
             let what = "parallel trials";
             return Err(Refusal::LimitReached { limit, what });
         }
+
         let trial = sweep.live_mut(id.number)?;
         if !running || external || trial.state != TrialState::Pending {
             return Err(Refusal::wrong_state(trial.state.name(), "start"));
         }
+
         if attempt != trial.attempt.next() {
             return Err(Refusal::Fenced {
                 current: trial.attempt,
             });
         }
+
         let from_step = trial.start_checkpoint().map_or(0, |c| c.step);
-        // An attempt that continues from a checkpoint of another numerics class is not bit-exact any more.
+        // An attempt that continues from a checkpoint of another numerics class is not bit-exact
+        // any more.
         let writer = trial.last_checkpoint().map(|c| c.attempt);
         if let Some(record) = writer.and_then(|w| {
             trial
@@ -66,6 +90,7 @@ impl Cluster {
         }) {
             trial.exact &= is_repeatable && numerics::is_same(&record.numerics, &numerics);
         }
+
         trial.slot = Some(first);
         trial.stop_request = None;
         trial.reason = None;
@@ -78,6 +103,7 @@ impl Cluster {
             started: at,
             ended: None,
         });
+
         sweep.set_state(id.number, TrialState::Running);
         sweep.running_since.get_or_insert(at); // after `Command::StopClock`
         sweep.kept.notes.remove(&id.number);
@@ -85,6 +111,7 @@ impl Cluster {
         for place in places {
             self.note_gpus(id, place);
         }
+
         let members = (0..).zip(places);
         let start = |(member, place): (u16, &Place)| self.fleet.occupy(place, id.of_member(member));
         Ok(members.map(start).collect())
@@ -98,8 +125,11 @@ impl Cluster {
         places: &[Place],
     ) -> Result<(), Refusal> {
         let slot = place.first();
-        let worker = self.fleet.workers.get(&slot.worker);
-        let worker = worker.ok_or(Refusal::NoSuchWorker)?;
+        let worker = self
+            .fleet
+            .workers
+            .get(&slot.worker)
+            .ok_or(Refusal::NoSuchWorker)?;
         let queue = worker.slots.get(&slot.slot).ok_or(Refusal::NoSuchWorker)?;
         let is_full = queue.len() >= QUEUE_PER_SLOT || worker.admission != Admission::Open;
         if is_full || self.overlaps(worker, id, place, places) {
@@ -119,6 +149,7 @@ impl Cluster {
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return vec![];
         };
+
         let retry = sweep.spec.retry;
         let sweep_state = sweep.state.clone();
         let last_target = sweep.last_target();
@@ -126,17 +157,20 @@ impl Cluster {
         let has_population = sweep.scheduler.kind().population().is_some();
         let is_program = sweep.spec.program.is_some();
         let is_excused = sweep.is_excused(id.number, attempt);
+
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
         if !trial.is_current(attempt) {
             return vec![];
         }
+
         let earlier_reason = trial.reason.clone();
         let slot = trial.slot.take();
         if let Some(record) = trial.history.last_mut() {
             record.end(at, end.clone());
         }
+
         let mut crashed = false;
         let mut waits_at_rung = false;
         let mut damaged = None;
@@ -225,10 +259,13 @@ impl Cluster {
                 state_after_failure(trial, no_retry_left)
             }
         };
-        // A trial that was told to end keeps its reason, also if its worker is lost before that: sweeps with raised limits depend on it.
+
+        // A trial that was told to end keeps its reason, also if its worker is lost before that:
+        // sweeps with raised limits depend on it.
         if end != AttemptEnd::Reached && next.is_terminal() && next != TrialState::Failed {
             trial.reason = earlier_reason;
         }
+
         self.release_checkpoints(damaged.as_slice());
         let mut effects = Vec::new();
         if let Some(slot) = slot {
@@ -238,9 +275,11 @@ impl Cluster {
                 effects.extend(self.fleet.record_crash(worker, id, at));
             }
         }
+
         if waits_at_rung && let Ok(sweep) = self.sweep_mut(id.sweep) {
             sweep.scheduler.checkpoint_saved(id.number);
         }
+
         if !next.is_terminal() && next != TrialState::Paused {
             next = match &sweep_state {
                 SweepState::Running => next,
@@ -249,6 +288,7 @@ impl Cluster {
                 _ => TrialState::Paused,
             };
         }
+
         let is_open = matches!(sweep_state, SweepState::Running | SweepState::Paused);
         if is_open
             && !waits_at_rung
@@ -258,11 +298,14 @@ impl Cluster {
             sweep.reset_target(id.number);
             next = TrialState::Paused;
         }
+
         effects.extend(self.transition(id, next, at));
         if waits_at_rung {
-            // In a population, others may now fork from its last checkpoint. The one before is not needed any more.
+            // In a population, others may now fork from its last checkpoint. The one before is not
+            // needed any more.
             self.retain_checkpoints(id);
         }
+
         effects
     }
 
@@ -272,10 +315,12 @@ impl Cluster {
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return vec![];
         };
+
         let external = sweep.spec.is_external();
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
+
         trial.stop_request = None;
         trial.slot = None;
         let tries = trial.tries();
@@ -285,9 +330,11 @@ impl Cluster {
         if next.is_terminal() {
             trial.ended = Some(index);
         }
+
         if external {
             sweep.forget_client(id.number);
         }
+
         sweep.set_state(id.number, next);
         let mut effects = Vec::new();
         match next.ending() {
@@ -324,11 +371,13 @@ impl Cluster {
             }
             None => {}
         }
+
         self.free_overtaken(id.sweep);
         effects
     }
 
-    /// The state of a trial that is stopped by a limit of its sweep: pruned if it has a value, else cancelled.
+    /// The state of a trial that is stopped by a limit of its sweep: pruned if it has a value, else
+    /// cancelled.
     pub(super) fn state_at_limit(&self, id: TrialId) -> TrialState {
         let value = self.trial(id).and_then(|t| t.value);
         if value.is_some() {
@@ -338,7 +387,8 @@ impl Cluster {
         }
     }
 
-    /// Deletes the checkpoints that an ended trial need not keep, and stops its sweep if too many trials have failed.
+    /// Deletes the checkpoints that an ended trial need not keep, and stops its sweep if too many
+    /// trials have failed.
     fn after_end(&mut self, id: TrialId, at: WallMs) -> Vec<Effect> {
         self.retain_checkpoints(id);
         let Some(sweep) = self.sweeps.all.get(&id.sweep) else {
@@ -348,9 +398,9 @@ impl Cluster {
         let unfinished = sweep.count(TrialState::Pending) + sweep.count(TrialState::Running);
         let finished = sweep.next.saturating_sub(unfinished);
         let limit = sweep.spec.search.as_ref().map(|search| search.limit);
-        // The trials of a job array are separate work, so only a number that the user has set ends it.
-        let limit =
-            limit.filter(|limit| !limit.majority || !sweep.spec.objective.metric.is_empty());
+        // The trials of a job array are separate work, so only a number that the user has set ends
+        // it.
+        let limit = limit.filter(|limit| !limit.majority || sweep.spec.has_objective());
         if sweep.state == SweepState::Running
             && let Some(reason) = sweep
                 .misspelt_objective(id.number)
@@ -362,7 +412,8 @@ impl Cluster {
     }
 }
 
-/// The state of a trial that has reached its target epoch: completed, or paused at a rung. `last_target`: where its training ends.
+/// The state of a trial that has reached its target epoch: completed, or paused at a rung.
+/// `last_target`: where its training ends.
 fn state_at_target(trial: &Trial, last_target: u64) -> TrialState {
     if trial.target_epoch >= last_target {
         TrialState::Completed

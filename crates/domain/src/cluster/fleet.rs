@@ -1,25 +1,28 @@
 //! The workers of the fleet, and the attempts on their slots.
 
+pub(super) mod cordons;
+pub(super) mod gpu_days;
+pub(super) mod gpu_use;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::named::WorkerFields;
-use super::postponed::Postponed;
+use super::attempt::event_order::Postponed;
+use super::snapshot::named_fields::WorkerFields;
 use super::{Cluster, Outcome};
-use crate::command::Admission;
-use crate::effect::{Effect, Refusal};
-use crate::fault::{AttemptEnd, LostCause};
-use crate::hold::Closure;
 use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
-use crate::job::JOB_LABEL;
-use crate::order::{Order, WorkerInfo};
-use crate::placement::Place;
+use crate::messages::command::Admission;
+use crate::messages::effect::{Effect, Refusal};
+use crate::messages::order::Order;
+use crate::model::allocation::JOB_LABEL;
+use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::hold::Cordon;
+use crate::model::place::Place;
+use crate::model::worker::WorkerInfo;
 
-/// Maximum number of attempts on a slot: the running one and the next one.
-pub const QUEUE_PER_SLOT: usize = 2;
-
-/// A worker is suspected after executors of this many different trials have crashed on it within `SUSPECT_WINDOW_MS`.
+/// A worker is suspected after executors of this many different trials have crashed on it within
+/// `SUSPECT_WINDOW_MS`.
 const SUSPECT_TRIALS: usize = 3;
 const SUSPECT_WINDOW_MS: u64 = 600_000;
 
@@ -37,7 +40,8 @@ pub struct WorkerState {
     /// Events before `next_event` that are not applied yet.
     #[serde(skip)]
     pub postponed: Postponed,
-    /// All slots of the members whose slots are not adjacent. `slots` has a member only at its first one.
+    /// All slots of the members whose slots are not adjacent. `slots` has a member only at its
+    /// first one.
     #[serde(skip)]
     pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
     /// New fields go here.
@@ -74,10 +78,10 @@ pub struct Fleet {
     pub(super) workers: BTreeMap<WorkerId, WorkerState>,
     /// Snapshots store it in a section.
     #[serde(skip)]
-    pub(super) gpu_use: super::gpu_use::GpuUse,
+    pub(super) gpu_use: super::fleet::gpu_use::GpuUse,
     /// Stored in the same way.
     #[serde(skip)]
-    pub(super) closures: Vec<Closure>,
+    pub(super) cordons: Vec<Cordon>,
 }
 
 impl Fleet {
@@ -199,7 +203,7 @@ impl Cluster {
         let members = state.attempts().map(|(_, id)| id).collect();
         // A job does not come back.
         if state.info.labels.contains_key(JOB_LABEL) {
-            self.fleet.closures.retain(|one| one.worker != worker);
+            self.fleet.cordons.retain(|one| one.worker != worker);
         }
         let mut effects = self.lose_members(worker, members, cause, at);
         self.fleet.workers.remove(&worker);
@@ -256,4 +260,12 @@ impl Cluster {
         }
         effects
     }
+}
+
+/// The slots of a worker whose device is chosen.
+pub(crate) fn slots_of(worker: &WorkerState, is_chosen: impl Fn(&str) -> bool) -> Vec<SlotId> {
+    let slots = worker.slots.keys().zip(&worker.info.slots);
+    let chosen = slots.filter(|(_, info)| is_chosen(&info.device));
+    let worker = worker.id();
+    chosen.map(|(&slot, _)| SlotId { worker, slot }).collect()
 }

@@ -1,110 +1,68 @@
-//! The replicated state. Every node applies the same commands and gets the same state, also with another version of this program. So texts
-//! in the state, such as the reason of a trial, must not change.
+//! The replicated state. Every node applies the same commands and gets the same state, also with
+//! another version of this program. So texts in the state, such as the reason of a trial, must not
+//! change.
 //!
-//! `apply` reads no clock and does no I/O. A command that is outdated or not allowed gives [`Effect::Refused`] and never panics. Effects
-//! tell the leader what follows from a command; followers ignore them.
+//! `apply` reads no clock and does no I/O. A command that is outdated or not allowed gives
+//! [`Effect::Refused`] and never panics. Effects tell the leader what follows from a command;
+//! followers ignore them.
 
-mod acts;
-mod artifacts;
 mod attempt;
-mod attempt_notes;
-mod blobs;
-mod canonical;
-mod closures;
-mod confirm;
-mod control;
-mod creation;
-mod dataset_use;
-mod early;
-mod edit;
-mod eviction;
-mod extend;
-mod external;
-mod fallback;
-mod findings;
 mod fleet;
-mod fork;
-mod front;
-mod gpu_days;
-mod gpu_use;
-mod group;
-mod history;
-mod in_place;
-mod inputs;
-mod kept;
-mod library;
-mod named;
-mod observed;
-mod outputs;
-mod outranked;
-mod owners;
-mod packages;
-mod places;
-mod population;
-mod postponed;
-mod preempt;
-mod prepared_use;
-mod program;
-mod reference_counts;
-mod reopen;
-mod report;
-mod resources;
-mod restore;
-mod retry;
-mod returned;
-mod servers;
+pub mod invariants;
+mod pipeline;
+mod search;
 mod snapshot;
-mod source;
-mod steering;
-mod steps;
+mod storage;
 mod sweep;
-mod sweeps;
 mod trial;
-mod trial_metrics;
-mod uses;
-mod value;
 
 use serde::{Deserialize, Serialize};
 
-pub use acts::{Act, act_of};
-pub use artifacts::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name};
-pub use attempt_notes::{AttemptGpu, AttemptNote};
-pub use blobs::Blobs;
-pub use edit::{PlannedEdit, plan_edit};
-pub use external::INTERMEDIATE_VALUES_MAX;
-pub use findings::{UNTRAINED_EPOCH, Warning};
-pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
-pub(crate) use fork::check_program_parameters;
-pub use gpu_days::{Day, GpuTime, MeasuredLoad};
-pub use gpu_use::UserGpus;
-pub use group::MEMBERS_MAX;
-pub use inputs::{Input, TrialFiles};
-pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note};
-pub use library::Library;
-pub use observed::{Progress, SeenFiles};
-pub use outputs::StoredSet;
-pub use outranked::DROPPED;
-pub use packages::PACKAGES_MAX;
-pub use population::Move;
-pub(crate) use postponed::EventTiming;
-pub use postponed::POSTPONED_MAX;
-pub use prepared_use::UnusedPrepared;
-pub(crate) use returned::StrandedAttempt;
+pub(crate) use attempt::event_order::EventTiming;
+pub use attempt::event_order::POSTPONED_MAX;
+pub use attempt::group::MEMBERS_MAX;
+pub use attempt::notes::{AttemptGpu, AttemptNote};
+pub(crate) use attempt::rejoin::StrandedAttempt;
+pub use fleet::gpu_use::UserGpus;
+pub(crate) use fleet::slots_of;
+pub use fleet::{Fleet, WorkerState};
+pub use pipeline::input_folder;
+pub use pipeline::inputs::{Input, TrialFiles};
+pub(crate) use search::events::trial_events;
+pub use search::imported_trials::{EarlierSweep, SOURCE_TRIALS_MAX};
+pub use search::population::Move;
 pub use snapshot::SnapshotError;
-pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
-pub use sweep::{Sweep, SweepState};
-pub use sweeps::Revision;
+pub use storage::artifacts::{
+    ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name,
+};
+pub use storage::blobs::Blobs;
+pub use storage::large_outputs::{
+    NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note,
+};
+pub use storage::library::Library;
+pub use storage::outputs::StoredSet;
+pub use storage::prepared_use::UnusedPrepared;
+pub use storage::retention::DROPPED;
+pub use sweep::audit_log::{AuditEntry, audit_entry_of};
+pub use sweep::collection::Revision;
 #[cfg(test)]
-pub(crate) use sweeps::SWEEPS_READ;
+pub(crate) use sweep::collection::SWEEPS_READ;
+pub use sweep::edit::{PlannedEdit, plan_edit};
+pub use sweep::findings::{UNTRAINED_EPOCH, Warning};
+pub use sweep::packages::PACKAGES_MAX;
+pub use sweep::{Sweep, SweepState};
+pub use trial::external::INTERMEDIATE_VALUES_MAX;
+pub(crate) use trial::fork::check_program_parameters;
+pub use trial::metrics::{Metrics, TrialMetrics};
+pub use trial::repeat;
 pub use trial::{ATTEMPTS_KEPT, AttemptRecord, Observation, StopRequest, Trial, TrialState};
-pub use trial_metrics::{Metrics, TrialMetrics};
 
-use crate::command::Command;
-use crate::effect::{Effect, Refusal};
-use crate::fault::LostCause;
 use crate::id::{AttemptId, LogIndex, SweepId, TrialId, WorkerId};
-use crate::origin::Origin;
-use sweeps::Sweeps;
+use crate::messages::command::Command;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::fault::LostCause;
+use crate::model::origin::Origin;
+use sweep::collection::Sweeps;
 
 /// The state of the whole fleet. Snapshots have the fields of these structs in this order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -115,7 +73,7 @@ pub struct Cluster {
     fleet: Fleet,
     library: Library,
     #[serde(skip)]
-    named: named::ClusterFields,
+    named: snapshot::named_fields::ClusterFields,
 }
 
 /// What a command changed, or why it was refused.
@@ -137,11 +95,12 @@ impl Cluster {
     fn apply_one(&mut self, index: LogIndex, command: Command) -> Vec<Effect> {
         debug_assert!(index >= self.applied, "log applied out of order");
         self.applied = index;
-        let metered = gpu_use::workers_of(&command);
+        let metered = fleet::gpu_use::workers_of(&command);
         let delivered = match &command {
             Command::Deliver { delivery, .. } => Some(delivery.writer.id.trial.sweep),
             _ => None,
         };
+
         let outcome = match command {
             Command::Join {
                 info,
@@ -181,7 +140,7 @@ impl Cluster {
                 spec,
                 dataset,
             } => self.set_step_rows(sweep, before, &spec, dataset),
-            Command::Close(closure) => Ok(self.close(closure)),
+            Command::Close(cordon) => Ok(self.close(cordon)),
             Command::Reopen { worker, device } => self.reopen_worker(worker, device),
             Command::KeepClosed { from, to, name } => {
                 self.keep_closed(from, to, &name);
@@ -301,7 +260,7 @@ impl Cluster {
             }
             Command::DeleteDataset { name, versions } => self.delete_dataset(&name, &versions),
             Command::DeleteCheckpoint { trial, step, .. } => self.delete_checkpoint(trial, step),
-            Command::Condemn { chunks } => Ok(self.library.blobs.condemn(chunks)),
+            Command::MarkForDeletion { chunks } => Ok(self.library.blobs.mark_for_deletion(chunks)),
             Command::Deleted { chunks } => {
                 self.forget_deleted(&chunks);
                 Ok(vec![])
@@ -349,18 +308,23 @@ impl Cluster {
             } => self.exploit(trial, number, (parent, step), parameters, at),
         };
         let effects = outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)]);
+
         if let Some((workers, at)) = metered {
             for worker in workers {
                 self.meter(worker, at);
             }
         }
+
         let mut effects = self.stop_each_member(effects);
         self.start_ready_steps(&mut effects, delivered);
         self.pause_unsafe_restarts(&effects);
         self.record_last_events(&effects);
         self.drop_outranked_checkpoints(&effects);
         self.sweeps.pack_finished_trials();
-        debug_assert_eq!(crate::invariant::check_touched(self, &effects), Ok(()));
+        debug_assert_eq!(
+            crate::cluster::invariants::check_touched(self, &effects),
+            Ok(())
+        );
         effects
     }
 

@@ -1,25 +1,30 @@
 //! Encodes and decodes the whole state: a `u16` format number, then postcard.
 //!
-//! The stored types never change; `tests/released` has their bytes. Format 9 is format 8 without the shifts of trials, followed by
-//! sections: a list of tags with their bytes. Format 9 is written only if a section has data that earlier formats cannot hold, so that
-//! earlier versions can read snapshots during an upgrade.
+//! The stored types never change; `tests/released` has their bytes. Format 9 is format 8 without
+//! the shifts of trials, followed by sections: a list of tags with their bytes. Format 9 is written
+//! only if a section has data that earlier formats cannot hold, so that earlier versions can read
+//! snapshots during an upgrade.
 //!
 //! Add no further section: new state is a field in `named.rs`.
+
+pub(super) mod canonical_spec;
+pub(super) mod named_fields;
+pub(super) mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::findings::Findings;
-use super::gpu_use::GpuUse;
-use super::kept::Kept;
-use super::steering::Steering;
+use super::fleet::gpu_use::GpuUse;
+use super::storage::large_outputs::Kept;
+use super::sweep::edit_history::Steering;
+use super::sweep::findings::Findings;
 use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
-use crate::WallMs;
-use crate::id::{SweepId, TrialId};
+use crate::id::{SweepId, TrialId, WallMs};
 
 /// The newest format, with tagged sections.
 const WITH_SECTIONS: u16 = 9;
-/// Tag of the section with the shifts of trials. Formats 7 and 8 have them at their end, if there are any.
+/// Tag of the section with the shifts of trials. Formats 7 and 8 have them at their end, if there
+/// are any.
 const SHIFTS: u16 = 1;
 /// Tag of the section with the large files of trials, and the notes on files that were not kept.
 const KEPT: u16 = 2;
@@ -42,20 +47,21 @@ const DATASET_OWNERS: u16 = 19;
 /// Tag of the section with the times at which datasets were updated.
 const DATASET_TIMES: u16 = 20;
 /// Tag of the section with the workers and GPUs that users have closed.
-const CLOSURES: u16 = 21;
+const CORDONS: u16 = 21;
 /// Tag of the section with the GPUs of attempts, and the failures that do not count.
 const ATTEMPT_NOTES: u16 = 22;
 /// Tag of the section with the fields of `named.rs`.
 const NAMED: u16 = 23;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
-/// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
+/// The format without edits, interruptions and repeats. It is written while there are none, so that
+/// the last release can read the snapshot.
 const WITHOUT_STEERING: u16 = 7;
 /// The format of the first release, which does not record who did what.
 const WITHOUT_ACTS: u16 = 6;
 
-/// Fields of a sweep that snapshots store after the state, because they were added later: `metrics`, `sources`, `promoted_early` and
-/// `report_times`.
+/// Fields of a sweep that snapshots store after the state, because they were added later:
+/// `metrics`, `sources`, `promoted_early` and `report_times`.
 type LaterFields = (
     SweepId,
     BTreeMap<u32, TrialMetrics>,
@@ -92,17 +98,24 @@ impl Cluster {
                 || !s.report_times.is_empty()
                 || !s.sources.is_empty()
         };
-        let later = self.sweeps().filter(has_any);
-        let later = later.map(|s| {
-            let early = &s.promoted_early;
-            (s.id, &s.metrics, &s.sources[..], early, &s.report_times)
-        });
-        let later: Vec<_> = later.collect();
+
+        let later: Vec<_> = self
+            .sweeps()
+            .filter(has_any)
+            .map(|s| {
+                let early = &s.promoted_early;
+                (s.id, &s.metrics, &s.sources[..], early, &s.report_times)
+            })
+            .collect();
         let all = (self, later, &self.library.newest, &self.sweeps.acts);
         let steered = self.sweeps().filter(|s| s.steering != Steering::default());
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
-        let kept = self.sweeps().filter(|s| s.kept != Kept::default());
-        let kept: Vec<(SweepId, &Kept)> = kept.map(|s| (s.id, &s.kept)).collect();
+        let kept: Vec<(SweepId, &Kept)> = self
+            .sweeps()
+            .filter(|s| s.kept != Kept::default())
+            .map(|s| (s.id, &s.kept))
+            .collect();
+
         let found = self.sweeps().filter(|s| s.findings != Findings::default());
         let findings: Vec<(SweepId, &Findings)> = found.map(|s| (s.id, &s.findings)).collect();
         // Version 0.2.0 does not know these, so each is only written if it has data.
@@ -118,13 +131,15 @@ impl Cluster {
             DATASET_OWNERS,
             &self.library.owners.iter().collect::<Vec<_>>(),
         ));
+
         let updated: Vec<_> = self.library.updated.iter().collect();
         newer.extend(section(DATASET_TIMES, &updated));
-        newer.extend(section(CLOSURES, self.closures()));
+        newer.extend(section(CORDONS, self.cordons()));
         newer.extend(section(ATTEMPT_NOTES, &self.attempt_notes()));
         let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
         newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
         newer.extend(self.encode_named().map(|bytes| (NAMED, bytes)));
+
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -135,14 +150,18 @@ impl Cluster {
         let mut bytes = format.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
         bytes.extend(postcard::to_stdvec(&all).unwrap_or_default());
+
         if format >= WITH_STEERING {
             bytes.extend(postcard::to_stdvec(&steering).unwrap_or_default());
         }
-        let shifts = self.sweeps().flat_map(|sweep| {
-            let shifted = sweep.live().filter(|trial| trial.shifted_ms != 0);
-            shifted.map(move |trial| (sweep.id_of(trial.number), trial.shifted_ms))
-        });
-        let shifts: Vec<(TrialId, i64)> = shifts.collect();
+
+        let shifts: Vec<(TrialId, i64)> = self
+            .sweeps()
+            .flat_map(|sweep| {
+                let shifted = sweep.live().filter(|trial| trial.shifted_ms != 0);
+                shifted.map(move |trial| (sweep.id_of(trial.number), trial.shifted_ms))
+            })
+            .collect();
         if format == WITH_SECTIONS {
             let mut sections = vec![
                 (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
@@ -153,6 +172,7 @@ impl Cluster {
         } else if !shifts.is_empty() {
             bytes.extend(postcard::to_stdvec(&shifts).unwrap_or_default());
         }
+
         bytes
     }
 
@@ -164,15 +184,18 @@ impl Cluster {
         let Some((format, body)) = bytes.split_first_chunk::<2>() else {
             return Err(SnapshotError::Short { found: bytes.len() });
         };
+
         let format = u16::from_le_bytes(*format);
         if !(WITHOUT_ACTS..=WITH_SECTIONS).contains(&format) {
             return Err(SnapshotError::Format { found: format });
         }
+
         let damaged = |e: postcard::Error| SnapshotError::Damaged(e.to_string());
         let (state, rest) = postcard::take_from_bytes(body).map_err(damaged)?;
         let (mut cluster, later, newest): (Cluster, Vec<LaterFields>, Option<String>) = state;
         cluster.library.newest = newest;
         cluster.sweeps.rebuild_indexes(cluster.applied);
+
         if format != WITHOUT_ACTS {
             let (acts, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
             cluster.sweeps.acts = acts;
@@ -181,11 +204,13 @@ impl Cluster {
                 WITH_STEERING.. => postcard::take_from_bytes(rest).map_err(damaged)?,
                 _ => (Vec::new(), rest),
             };
+
             for (id, steering) in steering {
                 if let Some(sweep) = cluster.sweeps.all.get_mut(&id) {
                     sweep.steering = steering;
                 }
             }
+
             let sections: Vec<(u16, &[u8])> = match rest {
                 _ if format == WITH_SECTIONS => decode_whole(rest)?,
                 [] => Vec::new(),
@@ -203,7 +228,7 @@ impl Cluster {
                     OWNERS => cluster.set_owners(decode_whole(bytes)?),
                     DATASET_OWNERS => cluster.library.owners = decode_whole(bytes)?,
                     DATASET_TIMES => cluster.library.updated = decode_whole(bytes)?,
-                    CLOSURES => cluster.fleet.closures = decode_whole(bytes)?,
+                    CORDONS => cluster.fleet.cordons = decode_whole(bytes)?,
                     ATTEMPT_NOTES => cluster.set_attempt_notes(decode_whole(bytes)?),
                     GPU_USE => cluster.fleet.gpu_use = decode_whole(bytes)?,
                     NAMED => cluster.decode_named(bytes)?,
@@ -211,6 +236,7 @@ impl Cluster {
                 }
             }
         }
+
         for (id, metrics, sources, promoted_early, report_times) in later {
             if let Some(sweep) = cluster.sweeps.all.get_mut(&id) {
                 sweep.metrics = metrics;
@@ -224,9 +250,11 @@ impl Cluster {
                     .retain(|number| scheduler.is_at_rung(*number));
             }
         }
+
         if cluster.fleet.gpu_use == GpuUse::default() {
             cluster.start_meters();
         }
+
         Ok(cluster)
     }
 
@@ -278,11 +306,11 @@ mod tests {
 
     use super::super::{Artifact, Trial};
     use super::*;
-    use crate::command::Command;
     use crate::dataset::BlobRef;
     use crate::id::{Digest, LogIndex, WorkerId};
-    use crate::order::{SlotInfo, WorkerInfo};
-    use crate::origin::Origin;
+    use crate::messages::command::Command;
+    use crate::model::origin::Origin;
+    use crate::model::worker::{SlotInfo, WorkerInfo};
 
     /// A state in which no field is empty.
     fn filled() -> Cluster {
@@ -298,6 +326,7 @@ mod tests {
             origin: Origin::default(),
             at,
         };
+
         let join = Command::Join {
             info: WorkerInfo {
                 worker: WorkerId(0xfeed),
@@ -313,6 +342,7 @@ mod tests {
             first_unacknowledged: 5,
             at,
         };
+
         let by = Command::By {
             who: "ann".to_owned(),
             command: Box::new(submit),
@@ -325,6 +355,7 @@ mod tests {
         changed.report_times.insert(0, times);
         changed.add_trial(Trial::new(0, BTreeMap::new(), 1, LogIndex(4)));
         changed.live_mut(0).unwrap().shifted_ms = 8_000;
+
         let digest = Digest::of(b"blob");
         let blob = BlobRef { digest, bytes: 4 };
         let name = || "digits".to_owned();
@@ -337,6 +368,7 @@ mod tests {
         library.segments.insert(6, blob);
         let trial = TrialId { sweep, number: 0 };
         library.artifacts.insert(trial, [artifact].into());
+
         library.sources.insert((name(), digest), "file".to_owned());
         library.newest = Some(name());
         cluster
@@ -346,7 +378,8 @@ mod tests {
         postcard::to_stdvec(part).unwrap()
     }
 
-    /// Encodes each part of format 7 by itself. Postcard writes the fields of a struct without names, so moving one changes the format.
+    /// Encodes each part of format 7 by itself. Postcard writes the fields of a struct without
+    /// names, so moving one changes the format.
     #[test]
     fn snapshot_fields_keep_their_order() {
         let cluster = filled();
@@ -357,6 +390,7 @@ mod tests {
             library,
             named: _,
         } = &cluster;
+
         let sweep = &sweeps.all[&SweepId(0)];
         let metrics = &sweep.metrics;
         let early = &sweep.promoted_early;
@@ -384,6 +418,7 @@ mod tests {
             bytes(&shifts),
         ];
         assert!(parts.iter().all(|part| *part != [0]), "a field is empty");
+
         assert_eq!(cluster.encode(), parts.concat());
         assert_eq!(Cluster::decode(&parts.concat()).unwrap(), cluster);
         // Earlier versions did not write the last part.
@@ -392,6 +427,7 @@ mod tests {
         sweep.live_mut(0).unwrap().shifted_ms = 0;
         let all_but_last = parts[..parts.len() - 1].concat();
         assert_eq!(Cluster::decode(&all_but_last).unwrap(), earlier);
+
         // Format 8 has one more part before the last one.
         let mut steered = cluster.clone();
         let steering = &mut steered.sweep_mut(SweepId(0)).unwrap().steering;

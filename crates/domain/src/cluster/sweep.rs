@@ -1,5 +1,21 @@
 //! A sweep: its spec, its trials and its results.
 
+pub(super) mod audit_log;
+pub(super) mod collection;
+pub(super) mod control;
+pub(super) mod creation;
+pub(super) mod edit;
+pub(super) mod edit_history;
+pub(super) mod extension;
+pub(super) mod findings;
+pub(super) mod owners;
+pub(super) mod packages;
+pub(super) mod program;
+pub(super) mod reopening;
+pub(super) mod resource_edits;
+pub(super) mod retry;
+pub(super) mod servers;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,18 +23,18 @@ use std::sync::Arc;
 use bonfire_search::Scheduler;
 use serde::{Deserialize, Serialize};
 
-use super::attempt_notes::AttemptNotes;
-use super::findings::Findings;
-use super::history::{History, PACKED_TRIALS, PackedTrials};
-use super::kept::Kept;
-use super::named::SweepFields;
-use super::source::EarlierSweep;
-use super::steering::Steering;
+use super::attempt::notes::AttemptNotes;
+use super::search::imported_trials::EarlierSweep;
+use super::snapshot::named_fields::SweepFields;
+use super::storage::large_outputs::Kept;
+use super::sweep::edit_history::Steering;
+use super::sweep::findings::Findings;
+use super::trial::history::{History, PACKED_TRIALS, PackedTrials};
+use super::trial::metrics::TrialMetrics;
 use super::trial::{Trial, TrialState};
-use super::trial_metrics::TrialMetrics;
-use crate::effect::Refusal;
 use crate::id::{AttemptId, Digest, LogIndex, SweepId, TrialId, WallMs};
-use crate::reason::Reason;
+use crate::messages::effect::Refusal;
+use crate::model::reason::Reason;
 use crate::spec::Spec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +79,7 @@ pub struct Sweep {
     pub name: String,
     pub request: u64,
     /// Stored as its canonical text.
-    #[serde(with = "super::canonical")]
+    #[serde(with = "super::snapshot::canonical_spec")]
     pub spec: Arc<Spec>,
     pub spec_text: Arc<str>,
     pub dataset: Option<Digest>,
@@ -77,12 +93,13 @@ pub struct Sweep {
     pub ran_ms: u64,
     /// The next trial's number.
     pub next: u32,
-    /// Trials that the search has created: those of the sampler, and forks within a population. Forks by users do not count towards
-    /// `limit.trials`.
+    /// Trials that the search has created: those of the sampler, and forks within a population.
+    /// Forks by users do not count towards `limit.trials`.
     pub sampled: u32,
     /// Why the sampler creates no more trials.
     pub exhausted: Option<Reason>,
-    /// The best value of the first objective, and the number of its trial, as reported. Users get [`Sweep::best_trial`].
+    /// The best value of the first objective, and the number of its trial, as reported. Users get
+    /// [`Sweep::best_trial`].
     pub best: Option<(f64, u32)>,
     pub(crate) scheduler: Scheduler,
     /// Copies of the state share these trials. A trial is copied when it changes.
@@ -94,14 +111,15 @@ pub struct Sweep {
     pub(crate) waiting: BTreeSet<u32>,
     /// Numbers of the running trials.
     pub(crate) running: BTreeSet<u32>,
-    /// The trial of each request, so that a repeated request gets the same one. Requests for forks are kept; those of external clients only
-    /// as long as the client has the trial.
+    /// The trial of each request, so that a repeated request gets the same one. Requests for forks
+    /// are kept; those of external clients only as long as the client has the trial.
     pub(crate) requests: BTreeMap<u64, u32>,
     /// Log index of the last event for the sampler.
     pub(crate) last_event: LogIndex,
     /// Number of finished trials that are not packed yet.
     pub(crate) finished_live: u32,
-    /// The metrics of trials that requirements or further objectives use. Snapshots store them after the state.
+    /// The metrics of trials that requirements or further objectives use. Snapshots store them
+    /// after the state.
     #[serde(skip)]
     pub(crate) metrics: BTreeMap<u32, TrialMetrics>,
     /// Trials from earlier sweeps. Stored in the same way.
@@ -110,7 +128,8 @@ pub struct Sweep {
     /// Trials that train ahead of their promotion. Stored in the same way.
     #[serde(skip)]
     pub(crate) promoted_early: BTreeSet<u32>,
-    /// For external trials, the units and times of intermediate values. Stored in the same way, and shared by copies of the state.
+    /// For external trials, the units and times of intermediate values. Stored in the same way, and
+    /// shared by copies of the state.
     #[serde(skip)]
     pub(crate) report_times: BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
     /// Stored in the same way.
@@ -163,7 +182,8 @@ impl Sweep {
         &self.waiting
     }
 
-    /// Numbers of the trials that train ahead of their promotion because a slot was idle. For the scheduler they wait at their last rung.
+    /// Numbers of the trials that train ahead of their promotion because a slot was idle. For the
+    /// scheduler they wait at their last rung.
     pub fn promoted_early(&self) -> &BTreeSet<u32> {
         &self.promoted_early
     }
@@ -208,11 +228,13 @@ impl Sweep {
         format!("{}/{}", self.name, number)
     }
 
-    /// The spec of a trial: that of the sweep, with more epochs if this trial is to train longer, and with the seed of a repeat.
+    /// The spec of a trial: that of the sweep, with more epochs if this trial is to train longer,
+    /// and with the seed of a repeat.
     pub fn spec_of(&self, trial: &Trial) -> Cow<'_, Spec> {
         let epochs = u32::try_from(trial.target_epoch).unwrap_or(u32::MAX);
         let repeat = self.repeat(trial.number);
-        // Without planned epochs or a population, only a user sets a target. A Rust program trains to that target only if it is planned.
+        // Without planned epochs or a population, only a user sets a target. A Rust program trains
+        // to that target only if it is planned.
         let is_open = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
         let is_chosen = is_open && self.scheduler.kind().population().is_none();
         let planned = if is_chosen { 0 } else { self.spec.train.epochs };
@@ -283,7 +305,8 @@ impl Sweep {
 
     pub(crate) fn live_mut(&mut self, number: u32) -> Result<&mut Trial, Refusal> {
         if !self.live.contains_key(&number) {
-            // A packed trial changes, for example because it is resumed. The unpacked version replaces the packed one.
+            // A packed trial changes, for example because it is resumed. The unpacked version
+            // replaces the packed one.
             let trial = self.packed.get(number).ok_or(Refusal::NoSuchTrial)?;
             self.finished_live += u32::from(trial.state.is_terminal());
             self.live.insert(number, Arc::new(trial));
@@ -340,8 +363,8 @@ impl Sweep {
         self.live.insert(trial.number, Arc::new(trial));
     }
 
-    /// Packs the finished trials with the lowest numbers when there are enough of them, or when the sweep has ended. Returns whether it
-    /// has packed any; then more may be left.
+    /// Packs the finished trials with the lowest numbers when there are enough of them, or when the
+    /// sweep has ended. Returns whether it has packed any; then more may be left.
     pub(crate) fn pack_finished_trials(&mut self) -> bool {
         let finished = self.finished_live as usize;
         let is_due = finished >= 2 * PACKED_TRIALS || (self.state.is_terminal() && finished > 0);

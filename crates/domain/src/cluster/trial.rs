@@ -1,12 +1,20 @@
 //! A trial: its parameters, its history and the transitions between its states.
 
+pub(super) mod external;
+pub(super) mod fork;
+pub(super) mod history;
+pub(super) mod metrics;
+pub(super) mod observations;
+pub mod repeat;
+pub(super) mod value;
+
 use bonfire_search::{Assignment, Ending, Event, Goal};
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::Checkpoint;
-use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{Attempt, LogIndex, SlotId, WallMs};
-use crate::reason::Reason;
+use crate::model::checkpoint::Checkpoint;
+use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::reason::Reason;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,7 +33,8 @@ pub enum TrialState {
 
 use TrialState::{Cancelled, Completed, Failed, Paused, Pending, Pruned, Running};
 
-/// All allowed transitions. Those out of a final state happen when a user resumes the trial or an ended sweep.
+/// All allowed transitions. Those out of a final state happen when a user resumes the trial or an
+/// ended sweep.
 const EDGES: &[(TrialState, &[TrialState])] = &[
     (Pending, &[Running, Paused, Pruned, Failed, Cancelled]),
     (
@@ -89,7 +98,8 @@ pub enum StopRequest {
     Cancel,
     /// A limit of the sweep was reached.
     Limit,
-    /// Save a checkpoint and free the slot: the sweep is paused, the worker is drained, or the slot is needed for another trial.
+    /// Save a checkpoint and free the slot: the sweep is paused, the worker is drained, or the slot
+    /// is needed for another trial.
     Yield,
     /// Like `Cancel`, but saves a checkpoint first.
     CancelSaved,
@@ -143,7 +153,8 @@ pub struct AttemptRecord {
 }
 
 impl AttemptRecord {
-    /// Records the end of the attempt. The stored time is never before the start, even if the clock was set back.
+    /// Records the end of the attempt. The stored time is never before the start, even if the clock
+    /// was set back.
     pub(super) fn end(&mut self, at: WallMs, end: AttemptEnd) {
         self.ended = Some((at.max(self.started), end));
     }
@@ -172,7 +183,8 @@ pub struct Trial {
     pub created: LogIndex,
     pub observations: Vec<Observation>,
     pub ended: Option<LogIndex>,
-    /// Best objective so far. If values are results on instances: their mean, and at the end the last reported value.
+    /// Best objective so far. If values are results on instances: their mean, and at the end the
+    /// last reported value.
     pub value: Option<f64>,
     pub checkpoints: Vec<Checkpoint>,
     pub history: Vec<AttemptRecord>,
@@ -186,14 +198,16 @@ pub struct Trial {
     pub exact: bool,
     /// Why it is in its state, if that needs an explanation.
     pub reason: Option<Reason>,
-    /// By how many milliseconds the clock was shifted during the latest attempt. Stored at the end of snapshots.
+    /// By how many milliseconds the clock was shifted during the latest attempt. Stored at the end
+    /// of snapshots.
     #[serde(skip)]
     pub(crate) shifted_ms: i64,
     #[serde(skip)]
     pub(super) step_bound: StepBound,
 }
 
-/// No observation of a trial on workers has a later step. This is a cache, so it is not stored, and all its values count as equal.
+/// No observation of a trial on workers has a later step. This is a cache, so it is not stored, and
+/// all its values count as equal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StepBound(Option<u64>);
 
@@ -229,7 +243,8 @@ impl Trial {
         }
     }
 
-    /// Whether the trial has an observation at this step. Call it before each new one. Rising steps need no search.
+    /// Whether the trial has an observation at this step. Call it before each new one. Rising steps
+    /// need no search.
     pub(super) fn repeats_step(&mut self, step: u64) -> bool {
         let steps = || self.observations.iter().map(|o| o.step);
         let bound = self.step_bound.0.or_else(|| steps().max());
@@ -242,7 +257,8 @@ impl Trial {
         self.observations.iter().map(|o| o.epoch).max().unwrap_or(0)
     }
 
-    /// The reason for its state, if there is one. None is stored for trials that waited at a rung until their sweep ended.
+    /// The reason for its state, if there is one. None is stored for trials that waited at a rung
+    /// until their sweep ended.
     pub fn why(&self) -> Option<String> {
         let target = self.target_epoch;
         let was_waiting = self.state == TrialState::Pruned && self.epochs() >= target;
@@ -251,8 +267,8 @@ impl Trial {
         reason.or_else(|| was_waiting.then(not_promoted))
     }
 
-    /// Whether the latest attempt ended at its target epoch. The value alone does not show that: the attempt may have been lost before it
-    /// could save a checkpoint.
+    /// Whether the latest attempt ended at its target epoch. The value alone does not show that:
+    /// the attempt may have been lost before it could save a checkpoint.
     pub(super) fn ended_at_target(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| *end == AttemptEnd::Reached)
@@ -264,15 +280,16 @@ impl Trial {
         ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
     }
 
-    /// For a running trial: whether a member of its attempt has failed or was lost, so that the others only finish their uploads.
+    /// For a running trial: whether a member of its attempt has failed or was lost, so that the
+    /// others only finish their uploads.
     pub(crate) fn is_failing(&self) -> bool {
         self.history
             .last()
             .is_some_and(AttemptRecord::failed_or_lost)
     }
 
-    /// Number of attempts in a row that ended with an unexplained SIGKILL and no new checkpoint. Trials that need too much memory end like
-    /// that.
+    /// Number of attempts in a row that ended with an unexplained SIGKILL and no new checkpoint.
+    /// Trials that need too much memory end like that.
     pub(super) fn kills_without_progress(&self) -> u32 {
         // Losses before a user resumed the trial do not count.
         self.lost
@@ -290,7 +307,8 @@ impl Trial {
         u32::try_from(losses).unwrap_or(u32::MAX)
     }
 
-    /// Whether this is the step at which a fork began, and the fork has not evaluated the model there itself.
+    /// Whether this is the step at which a fork began, and the fork has not evaluated the model
+    /// there itself.
     pub(crate) fn has_inherited(&self, step: u64) -> bool {
         let is_start = self.parent.is_some_and(|(_, start)| start == step);
         is_start && !self.observations.iter().any(|o| o.step == step)
@@ -300,7 +318,8 @@ impl Trial {
         self.checkpoints.last()
     }
 
-    /// Records the objective of an evaluation. `averages`: values are results on instances, and the trial's value is their mean.
+    /// Records the objective of an evaluation. `averages`: values are results on instances, and the
+    /// trial's value is their mean.
     pub(super) fn add_observation(&mut self, goal: Goal, averages: bool, observation: Observation) {
         self.observations.push(observation);
         if averages {
@@ -316,8 +335,8 @@ impl Trial {
         }
     }
 
-    /// Requests the current attempt to stop. An earlier request with a higher rank stays: a stopped trial does not restart because its
-    /// sweep is paused.
+    /// Requests the current attempt to stop. An earlier request with a higher rank stays: a stopped
+    /// trial does not restart because its sweep is paused.
     pub(super) fn request_stop(&mut self, stop_request: StopRequest) {
         let earlier = self.stop_request.as_ref();
         if earlier.is_none_or(|earlier| earlier.rank() < stop_request.rank()) {
@@ -336,7 +355,8 @@ impl Trial {
         Some((event, value))
     }
 
-    /// The time from which the limit of the latest attempt is measured: its start, plus all shifts of the clock since then.
+    /// The time from which the limit of the latest attempt is measured: its start, plus all shifts
+    /// of the clock since then.
     pub fn limit_start(&self) -> Option<WallMs> {
         let started = self.history.last()?.started;
         Some(WallMs(started.0.saturating_add_signed(self.shifted_ms)))
@@ -364,7 +384,8 @@ impl Trial {
         self.state == Running && self.attempt == attempt.without_member()
     }
 
-    /// The number of consecutive failed or lost attempts, up to the latest one. It decides how long to wait before the next attempt.
+    /// The number of consecutive failed or lost attempts, up to the latest one. It decides how long
+    /// to wait before the next attempt.
     pub fn tries(&self) -> u32 {
         let latest = self.history.iter().rev();
         let failures = latest.take_while(|a| a.failed_or_lost()).count();

@@ -6,16 +6,17 @@ use std::collections::BTreeSet;
 
 use bonfire_search::Assignment;
 
-use super::finish::decide_ending;
+use super::sweep_end::decide_ending;
 use super::{Action, Answer, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
-use crate::command::Command;
-use crate::effect::Refusal;
 use crate::id::{Attempt, AttemptId, LogIndex, SweepId, TrialId, WallMs};
+use crate::messages::command::Command;
+use crate::messages::effect::Refusal;
 use crate::spec::SearchSpec;
 
 impl Leader {
-    /// The time by which the client of a trial has to report; `None`: there is no limit, or no client has the trial.
+    /// The time by which the client of a trial has to report; `None`: there is no limit, or no
+    /// client has the trial.
     pub fn deadline(&self, sweep: &Sweep, trial: &Trial) -> Option<WallMs> {
         let limit = sweep
             .spec
@@ -31,7 +32,8 @@ impl Leader {
         Some(WallMs(start.0.saturating_add(limit.0)))
     }
 
-    /// A client asks for a trial of an external sweep. The answer is an [`Action::Answer`], now or later.
+    /// A client asks for a trial of an external sweep. The answer is an [`Action::Answer`], now or
+    /// later.
     pub(super) fn ask(
         &mut self,
         time: Time,
@@ -68,7 +70,8 @@ impl Leader {
         self.schedule(time, cluster)
     }
 
-    /// The client does not wait any more. If a trial was already assigned to it, another client gets the trial after the deadline.
+    /// The client does not wait any more. If a trial was already assigned to it, another client
+    /// gets the trial after the deadline.
     pub(super) fn withdraw_ask(&mut self, sweep: SweepId, request: u64) {
         self.asks.retain(|ask| *ask != (sweep, request));
     }
@@ -115,25 +118,33 @@ impl Leader {
 
     /// Requests for this sweep that have no trial assigned yet, oldest first.
     fn unassigned_asks(&self, sweep: SweepId) -> Vec<u64> {
-        let asks = self.asks.iter().filter(|(id, _)| *id == sweep);
-        let asks: Vec<u64> = asks.map(|(_, request)| *request).collect();
+        let asks: Vec<u64> = self
+            .asks
+            .iter()
+            .filter(|(id, _)| *id == sweep)
+            .map(|(_, request)| *request)
+            .collect();
         if asks.is_empty() {
             return asks;
         }
-        let gives = self.pending.values().flat_map(|p| &p.gives);
-        let gives = gives.filter(|(trial, _)| trial.sweep == sweep);
+        let gives = self
+            .pending
+            .values()
+            .flat_map(|p| &p.gives)
+            .filter(|(trial, _)| trial.sweep == sweep);
         let assigned: BTreeSet<u64> = gives.map(|(_, request)| *request).collect();
         let is_unassigned = |request: &u64| !assigned.contains(request);
         asks.into_iter().filter(is_unassigned).collect()
     }
 
-    /// Assigns trials to waiting clients: first trials that wait, then those whose client did not report in time, a promoted one, and new
-    /// ones.
+    /// Assigns trials to waiting clients: first trials that wait, then those whose client did not
+    /// report in time, a promoted one, and new ones.
     pub(super) fn assign_trials(&mut self, time: Time, sweep: &Sweep) -> Vec<Action> {
         let waiting = self.unassigned_asks(sweep.id);
         if waiting.is_empty() {
             return self.check_exhausted(sweep);
         }
+
         let mut waiting = waiting.into_iter();
         let mut commands = Vec::new();
         let mut pending = Pending::default();
@@ -150,6 +161,7 @@ impl Leader {
             ));
             pending.gives.push((sweep.id_of(trial.number), request));
         }
+
         // One promotion at a time: the next one depends on it.
         let is_here = |t: &TrialId| t.sweep == sweep.id;
         let is_promoting = self.pending.values().flat_map(|p| &p.promotes).any(is_here);
@@ -173,15 +185,18 @@ impl Leader {
             pending.promotes.push(id);
             pending.gives.push((id, request));
         }
+
         let mut actions = Vec::new();
         let has_commands = !commands.is_empty();
         if has_commands {
             actions.push(self.propose(commands, pending));
         }
+
         let rest: Vec<u64> = waiting.collect();
         if rest.is_empty() {
             return actions;
         }
+
         if sweep.trials_left() > 0 {
             actions.extend(self.request_trials(sweep, rest.len() as u32));
         } else if !has_commands && !is_promoting && !self.will_change(sweep) {
@@ -203,10 +218,12 @@ impl Leader {
                 });
             }
         }
+
         actions
     }
 
-    /// Trials that can be assigned now: first those that wait, then those whose client did not report in time, each ascending by number.
+    /// Trials that can be assigned now: first those that wait, then those whose client did not
+    /// report in time, each ascending by number.
     fn available_trials<'a>(&self, time: Time, sweep: &'a Sweep) -> Vec<&'a Trial> {
         let assigned: BTreeSet<TrialId> = self
             .pending
@@ -229,14 +246,15 @@ impl Leader {
             .collect()
     }
 
-    /// Whether something has been proposed that may change the answer: the end of the sweep, or new trials.
+    /// Whether something has been proposed that may change the answer: the end of the sweep, or new
+    /// trials.
     fn will_change(&self, sweep: &Sweep) -> bool {
         let ends = |p: &Pending| p.closes == Some(sweep.id) || p.creates == Some(sweep.id);
         self.pending.values().any(ends) || decide_ending(sweep).is_some()
     }
 
-    /// Asks the sampler whether it has more points, so that a sweep with a finite space can end. Asks once for each number of trials, when
-    /// no trial runs or waits.
+    /// Asks the sampler whether it has more points, so that a sweep with a finite space can end.
+    /// Asks once for each number of trials, when no trial runs or waits.
     fn check_exhausted(&mut self, sweep: &Sweep) -> Vec<Action> {
         if !may_be_exhausted(sweep) || self.probed.get(&sweep.id) == Some(&sweep.next) {
             return vec![];
@@ -245,8 +263,9 @@ impl Leader {
         self.request_trials(sweep, 1)
     }
 
-    /// Creates the suggested trials and assigns them to waiting clients, in one log entry. Suggestions without a waiting client are
-    /// discarded, because later ones are based on more results.
+    /// Creates the suggested trials and assigns them to waiting clients, in one log entry.
+    /// Suggestions without a waiting client are discarded, because later ones are based on more
+    /// results.
     pub(super) fn create_for_clients(
         &mut self,
         time: Time,
@@ -291,7 +310,7 @@ impl Leader {
                 match self.deadline(sweep, trial) {
                     None => format!("attempt {attempt} runs outside bonfire and has no result yet"),
                     Some(deadline) if deadline > time.wall => {
-                        let deadline = crate::view::time_text(deadline);
+                        let deadline = crate::model::time::time_text(deadline);
                         format!(
                             "attempt {attempt} runs outside bonfire; its result is due by {deadline}"
                         )

@@ -1,12 +1,12 @@
-//! Brings the reason of an eviction to the trials. A pool learns it only after the worker has gone, so the leader remembers which attempts
-//! have ended with which job. A new leader does not know those of the last one.
+//! Brings the reason of an eviction to the trials. A pool learns it only after the worker has gone,
+//! so the leader remembers which attempts have ended with which job. A new leader does not know
+//! those of the last one.
 
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Trial};
-use crate::command::Command;
 use crate::id::{AttemptId, Now, TrialId, WorkerId};
-use crate::job::{Eviction, JOB_LABEL};
-use crate::placement::is_server;
+use crate::messages::command::Command;
+use crate::model::allocation::{Eviction, JOB_LABEL};
 
 /// A pool asks for the state of a job for 30 seconds after its worker has gone.
 const REASON_MS_MAX: u64 = 45_000;
@@ -24,7 +24,8 @@ pub(super) struct CutShort {
 }
 
 impl Leader {
-    /// Notes that an attempt ends together with this worker, if that is a job. Servers have their own rules.
+    /// Notes that an attempt ends together with this worker, if that is a job. Servers have their
+    /// own rules.
     pub(super) fn record_cut_short(
         &mut self,
         time: Time,
@@ -37,7 +38,7 @@ impl Leader {
             .and_then(|state| state.info.labels.get(JOB_LABEL));
         let is_trial = cluster
             .sweep(id.trial.sweep)
-            .is_some_and(|sweep| !is_server(&sweep.spec));
+            .is_some_and(|sweep| !sweep.spec.is_server());
         self.cut_short
             .extend(job.filter(|_| is_trial).map(|job| CutShort {
                 job: job.clone(),
@@ -68,7 +69,8 @@ impl Leader {
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
     }
 
-    /// How long a trial must wait before it starts again, because it would fail if its last job turns out to be evicted.
+    /// How long a trial must wait before it starts again, because it would fail if its last job
+    /// turns out to be evicted.
     pub(super) fn eviction_wait_ms(&self, cluster: &Cluster, id: TrialId) -> u64 {
         let is_at_risk = |trial: &&Trial| {
             let is_last = |one: &CutShort| one.id.trial == id && one.id.attempt == trial.attempt;

@@ -1,16 +1,19 @@
-//! Attempts on several workers: tells the members each other's addresses, adds members on idle slots, and takes such slots back.
+//! Attempts on several workers: tells the members each other's addresses, adds members on idle
+//! slots, and takes such slots back.
 //!
-//! Built-in models change their members while they train. A program starts again from its checkpoint.
+//! Built-in models change their members while they train. A program starts again from its
+//! checkpoint.
 
 use std::collections::BTreeSet;
 
-use super::scheduler::place::needs_slots;
+use super::scheduler::dispatch::needs_slots;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, MEMBERS_MAX, Sweep, Trial, WorkerState};
-use crate::command::Command;
 use crate::id::{AttemptId, SlotId, WorkerId};
-use crate::order::{Listening, Order, Peer, WorkerStatus};
-use crate::placement::{Load, can_use, decide_joins};
+use crate::leader::placement::{can_use, decide_joins};
+use crate::messages::command::Command;
+use crate::messages::order::{Listening, Order, Peer, WorkerStatus};
+use crate::placement::Load;
 
 impl Leader {
     /// Connects the members of all attempts for which this worker is ready.
@@ -26,7 +29,8 @@ impl Leader {
             .collect()
     }
 
-    /// Sends the addresses of all members of an attempt to each of them, when all are ready, and again when the members change.
+    /// Sends the addresses of all members of an attempt to each of them, when all are ready, and
+    /// again when the members change.
     pub(super) fn connect_members(&self, cluster: &Cluster, id: AttemptId) -> Vec<Action> {
         let is_current = cluster.current(id).is_some();
         let members = cluster.fleet().members(id);
@@ -40,10 +44,11 @@ impl Leader {
         let Some(all) = all.filter(|_| is_current) else {
             return vec![]; // a member is not ready
         };
+
         let peer = |(worker, member): &(WorkerId, &Listening)| Peer {
             number: member.id.attempt.member(),
             address: member.address.clone(),
-            abilities: self.abilities()(*worker),
+            capabilities: self.capabilities()(*worker),
         };
         let peers: Vec<Peer> = all.iter().map(peer).collect();
         let knows_all = |member: &Listening| {
@@ -51,6 +56,7 @@ impl Leader {
             member.known_members.iter().copied().eq(numbers)
         };
         let outdated = all.iter().filter(|(_, member)| !knows_all(member));
+
         let order = |(worker, member): &(WorkerId, &Listening)| Action::Order {
             worker: *worker,
             order: Order::Meet {
@@ -61,8 +67,9 @@ impl Leader {
         outdated.map(order).collect()
     }
 
-    /// Decides when an attempt that has lost a member may get a new one. The more members were replaced, the longer this takes: one that
-    /// always fails, for example for lack of memory, would otherwise keep the others from training.
+    /// Decides when an attempt that has lost a member may get a new one. The more members were
+    /// replaced, the longer this takes: one that always fails, for example for lack of memory,
+    /// would otherwise keep the others from training.
     pub(super) fn delay_joins(&mut self, time: Time, cluster: &Cluster, id: AttemptId) {
         let last = cluster.current(id).and_then(|trial| trial.history.last());
         if let (Some(sweep), Some(last)) = (cluster.sweep(id.trial.sweep), last) {
@@ -72,7 +79,8 @@ impl Leader {
         }
     }
 
-    /// Adds a member to an attempt that can use one more worker, on an idle slot that no other trial waits for.
+    /// Adds a member to an attempt that can use one more worker, on an idle slot that no other
+    /// trial waits for.
     ///
     /// - `open`: the sweeps that have had a turn. They include the first one of each queue.
     pub(super) fn add_member(
@@ -85,18 +93,21 @@ impl Leader {
         if !self.pending.is_empty() {
             return None;
         }
+
         // Some trials cannot start, because the fleet or their owner's limit is too small for them.
         let can_start = |sweep: &Sweep| {
             self.can_ever_start(cluster, sweep)
                 && self.members_allowed(cluster, sweep, 0)
                     >= usize::from(sweep.spec.resources.min_workers())
         };
+
         let is_needed = |slot: &SlotId| {
             let mut waiting = open.iter().filter(|sweep| needs_slots(sweep));
             waiting.any(|sweep| {
-                can_use(cluster, self.abilities(), &sweep.spec, *slot) && can_start(sweep)
+                can_use(cluster, self.capabilities(), &sweep.spec, *slot) && can_start(sweep)
             })
         };
+
         let can_grow = |sweep: &&Sweep| {
             let resources = &sweep.spec.resources;
             sweep.runs_on_workers()
@@ -119,21 +130,24 @@ impl Leader {
                 if start.is_some_and(|start| *start > time.now) || last + 1 >= MEMBERS_MAX {
                     continue;
                 }
+
                 // A trial that has reached its target only has to save.
                 if trial.stop_request.is_some() || trial.epochs() >= trial.target_epoch {
                     continue;
                 }
+
                 if !can_resize(sweep, trial, members.len())
                     || self.finishing.contains(&id)
                     || trial.is_failing()
                 {
                     continue;
                 }
+
                 let has_time = |id| self.job_time(id).is_none_or(|time| time.is_enough(0));
                 let reachable = |w: &WorkerState| self.is_reachable(w.id()) && has_time(w.id());
                 let free = decide_joins(
                     cluster,
-                    self.abilities(),
+                    self.capabilities(),
                     &sweep.spec,
                     &self.load_with_holds(cluster, sweep, load),
                     *first,
@@ -145,7 +159,8 @@ impl Leader {
                             self.propose(vec![Command::Resize { id }], Pending::default()),
                         );
                     }
-                    // A member of a built-in model has one slot or one GPU, so its slots are adjacent.
+                    // A member of a built-in model has one slot or one GPU, so its slots are
+                    // adjacent.
                     let slot = place.first();
                     let at = time.wall;
                     let command = Command::JoinAttempt { id, slot, at };
@@ -157,10 +172,12 @@ impl Leader {
                 }
             }
         }
+
         None
     }
 
-    /// Takes a slot back that this sweep could use, from a trial with lower priority that can continue with one member less.
+    /// Takes a slot back that this sweep could use, from a trial with lower priority that can
+    /// continue with one member less.
     pub(super) fn remove_member(
         &mut self,
         time: Time,
@@ -173,13 +190,14 @@ impl Leader {
             resources.priority < priority && resources.min_workers() < resources.workers
         };
         let active = self
-            .agenda
+            .sweep_queues
             .active()
             .filter_map(|rank| cluster.sweep(rank.sweep));
         let mut others: Vec<&Sweep> = active.filter(can_shrink).collect();
         if others.is_empty() || !self.can_ever_start(cluster, sweep) {
             return None;
         }
+
         others.sort_by_key(|other| other.id);
         let barred = self.barred_slots(cluster, sweep);
         for other in others {
@@ -191,10 +209,11 @@ impl Leader {
                 let last = members
                     .iter()
                     .filter(|(_, slot)| !barred.contains(slot))
-                    .rfind(|(_, slot)| can_use(cluster, self.abilities(), &sweep.spec, *slot));
+                    .rfind(|(_, slot)| can_use(cluster, self.capabilities(), &sweep.spec, *slot));
                 let Some((last, slot)) = last.filter(|_| members.len() > members_min) else {
                     continue;
                 };
+
                 let is_program = other.spec.program.is_some();
                 if self.is_taken_back(time, *last) || (is_program && trial.stop_request.is_some()) {
                     return None; // a slot will soon be free
@@ -202,10 +221,12 @@ impl Leader {
                 if !can_resize(other, trial, members.len()) {
                     continue;
                 }
+
                 self.taken_back.insert(*last, time.now);
                 if is_program {
                     return Some(self.propose(vec![Command::Resize { id }], Pending::default()));
                 }
+
                 let id = *last;
                 let save = false;
                 return Some(Action::Order {
@@ -214,13 +235,15 @@ impl Leader {
                 });
             }
         }
+
         None
     }
 }
 
-/// Whether the number of members may change now. A program must have saved a checkpoint since its start, so that it gets further between
-/// two restarts, and one that never saves is not restarted. Neither is one that is finishing: a program may end before its target, so only
-/// the end of a member shows that.
+/// Whether the number of members may change now. A program must have saved a checkpoint since its
+/// start, so that it gets further between two restarts, and one that never saves is not restarted.
+/// Neither is one that is finishing: a program may end before its target, so only the end of a
+/// member shows that.
 ///
 /// - `members`: how many still run.
 fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
@@ -231,7 +254,8 @@ fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
     sweep.spec.program.is_none() || (has_saved && !is_finishing)
 }
 
-/// Whether a program with a variable number of members should wait for the slots of its last attempt. Otherwise it would start with fewer.
+/// Whether a program with a variable number of members should wait for the slots of its last
+/// attempt. Otherwise it would start with fewer.
 pub(super) fn awaits_old_members(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
     let resources = &sweep.spec.resources;
     sweep.spec.program.is_some()

@@ -1,13 +1,13 @@
 //! Finds out which workers and GPUs can be trusted with trials.
 //!
-//! `liveness` follows the heartbeats of workers. `judge` and `blame` find the machines that cause failures, and `holds` keeps trials away
-//! from these machines.
+//! `liveness` follows the heartbeats of workers. `judge` and `blame` find the machines that cause
+//! failures, and `holds` keeps trials away from these machines.
 
 pub(super) mod blame;
 pub(super) mod disks;
+pub(super) mod failures;
 pub(super) mod holds;
-pub(super) mod judge;
 pub(super) mod liveness;
-pub(super) mod lost;
-pub(super) mod returns;
+pub(super) mod lost_workers;
+pub(super) mod rejoin;
 pub(super) mod silence;

@@ -1,15 +1,17 @@
-//! Tells the log what is known about interrupted trials in place. `cluster/in_place.rs` decides from that whether they may start again.
+//! Tells the log what is known about interrupted trials in place.
+//! `cluster/attempt/in_place_restart.rs` decides from that whether they may start again.
 //!
-//! Older coordinators stop at these commands, so the leader proposes them only where they can change the result.
+//! Older coordinators stop at these commands, so the leader proposes them only where they can
+//! change the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, WorkerState};
-use crate::command::Command;
-use crate::fault::{AttemptEnd, Blame};
 use crate::id::{AttemptId, SweepId, WorkerId};
-use crate::order::WorkerStatus;
+use crate::messages::command::Command;
+use crate::messages::order::WorkerStatus;
+use crate::model::fault::{AttemptEnd, Blame};
 
 impl Leader {
     /// The command that must come before the removal of a worker with trials in place.
@@ -35,7 +37,8 @@ impl Leader {
         Some(Command::StrandInPlace { worker })
     }
 
-    /// The command that must come before the reported end of a member, if its trial would otherwise start again unasked.
+    /// The command that must come before the reported end of a member, if its trial would otherwise
+    /// start again unasked.
     ///
     /// - `before`: the earlier commands of the log entry.
     pub(super) fn guard_end(
@@ -62,7 +65,8 @@ impl Leader {
                     && matches!(trial.stop_request, None | Some(StopRequest::Yield))
             }
             AttemptEnd::Lost(_) => sweep.would_overwrite(trial),
-            // The failure may take the last checkpoint away. Other failures are repeated only as far as `retry.attempts` asks for that.
+            // The failure may take the last checkpoint away. Other failures are repeated only as
+            // far as `retry.attempts` asks for that.
             AttemptEnd::Failed { failure, .. } => {
                 failure.fault().blame == Blame::Infra || before.iter().any(is_excuse)
             }
@@ -73,8 +77,8 @@ impl Leader {
         (is_interrupted && !is_unstarted).then_some(Command::InterruptInPlace { id })
     }
 
-    /// Confirms the ends that a heartbeat proves: of attempts that a lost worker no longer has, and of all attempts of the worker's
-    /// predecessor, whose leftover processes the worker has killed.
+    /// Confirms the ends that a heartbeat proves: of attempts that a lost worker no longer has, and
+    /// of all attempts of the worker's predecessor, whose leftover processes the worker has killed.
     pub(super) fn confirm_ends(
         &mut self,
         time: Time,
@@ -87,6 +91,7 @@ impl Leader {
             .replaces
             .filter(|id| self.contact(*id).is_none_or(|contact| !contact.answers()));
         let mut commands = Vec::new();
+
         for worker in predecessor.into_iter().chain([sender]) {
             let Some(sweeps) = self
                 .unconfirmed
@@ -95,6 +100,7 @@ impl Leader {
             else {
                 continue;
             };
+
             let stranded: Vec<AttemptId> = sweeps
                 .iter()
                 .filter_map(|id| cluster.sweep(*id))
@@ -104,12 +110,14 @@ impl Leader {
             if stranded.is_empty() {
                 self.unconfirmed.remove(&worker);
             }
+
             let has_ended = |id: &AttemptId| {
                 status
                     .attempts
                     .iter()
                     .all(|member| member.without_member() != *id)
             };
+
             let at = time.wall;
             commands.extend(
                 stranded
@@ -118,6 +126,7 @@ impl Leader {
                     .map(|id| Command::ConfirmEnd { id, worker, at }),
             );
         }
+
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
     }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use bonfire_search::Assignment;
 
-use crate::ability::Abilities;
-use crate::command::Command;
-use crate::effect::{Effect, Refusal};
 use crate::id::{Attempt, AttemptId, Digest, LogIndex, Now, SweepId, TrialId, WallMs, WorkerId};
-use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
+use crate::messages::command::Command;
+use crate::messages::effect::{Effect, Refusal};
+use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
+use crate::model::capability::Capabilities;
+use crate::model::worker::WorkerInfo;
 
 /// Two clocks, which are read once outside and passed in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -27,7 +28,7 @@ pub enum Input {
     /// A worker opened its control stream.
     Connected {
         info: WorkerInfo,
-        abilities: Abilities,
+        capabilities: Capabilities,
         status: WorkerStatus,
     },
     Heartbeat {
@@ -73,27 +74,30 @@ pub enum Input {
         parameters: Vec<Assignment>,
         exhausted: Option<String>,
     },
-    /// A client asks for a trial of an external sweep. Repeating it with the same `request` returns the same trial.
+    /// A client asks for a trial of an external sweep. Repeating it with the same `request` returns
+    /// the same trial.
     Asked { sweep: SweepId, request: u64 },
     /// The client does not wait any more.
     AskWithdrawn { sweep: SweepId, request: u64 },
-    /// An attempt uploads a blob of which it keeps no copy. The claim holds unless [`Leader::is_deleting`](super::Leader::is_deleting).
+    /// An attempt uploads a blob of which it keeps no copy. The claim holds unless
+    /// [`Leader::is_deleting`](super::Leader::is_deleting).
     BlobClaimed { id: AttemptId, digest: Digest },
     /// An attempt has reported metrics up to here.
     Progress {
         id: AttemptId,
-        progress: crate::cluster::Progress,
+        progress: crate::model::observation::Progress,
         /// Completed epochs, including the fraction of the current one.
         epochs: f64,
     },
     /// These blobs have been deleted on all nodes.
     BlobsDeleted { chunks: Vec<Digest> },
-    /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.
+    /// How many GPUs the trials of each user may have at a time. Users without an entry have no
+    /// limit.
     GpuLimits(BTreeMap<String, u32>),
-    /// See [`JobState::Evicted`](crate::pool::JobState::Evicted). May be repeated.
+    /// See [`JobState::Evicted`](crate::leader::pool::JobState::Evicted). May be repeated.
     JobEvicted {
         job: String,
-        eviction: crate::job::Eviction,
+        eviction: crate::model::allocation::Eviction,
     },
 }
 
@@ -102,10 +106,11 @@ pub enum Input {
 pub enum Action {
     /// Propose these commands as one log entry. The answer is `Applied` or `Dropped` with the tag.
     Propose { tag: u64, commands: Vec<Command> },
-    /// Send an order to a worker. It is lost if the worker is not connected; its next heartbeat shows what is missing.
+    /// Send an order to a worker. It is lost if the worker is not connected; its next heartbeat
+    /// shows what is missing.
     Order { worker: WorkerId, order: Order },
-    /// Ask the sampler of the sweep for `count` points, the first of which becomes trial `first`. `seen`: the last log index that it must
-    /// know.
+    /// Ask the sampler of the sweep for `count` points, the first of which becomes trial `first`.
+    /// `seen`: the last log index that it must know.
     Suggest {
         sweep: SweepId,
         first: u32,

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use super::Leader;
 use crate::cluster::Cluster;
 use crate::id::{SweepId, TrialId};
-use crate::order::{Activity, Loading};
-use crate::view::{LoadingDocument, RUNNING_MAX};
+use crate::leader::{LoadingDocument, RUNNING_MAX};
+use crate::messages::order::{Activity, Loading};
 
 impl Leader {
-    /// The attempts and members that load, each with the name of its worker, from the last heartbeats. Those that only wait come last.
+    /// The attempts and members that load, each with the name of its worker, from the last
+    /// heartbeats. Those that only wait come last.
     pub(super) fn loading<'a>(&self, cluster: &'a Cluster) -> Vec<(Loading, &'a str)> {
         let mut found = Vec::new();
         for worker in cluster.workers() {

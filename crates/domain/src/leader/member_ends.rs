@@ -1,11 +1,12 @@
 //! What the end of one member means for an attempt that runs on several workers.
 
 use crate::cluster::Cluster;
-use crate::command::Command;
-use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, WallMs, WorkerId};
+use crate::messages::command::Command;
+use crate::model::fault::AttemptEnd;
 
-/// Returns the command that must come before the report of this end, and corrects a failure that is none.
+/// Returns the command that must come before the report of this end, and corrects a failure that is
+/// none.
 pub(super) fn judge_member_end(
     cluster: &Cluster,
     member: AttemptId,
@@ -20,8 +21,8 @@ pub(super) fn judge_member_end(
     let is_at_rung =
         trial.epochs() >= trial.target_epoch && trial.target_epoch < sweep.last_target();
     match end {
-        // Only the first member knows of the rung. When it ends its program, the others fail in their next exchange, perhaps long before
-        // its checkpoint is uploaded. So its end decides.
+        // Only the first member knows of the rung. When it ends its program, the others fail in
+        // their next exchange, perhaps long before its checkpoint is uploaded. So its end decides.
         AttemptEnd::Failed { .. } if !is_first && is_at_rung => {
             *end = AttemptEnd::Reached;
             None
@@ -33,8 +34,8 @@ pub(super) fn judge_member_end(
             Some(Command::FailMember { id, end, at })
         }
         AttemptEnd::Yielded | AttemptEnd::Stopped if !is_first => {
-            // A member without a slot has already ended, perhaps complete. A heartbeat that still lists the member gets an order to stop,
-            // and this second end only answers that order.
+            // A member without a slot has already ended, perhaps complete. A heartbeat that still
+            // lists the member gets an order to stop, and this second end only answers that order.
             let members = cluster.fleet().members(id);
             let has_slot = members.iter().any(|(other, _)| *other == member);
             has_slot.then_some(Command::Interrupt { id, at })
@@ -43,8 +44,9 @@ pub(super) fn judge_member_end(
     }
 }
 
-/// Returns the commands that must come before the loss of these members. Without them the attempts would end at once, and the
-/// checkpoints that their other members are uploading would no longer count.
+/// Returns the commands that must come before the loss of these members. Without them the attempts
+/// would end at once, and the checkpoints that their other members are uploading would no longer
+/// count.
 pub(super) fn judge_loss(
     cluster: &Cluster,
     worker: WorkerId,

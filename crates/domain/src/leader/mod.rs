@@ -1,42 +1,52 @@
-//! The leader: heartbeats, timeouts and placement. It changes the state only by proposing commands, and its own data is not replicated.
+//! The leader: heartbeats, timeouts and placement. It changes the state only by proposing commands,
+//! and its own data is not replicated.
 //!
-//! `pending` contains the proposals that are not applied yet, so that decisions take them into account. A new leader starts from the
-//! replicated state and finds out from heartbeats which orders are missing.
+//! `pending` contains the proposals that are not applied yet, so that decisions take them into
+//! account. A new leader starts from the replicated state and finds out from heartbeats which
+//! orders are missing.
 
 mod asks;
-mod deployments;
+pub mod deployment;
+mod documents;
 mod evictions;
-mod files;
-mod finish;
-mod garbage;
+mod garbage_collection;
 mod groups;
 mod health;
 mod in_place;
 mod input;
+pub mod lease;
+mod legacy_files;
 mod loading;
 mod member_ends;
 mod orders;
+pub mod placement;
+pub mod pool;
 mod readings;
+mod replicas;
+pub mod retraining;
 mod scheduler;
 mod stalls;
+pub mod suggester;
+mod sweep_end;
 mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub use deployments::Review;
+pub use documents::{HoldDocument, LoadingDocument, RUNNING_MAX};
 pub use health::holds::holds;
 pub use health::liveness::Contact;
-pub use health::lost::{Loss, LostWorker};
-pub use health::silence::WorkerTimeouts;
+pub use health::lost_workers::{Loss, LostWorker};
 pub use input::{Action, Answer, Input, Time};
+pub use replicas::Review;
 
 use crate::cluster::{Cluster, Sweep};
-use crate::command::Command;
-use crate::effect::Effect;
 use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
-use crate::order::WorkerInfo;
-use crate::placement::Place;
-use scheduler::queues::Agenda;
+use crate::messages::command::Command;
+use crate::messages::effect::Effect;
+use crate::model::place::Place;
+use crate::model::worker::WorkerInfo;
+use crate::model::worker_timeouts::WorkerTimeouts;
+use scheduler::queues::SweepQueues;
 
 /// Limits and times of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,23 +56,27 @@ pub struct LeaderConfig {
     pub start_grace_ms: u64,
     /// The workers of the last leader have exited, so there is no need to wait for them.
     pub workers_gone: bool,
-    /// Wait before a failed or lost trial starts again. It doubles with each attempt up to `backoff_ms_max`.
+    /// Wait before a failed or lost trial starts again. It doubles with each attempt up to
+    /// `backoff_ms_max`.
     pub backoff_ms: u64,
     pub backoff_ms_max: u64,
     /// Maximum number of blobs that are deleted at a time.
-    pub condemn_max: usize,
+    pub marked_blobs_max: usize,
     /// Maximum number of trials that a sampler is asked for at a time.
     pub suggest_max: u32,
     /// Maximum number of external clients that wait at a time.
     pub asks_max: usize,
-    /// Time without a coordinator does not count towards the deadlines of external trials. False if clients need no running coordinator,
-    /// because their commands open the data directory themselves.
+    /// Time without a coordinator does not count towards the deadlines of external trials. False if
+    /// clients need no running coordinator, because their commands open the data directory
+    /// themselves.
     pub outages_move_deadlines: bool,
     /// Right after a save, a trial makes way for one that is ahead of it in the order.
     pub interrupts: bool,
-    /// A job that runs for less is short. Not 0. The other times of the order and of reservations are multiples of it.
+    /// A job that runs for less is short. Not 0. The other times of the order and of reservations
+    /// are multiples of it.
     pub short_ms: u64,
-    /// A trial that fails early may be tried on another machine. False where machines cannot be the cause.
+    /// A trial that fails early may be tried on another machine. False where machines cannot be the
+    /// cause.
     pub blames_machines: bool,
 }
 
@@ -74,7 +88,7 @@ impl Default for LeaderConfig {
             workers_gone: false,
             backoff_ms: 50,
             backoff_ms_max: 30_000,
-            condemn_max: 256,
+            marked_blobs_max: 256,
             suggest_max: 256,
             asks_max: 4_096,
             outages_move_deadlines: true,
@@ -86,12 +100,14 @@ impl Default for LeaderConfig {
 }
 
 impl LeaderConfig {
-    /// For how long others may overtake a reservation, or a long sweep of their user: by default a day.
+    /// For how long others may overtake a reservation, or a long sweep of their user: by default a
+    /// day.
     fn patience_ms(&self) -> u64 {
         self.short_ms.saturating_mul(48)
     }
 
-    /// For how long a save or a start counts as just now: by default 5 s. The log and the sampler always need some time.
+    /// For how long a save or a start counts as just now: by default 5 s. The log and the sampler
+    /// always need some time.
     fn moment_ms(&self) -> u64 {
         (self.short_ms / 360).max(250)
     }
@@ -119,7 +135,7 @@ struct Pending {
     preempts: bool,
     /// Blobs that it reports as deleted.
     deleted: Vec<Digest>,
-    published: Vec<garbage::PublishedBlobs>,
+    published: Vec<garbage_collection::PublishedBlobs>,
 }
 
 /// See the description of this module.
@@ -129,7 +145,8 @@ pub struct Leader {
     next_tag: u64,
     pending: BTreeMap<u64, Pending>,
     contacts: BTreeMap<WorkerId, Contact>,
-    /// Until when the last outage counts, and whether it did at the last tick. See [`WorkerTimeouts::outage_ms`].
+    /// Until when the last outage counts, and whether it did at the last tick. See
+    /// [`WorkerTimeouts::outage_ms`].
     outage_end: Now,
     is_outage: bool,
     /// The sweeps in place of which a lost worker may still run a trial.
@@ -139,34 +156,35 @@ pub struct Leader {
     /// Workers that were lost or have left, and since when, oldest first.
     away: VecDeque<(WorkerInfo, Now)>,
     /// The attempts that lost workers may still run.
-    stranded: BTreeMap<WorkerId, Vec<health::returns::Stranded>>,
-    health: health::judge::Health,
+    stranded: BTreeMap<WorkerId, Vec<health::rejoin::Stranded>>,
+    health: health::failures::Health,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
     /// Open sweeps that have had a turn, and whether their sampler uses results.
     uses_results: BTreeMap<SweepId, bool>,
-    agenda: Agenda,
+    sweep_queues: SweepQueues,
     /// Idle slots that are kept for a trial that needs several, and its sweep.
     reserved: BTreeMap<SlotId, SweepId>,
     /// By whether they need GPUs.
-    keepers: BTreeMap<bool, scheduler::round::Keeper>,
+    reservation_holders: BTreeMap<bool, scheduler::pass::ReservationHolder>,
     /// The attempts that have just saved, if trials make way.
-    saves: BTreeMap<AttemptId, scheduler::preempt::Save>,
+    saves: BTreeMap<AttemptId, scheduler::preemption::Save>,
     /// Trials that were told to make way and have not started again, and for which sweep.
     made_way: BTreeMap<TrialId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
     cut_short: Vec<evictions::CutShort>,
-    claims: BTreeMap<AttemptId, garbage::BlobClaims>,
+    claims: BTreeMap<AttemptId, garbage_collection::BlobClaims>,
     /// Whether blobs are being deleted.
     deleting: bool,
-    /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them again.
+    /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them
+    /// again.
     unreported: Vec<Digest>,
     /// Requests of waiting external clients, oldest first, each with its sweep.
     asks: Vec<(SweepId, u64)>,
-    /// External sweeps whose sampler was asked whether any points are left, and `Sweep::next` at that time. While that has not changed, the
-    /// sampler is not asked again.
+    /// External sweeps whose sampler was asked whether any points are left, and `Sweep::next` at
+    /// that time. While that has not changed, the sampler is not asked again.
     probed: BTreeMap<SweepId, u32>,
     /// Attempts and members that were ordered to give back their slot, and when.
     taken_back: BTreeMap<AttemptId, Now>,
@@ -176,7 +194,7 @@ pub struct Leader {
     finishing: BTreeSet<AttemptId>,
     /// See [`Input::GpuLimits`].
     gpu_limits: BTreeMap<String, u32>,
-    readings: readings::Readings,
+    pub(crate) readings: readings::Readings,
 }
 
 impl Leader {
@@ -193,11 +211,11 @@ impl Leader {
             lost: VecDeque::new(),
             away: VecDeque::new(),
             stranded: BTreeMap::new(),
-            health: health::judge::Health::default(),
+            health: health::failures::Health::default(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
-            agenda: Agenda::new(config),
-            keepers: BTreeMap::new(),
+            sweep_queues: SweepQueues::new(config),
+            reservation_holders: BTreeMap::new(),
             saves: BTreeMap::new(),
             made_way: BTreeMap::new(),
             reserved: BTreeMap::new(),
@@ -216,10 +234,12 @@ impl Leader {
             readings: readings::Readings::default(),
         };
         leader.adopt_stranded(time, cluster);
+
         let grace = Now(time.now.0.saturating_add(config.start_grace_ms));
         for worker in cluster.workers() {
             leader.contacts.insert(worker.id(), Contact::absent(grace));
         }
+
         let mut actions = Vec::new();
         if config.workers_gone {
             let removals = cluster
@@ -227,12 +247,14 @@ impl Leader {
                 .map(|worker| leader.lose(time, cluster, worker.id()));
             actions.extend(removals);
         }
-        actions.extend(leader.delete_condemned(cluster));
+
+        actions.extend(leader.delete_marked(cluster));
         actions.extend(leader.schedule(time, cluster));
         (leader, actions)
     }
 
-    /// Handles one input. Never blocks and reads no clock: the same arguments give the same actions.
+    /// Handles one input. Never blocks and reads no clock: the same arguments give the same
+    /// actions.
     pub fn step(&mut self, time: Time, cluster: &Cluster, input: Input) -> Vec<Action> {
         match input {
             Input::Tick => {
@@ -242,7 +264,7 @@ impl Leader {
                 actions.extend(self.report_evictions(time, cluster));
                 actions.extend(self.review_health(time, cluster));
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
-                actions.extend(self.condemn_garbage(cluster));
+                actions.extend(self.mark_garbage(cluster));
                 if !self.unreported.is_empty() {
                     let deleted = std::mem::take(&mut self.unreported);
                     actions.push(self.report_deleted(deleted));
@@ -252,9 +274,9 @@ impl Leader {
             }
             Input::Connected {
                 info,
-                abilities,
+                capabilities,
                 status,
-            } => self.connected(time, cluster, info, abilities, status),
+            } => self.connected(time, cluster, info, capabilities, status),
             Input::Heartbeat { worker, status } => {
                 self.readings.add_loads(time, cluster, worker, &status.gpus);
                 self.heartbeat(time, cluster, worker, status)
@@ -328,7 +350,8 @@ impl Leader {
                     return self.schedule(time, cluster);
                 }
                 if parameters.is_empty() && exhausted.is_none() {
-                    // The sampler does not know the sweep yet. It is asked again with the next input.
+                    // The sampler does not know the sweep yet. It is asked again with the next
+                    // input.
                     self.suggesting.remove(&sweep);
                     self.probed.remove(&sweep);
                     return vec![];
@@ -418,7 +441,7 @@ impl Leader {
                 vec![]
             }
             Effect::TrialEnded { trial } => {
-                self.agenda.usage.record_end(cluster, trial);
+                self.sweep_queues.usage.record_end(cluster, trial);
                 self.health.record_trial_end(cluster, trial);
                 self.made_way.remove(&trial);
                 self.stalls.remove(&trial);
@@ -455,7 +478,7 @@ impl Leader {
                 }
                 vec![]
             }
-            Effect::Condemned { chunks } if !chunks.is_empty() => {
+            Effect::MarkedForDeletion { chunks } if !chunks.is_empty() => {
                 self.deleting = true;
                 vec![Action::DeleteBlobs { chunks }]
             }

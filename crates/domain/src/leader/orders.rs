@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::{Action, Leader};
-use crate::ability::RAISED_LIMITS;
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
 use crate::id::{AttemptId, Digest, SlotId, SweepId, WorkerId};
-use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
+use crate::messages::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
+use crate::model::capability::RAISED_LIMITS;
 use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
@@ -15,7 +15,8 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
     let trial = cluster.current(id)?;
     // A trial that trains longer than its sweep has a spec of its own.
     let spec = match sweep.spec_of(trial) {
-        // Only a named token has an account. The coordinator's own sweeps have specs from deployments, which users can write.
+        // Only a named token has an account. The coordinator's own sweeps have specs from
+        // deployments, which users can write.
         own if sweep.owner().is_none()
             && own.program.iter().any(|program| program.account.is_some()) =>
         {
@@ -28,8 +29,12 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         Cow::Borrowed(_) => sweep.spec_text.to_string(),
         Cow::Owned(extended) => extended.canonical(),
     };
-    let scattered = cluster.worker(slot.worker)?.scattered.iter();
-    let scattered = scattered.filter(|(member, _)| member.without_member() == id.without_member());
+
+    let scattered = cluster
+        .worker(slot.worker)?
+        .scattered
+        .iter()
+        .filter(|(member, _)| member.without_member() == id.without_member());
     let order = StartOrder {
         id,
         scattered: scattered.map(|(_, slots)| slots.clone()).collect(),
@@ -50,14 +55,15 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         changed_parameters: sweep.changed_parameters(trial),
         lacks_value: trial.observations.is_empty() && trial.parent.is_none(),
     };
+
     Some(Action::Order {
         worker: slot.worker,
         order: Order::Start(Box::new(order)),
     })
 }
 
-/// The order to send missing blobs again, unless their event no longer matters. An event is repeated if its acknowledgement was lost, and
-/// retention may have deleted its checkpoint by then.
+/// The order to send missing blobs again, unless their event no longer matters. An event is
+/// repeated if its acknowledgement was lost, and retention may have deleted its checkpoint by then.
 pub(super) fn upload_again(
     cluster: &Cluster,
     worker: WorkerId,
@@ -81,7 +87,7 @@ pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
 
 impl Leader {
     pub fn can_attach(&self, worker: WorkerId) -> bool {
-        self.abilities()(worker).has(crate::ability::ATTACH)
+        self.capabilities()(worker).has(crate::model::capability::ATTACH)
     }
 
     /// Warns if running trials of a sweep would not take these limits from an edit.
@@ -103,7 +109,7 @@ impl Leader {
                     .to_owned(),
             );
         }
-        let older = workers.find(|worker| !self.abilities()(worker.id()).has(RAISED_LIMITS))?;
+        let older = workers.find(|worker| !self.capabilities()(worker.id()).has(RAISED_LIMITS))?;
         Some(format!(
             "running trials on {} keep their old limits, because that worker is an older version of bonfire; \
              to apply the new ones, pause the sweep and resume it",
@@ -111,10 +117,10 @@ impl Leader {
         ))
     }
 
-    /// Tells the attempts on a worker the limits of their sweeps, if those were edited. A worker does not say which limits it has, so each
-    /// heartbeat is answered with these orders.
+    /// Tells the attempts on a worker the limits of their sweeps, if those were edited. A worker
+    /// does not say which limits it has, so each heartbeat is answered with these orders.
     pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
-        if !self.abilities()(worker.id()).has(RAISED_LIMITS) {
+        if !self.capabilities()(worker.id()).has(RAISED_LIMITS) {
             return vec![];
         }
         let order = |(_, id): (_, AttemptId)| {
@@ -166,16 +172,19 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             }
         }
     }
+
     let is_here = |slot: SlotId| slot.worker == worker;
     for id in status.attempts.iter().copied() {
         let slot = cluster.current(id).and_then(|trial| trial.slot);
         let has_slot = cluster.worker(worker).is_some_and(|w| w.has_attempt(id));
-        // A member that has just ended has no slot any more. It needs no order if the first member of its attempt runs here, too.
+        // A member that has just ended has no slot any more. It needs no order if the first member
+        // of its attempt runs here, too.
         if !has_slot && !slot.is_some_and(is_here) {
             let order = Order::Stop { id, save: false };
             actions.push(Action::Order { worker, order });
         }
     }
+
     for Uploading { id, .. } in status.uploading.iter().copied() {
         let is_cancelled = |trial: &Trial| trial.stop_request == Some(StopRequest::Cancel);
         if cluster.current(id).is_none_or(is_cancelled) {
@@ -183,5 +192,6 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             actions.push(Action::Order { worker, order });
         }
     }
+
     actions
 }

@@ -1,16 +1,16 @@
-//! Collects the load of GPUs and the progress of jobs, and writes both to the log now and then. No decision depends on these readings.
-
-#[cfg(test)]
-mod tests;
+//! Collects the load of GPUs and the progress of jobs, and writes both to the log now and then. No
+//! decision depends on these readings.
 
 use std::collections::BTreeMap;
 
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{Day, GpuTime, MeasuredLoad, Progress};
-use crate::command::Command;
-use crate::order::GpuLoad;
+use crate::cluster::Cluster;
+use crate::id::{AttemptId, Now, TrialId, WorkerId};
+use crate::messages::command::Command;
+use crate::messages::order::GpuLoad;
+use crate::model::gpu_time::{Day, GpuTime, MeasuredLoad};
+use crate::model::observation::Progress;
 use crate::placement::gpu_share;
-use crate::{AttemptId, Cluster, Now, TrialId, WorkerId};
 
 const LOADS_EVERY_MS: u64 = 60_000;
 const PROGRESS_EVERY_MS: u64 = 3_000;
@@ -18,7 +18,7 @@ const PROGRESS_EVERY_MS: u64 = 3_000;
 const READING_MS_MAX: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Readings {
+pub(crate) struct Readings {
     /// When each worker has last sent the loads of its GPUs.
     heard: BTreeMap<WorkerId, Now>,
     /// Since when each held GPU is idle, by its device and its holder.
@@ -34,7 +34,7 @@ pub(super) struct Readings {
 }
 
 impl Readings {
-    pub(super) fn add_loads(
+    pub(crate) fn add_loads(
         &mut self,
         time: Time,
         cluster: &Cluster,
@@ -95,8 +95,7 @@ impl Readings {
             return;
         };
         let spec = &sweep.spec;
-        let is_job =
-            spec.program.is_some() && (spec.search.is_none() || spec.objective.metric.is_empty());
+        let is_job = spec.program.is_some() && (spec.search.is_none() || !spec.has_objective());
         let Some(trial) = is_job.then(|| sweep.trial(id.trial.number)).flatten() else {
             return;
         };
@@ -151,8 +150,9 @@ impl Leader {
             .collect()
     }
 
-    /// The readings of work that has ended are written at once, because the coordinator of `bonfire run` ends with that work.
-    pub(super) fn write_readings(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
+    /// The readings of work that has ended are written at once, because the coordinator of
+    /// `bonfire run` ends with that work.
+    pub(crate) fn write_readings(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
         let mut commands = Vec::new();
         let is_due = time.now.since(self.readings.loads_written) >= LOADS_EVERY_MS;
         if !self.readings.loads.is_empty() && (is_due || !cluster.has_held_gpus()) {

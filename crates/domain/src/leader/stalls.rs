@@ -1,16 +1,18 @@
-//! Fails a trial that the time limits of jobs end again and again before it saves. Pools would otherwise ask for jobs for ever.
+//! Fails a trial that the time limits of jobs end again and again before it saves. Pools would
+//! otherwise ask for jobs for ever.
 
 use super::{Leader, Time};
 use crate::cluster::{Cluster, StopRequest, Trial};
-use crate::fault::{AttemptEnd, Failure, failed};
 use crate::id::{Attempt, AttemptId, WorkerId};
-use crate::order::WorkerEvent;
-use crate::placement::is_server;
+use crate::messages::order::WorkerEvent;
+use crate::model::fault::{AttemptEnd, Failure, failed};
 
-/// A trial fails when this many of its jobs have run out of time since its last new checkpoint. The first of them may have saved that.
+/// A trial fails when this many of its jobs have run out of time since its last new checkpoint. The
+/// first of them may have saved that.
 const JOBS_MAX: u32 = 4;
 
-/// The attempts of a trial that have run out of time since its last new checkpoint. A new leader counts from 0.
+/// The attempts of a trial that have run out of time since its last new checkpoint. A new leader
+/// counts from 0.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stall {
     count: u32,
@@ -18,7 +20,8 @@ pub(super) struct Stall {
 }
 
 impl Leader {
-    /// Counts an event of a worker, and turns the end of an attempt into a failure if its trial does not get any further.
+    /// Counts an event of a worker, and turns the end of an attempt into a failure if its trial
+    /// does not get any further.
     pub(super) fn check_progress(
         &mut self,
         time: Time,
@@ -59,7 +62,8 @@ impl Leader {
         }
     }
 
-    /// The length of a worker's job, if its time is over and this attempt has had at least half of it.
+    /// The length of a worker's job, if its time is over and this attempt has had at least half of
+    /// it.
     fn used_up_job(
         &self,
         time: Time,
@@ -75,6 +79,6 @@ impl Leader {
         let trial = cluster.current(id).filter(may_go_on)?;
         let ran_ms = time.wall.0.saturating_sub(trial.limit_start()?.0);
         let has_run = ran_ms >= job.total_ms / 2 && !cluster.is_queued(sweep, trial);
-        (has_run && !is_server(&sweep.spec)).then_some(job.total_ms)
+        (has_run && !sweep.spec.is_server()).then_some(job.total_ms)
     }
 }

@@ -2,25 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use super::{ACCOUNTS, PLATFORM, PROGRAMS, SHARED, Skip, TORCH, model_label};
-use crate::ability::Abilities;
-use crate::cluster::WorkerState;
-use crate::command::Admission;
+use super::{ACCOUNTS, PLATFORM, PROGRAMS, SHARED, TORCH, model_label};
+use crate::model::unschedulable::Unschedulable;
 use crate::spec::{EngineSpec, ModelSpec, Platform, Spec};
 
-pub(super) fn check_worker_fit(
+pub(crate) fn check_worker_fit(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
     memory: u64,
-) -> Result<(), Skip> {
+) -> Result<(), Unschedulable> {
     let is_yes = |label: &str| labels.get(label).is_some_and(|value| value == "yes");
     if spec.program.is_some() && !is_yes(PROGRAMS) {
-        return Err(Skip::NoWorkerForPrograms);
+        return Err(Unschedulable::NoWorkerForPrograms);
     }
+
     if let Some(program) = &spec.program {
         match (&program.account, is_yes(ACCOUNTS)) {
-            (Some(_), false) => return Err(Skip::NoWorkerWithAccounts),
-            (None, true) => return Err(Skip::NoAccount),
+            (Some(_), false) => return Err(Unschedulable::NoWorkerWithAccounts),
+            (None, true) => return Err(Unschedulable::NoAccount),
             _ => {}
         }
         let mut shared = labels
@@ -31,11 +30,12 @@ pub(super) fn check_worker_fit(
         if let Some(here) = &program.here
             && !shared.any(|path| std::path::Path::new(&here.folder).starts_with(path))
         {
-            return Err(Skip::NoWorkerWithFolder {
+            return Err(Unschedulable::NoWorkerWithFolder {
                 folder: here.folder.clone(),
             });
         }
     }
+
     // The workers of a pool have no such label before they start.
     if let Some(needed) = spec.build().and_then(|build| build.platform.as_ref())
         && let Some(found) = labels.get(PLATFORM)
@@ -43,41 +43,29 @@ pub(super) fn check_worker_fit(
     {
         let needed = needed.to_string();
         let found = found.clone();
-        return Err(Skip::NoWorkerWithPlatform { needed, found });
+        return Err(Unschedulable::NoWorkerWithPlatform { needed, found });
     }
+
     if spec.train.engine == EngineSpec::Torch && !is_yes(TORCH) {
-        return Err(Skip::NoWorkerWithTorch);
+        return Err(Unschedulable::NoWorkerWithTorch);
     }
+
     if let ModelSpec::Custom { name, .. } = &spec.model
         && !is_yes(&model_label(name))
     {
-        return Err(Skip::NoWorkerWithModel { name: name.clone() });
+        return Err(Unschedulable::NoWorkerWithModel { name: name.clone() });
     }
+
     for (label, value) in &spec.resources.labels {
         if labels.get(label) != Some(value) {
             let label = label.clone();
             let value = value.clone();
-            return Err(Skip::NoSlotWithLabel { label, value });
+            return Err(Unschedulable::NoSlotWithLabel { label, value });
         }
     }
-    match spec.resources.memory {
-        Some(bytes) if bytes > memory => Err(Skip::NoWorkerWithMemory { bytes }),
-        _ => Ok(()),
-    }
-}
 
-pub(super) fn check_worker(
-    worker: &WorkerState,
-    abilities: Abilities,
-    spec: &Spec,
-) -> Result<(), Skip> {
-    check_worker_fit(spec, &worker.info.labels, worker.info.memory)?;
-    abilities.check(spec)?;
-    match &worker.admission {
-        Admission::Open => Ok(()),
-        Admission::Draining => Err(Skip::AllDraining),
-        Admission::Quarantined { reason } => Err(Skip::AllQuarantined {
-            reason: reason.clone(),
-        }),
+    match spec.resources.memory {
+        Some(bytes) if bytes > memory => Err(Unschedulable::NoWorkerWithMemory { bytes }),
+        _ => Ok(()),
     }
 }

@@ -1,12 +1,14 @@
-//! Which GPUs a spec can use. A worker tests each of its GPUs, and reports the results in its labels, with the model and the memory.
+//! Which GPUs a spec can use. A worker tests each of its GPUs, and reports the results in its
+//! labels, with the model and the memory.
 
 use std::collections::BTreeMap;
 
-use super::room::is_wanted;
-use super::{Skip, check_fit};
+use super::capacity::is_wanted;
+use super::check_fit;
 use crate::id::Slot;
+use crate::model::unschedulable::Unschedulable;
+use crate::model::worker::WorkerInfo;
 use crate::numerics;
-use crate::order::WorkerInfo;
 use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec, parse_bytes};
 
 /// The labels of a GPU begin with this, followed by its name in the fleet.
@@ -20,10 +22,12 @@ pub const GPU_MEMORY: &str = "gpu-memory";
 /// What built-in models can do with a GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GpuSupport {
-    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use it.
+    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use
+    /// it.
     pub numerics: Option<String>,
     pub has_bf16: bool,
-    /// What is missing and how to install it. Together with `numerics`: why the GPU is used through Vulkan instead of CUDA.
+    /// What is missing and how to install it. Together with `numerics`: why the GPU is used through
+    /// Vulkan instead of CUDA.
     pub problem: Option<String>,
 }
 
@@ -62,8 +66,9 @@ pub fn describe_gpu(
     model.into_iter().chain(memory)
 }
 
-/// The model of a GPU. Workers of earlier releases only name those of all their GPUs together, which then count as one.
-pub(super) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {
+/// The model of a GPU. Workers of earlier releases only name those of all their GPUs together,
+/// which then count as one.
+pub(crate) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {
     let own = labels.get(&format!("{PREFIX}{device}.model"));
     own.or(labels.get(GPU_MODEL))
         .map_or("unknown", String::as_str)
@@ -81,7 +86,8 @@ fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
     u64::try_from(least).ok()
 }
 
-/// The memory of the smallest GPU that a built-in model can get from a worker. The arguments are those of [`check_fit`].
+/// The memory of the smallest GPU that a built-in model can get from a worker. The arguments are
+/// those of [`check_fit`].
 pub fn smallest_gpu(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
@@ -108,20 +114,23 @@ pub fn is_mig_slice(device: &str) -> bool {
 
 /// The numerics class of an attempt that begins at a slot of a worker.
 pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
-    let slot = worker.slots.get(usize::from(slot.0));
-    let slot = slot.filter(|_| trains_on_gpu(spec));
+    let slot = worker
+        .slots
+        .get(usize::from(slot.0))
+        .filter(|_| trains_on_gpu(spec));
     match slot.and_then(|slot| GpuSupport::from_labels(&worker.labels, &slot.device).numerics) {
         Some(gpu) => numerics::on_gpu(&worker.numerics, &gpu),
         None => worker.numerics.clone(),
     }
 }
 
-/// Checks that a device is large enough for a spec, and that its model can train there. Programs bring their own libraries.
-pub(super) fn check(
+/// Checks that a device is large enough for a spec, and that its model can train there. Programs
+/// bring their own libraries.
+pub(crate) fn check(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
     device: &str,
-) -> Result<(), Skip> {
+) -> Result<(), Unschedulable> {
     if let Some(bytes) = spec
         .resources
         .gpu_memory
@@ -129,7 +138,7 @@ pub(super) fn check(
         && memory(labels, device).is_none_or(|has| has < bytes)
     {
         let gpus = spec.resources.gpu.ceil() as u16;
-        return Err(Skip::NoGpuWithMemory { gpus, bytes });
+        return Err(Unschedulable::NoGpuWithMemory { gpus, bytes });
     }
     if !trains_on_gpu(spec) {
         return Ok(());
@@ -146,7 +155,7 @@ pub(super) fn check(
         (Some(_), _) => return Ok(()),
     };
     let device = device.to_owned();
-    Err(Skip::UnusableGpu { device, problem })
+    Err(Unschedulable::UnusableGpu { device, problem })
 }
 
 /// Whether the trials of a spec train a built-in or custom model on a GPU.

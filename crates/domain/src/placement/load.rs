@@ -1,58 +1,18 @@
-//! The slots that a process holds, and what is taken of the workers.
+//! What attempts and reservations take of the workers.
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::holds_slots_alone;
-use crate::cluster::QUEUE_PER_SLOT;
 use crate::id::{Slot, SlotId, WorkerId};
-use crate::order::WorkerInfo;
+use crate::model::place::Place;
+use crate::model::worker::WorkerInfo;
 use crate::spec::Spec;
 
-/// The slots of one member of an attempt.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    pub worker: WorkerId,
-    /// In ascending order, and not empty.
-    pub slots: Vec<Slot>,
-}
+/// Maximum number of attempts on a slot: the running one and the next one.
+pub const QUEUE_PER_SLOT: usize = 2;
 
-impl Place {
-    /// The slot whose executor runs the member. Trials and messages name a place by it.
-    pub fn first(&self) -> SlotId {
-        SlotId {
-            worker: self.worker,
-            slot: self.slots.first().copied().unwrap_or(Slot(0)),
-        }
-    }
-
-    pub fn slot_ids(&self) -> impl Iterator<Item = SlotId> + '_ {
-        let worker = self.worker;
-        self.slots.iter().map(move |&slot| SlotId { worker, slot })
-    }
-
-    pub fn overlaps(&self, other: &Place) -> bool {
-        self.worker == other.worker && self.slots.iter().any(|slot| other.slots.contains(slot))
-    }
-
-    /// Whether the slots follow each other. The first one and the spec then tell the others.
-    pub fn is_adjacent(&self) -> bool {
-        self.slots
-            .is_sorted_by(|a, b| a.0.checked_add(1) == Some(b.0))
-    }
-
-    /// Its GPUs, such as `cuda:1`, or `cpu`.
-    pub fn devices<'a>(&self, worker: &'a WorkerInfo) -> Vec<&'a str> {
-        let slots = self.slots.iter();
-        let slots = slots.filter_map(|slot| worker.slots.get(usize::from(slot.0)));
-        let mut devices: Vec<&str> = slots.map(|slot| slot.device.as_str()).collect();
-        devices.dedup();
-        devices
-    }
-}
-
-/// What attempts and reservations take: slots, parts of GPUs, and memory. It may be more than there is, since busy slots can be reserved.
+/// What attempts and reservations take: slots, parts of GPUs, and memory. It may be more than there
+/// is, since busy slots can be reserved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// One that lets nothing wait behind it counts as a full queue.

@@ -1,8 +1,8 @@
 //! Inputs and actions of the worker's state machine.
 
-use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, Slot, WorkerId};
-use crate::order::{Order, Peer, StartOrder, WorkerEvent, WorkerStatus};
+use crate::messages::order::{Order, Peer, StartOrder, WorkerEvent, WorkerStatus};
+use crate::model::fault::AttemptEnd;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionConfig {
@@ -43,7 +43,8 @@ pub enum SessionInput {
         slot: Slot,
         event: ExecutorEvent,
     },
-    /// Answers [`SessionAction::UploadAgain`]. `lost_step`: the step of its checkpoint, if the worker no longer has the blobs.
+    /// Answers [`SessionAction::UploadAgain`]. `lost_step`: the step of its checkpoint, if the
+    /// worker no longer has the blobs.
     UploadedAgain {
         id: AttemptId,
         lost_step: Option<u64>,
@@ -60,11 +61,13 @@ pub enum SessionInput {
 pub enum ExecutorEvent {
     /// An executor is ready for an attempt.
     Ready,
-    /// An event for the leader. A checkpoint is already uploaded. After `Ended`, the executor can run another attempt.
+    /// An event for the leader. A checkpoint is already uploaded. After `Ended`, the executor can
+    /// run another attempt.
     Report(WorkerEvent),
     /// Comes before the end of an attempt that the executor has never got.
     Unstarted { id: AttemptId },
-    /// The attempt only uploads, so the executor can run another one. The end of the attempt is reported later.
+    /// The attempt only uploads, so the executor can run another one. The end of the attempt is
+    /// reported later.
     Released,
     /// The executor has ended, and with it the attempt.
     Died { end: AttemptEnd },
@@ -91,18 +94,21 @@ pub enum SessionAction {
         id: AttemptId,
         save: bool,
     },
-    /// The attempt did not stop in time: end it by force. Its end is reported when what it has written is stored.
+    /// The attempt did not stop in time: end it by force. Its end is reported when what it has
+    /// written is stored.
     Kill {
         slot: Slot,
         id: AttemptId,
     },
-    /// All members of the attempt are ready, or have changed: connect to them, then start or continue.
+    /// All members of the attempt are ready, or have changed: connect to them, then start or
+    /// continue.
     Meet {
         slot: Slot,
         id: AttemptId,
         peers: Vec<Peer>,
     },
-    /// Collect the stacks of the attempt's Python processes, and send them as the answer to this request.
+    /// Collect the stacks of the attempt's Python processes, and send them as the answer to this
+    /// request.
     CollectStacks {
         slot: Slot,
         id: AttemptId,

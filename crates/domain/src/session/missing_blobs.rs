@@ -1,16 +1,17 @@
 //! What a worker does if the coordinator lacks blobs of a reported checkpoint.
 //!
-//! An upload skips a blob that is stored already, and the blob's last reference may go before the new checkpoint is applied. The worker
-//! then sends the blob again. It reports nothing anew, because the outbox repeats the checkpoint's event until the acknowledgement.
+//! An upload skips a blob that is stored already, and the blob's last reference may go before the
+//! new checkpoint is applied. The worker then sends the blob again. It reports nothing anew,
+//! because the outbox repeats the checkpoint's event until the acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Session, SessionAction, ended};
-use crate::checkpoint::Checkpoint;
-use crate::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
-use crate::fault::{AttemptEnd, Failure, failed};
 use crate::id::{AttemptId, Digest};
-use crate::order::WorkerEvent;
+use crate::messages::order::WorkerEvent;
+use crate::model::checkpoint::Checkpoint;
+use crate::model::fault::{AttemptEnd, Failure, failed};
+use crate::session::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct MissingBlobs {
@@ -27,7 +28,8 @@ struct NewestCheckpoint {
 }
 
 impl MissingBlobs {
-    /// Must see each new event. Turns the end of an attempt into a failure if the attempt's newest checkpoint is lost.
+    /// Must see each new event. Turns the end of an attempt into a failure if the attempt's newest
+    /// checkpoint is lost.
     pub(super) fn note_event(&mut self, event: &mut WorkerEvent) {
         match event {
             WorkerEvent::Checkpointed { id, checkpoint } => {
@@ -64,7 +66,8 @@ impl Session {
         })
     }
 
-    /// Sends blobs again from the oldest waiting checkpoint that has them all. Without such a checkpoint, the order is outdated.
+    /// Sends blobs again from the oldest waiting checkpoint that has them all. Without such a
+    /// checkpoint, the order is outdated.
     pub(super) fn upload_again(
         &mut self,
         id: AttemptId,
@@ -90,8 +93,8 @@ impl Session {
         Some(action)
     }
 
-    /// Replaces the event of a lost checkpoint by a warning, because later events would wait for ever. The attempt fails only if it ends
-    /// without a newer checkpoint.
+    /// Replaces the event of a lost checkpoint by a warning, because later events would wait for
+    /// ever. The attempt fails only if it ends without a newer checkpoint.
     pub(super) fn uploaded_again(&mut self, id: AttemptId, lost_step: Option<u64>) {
         self.missing_blobs.uploading.remove(&id);
         let has_ended_well = self.outbox.others().any(|event| {
@@ -100,6 +103,7 @@ impl Session {
         let Some(newest) = self.missing_blobs.newest.get_mut(&id) else {
             return;
         };
+
         self.outbox.change_others(|event| {
             let WorkerEvent::Checkpointed {
                 id: other,
@@ -169,7 +173,8 @@ mod tests {
         session
     }
 
-    /// Checks the end that the coordinator gets first, whether the attempt ends before the loss or after it.
+    /// Checks the end that the coordinator gets first, whether the attempt ends before the loss or
+    /// after it.
     #[track_caller]
     fn check(steps: &[u64], lost_step: u64, expected: &AttemptEnd) {
         for ends_before in [true, false] {

@@ -1,14 +1,15 @@
 //! The events of a worker that the leader has not acknowledged.
 //!
-//! A program may report a million evaluations at once. So only a window of them is under way, and nothing that happens for each event
-//! looks at all of them.
+//! A program may report a million evaluations at once. So only a window of them is under way, and
+//! nothing that happens for each event looks at all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::Now;
-use crate::order::WorkerEvent;
+use crate::messages::order::WorkerEvent;
 
-/// Maximum number of evaluations under way. Each gets an acknowledgement, and the coordinator's queue for a worker has 1,024 places.
+/// Maximum number of evaluations under way. Each gets an acknowledgement, and the coordinator's
+/// queue for a worker has 1,024 places.
 const WINDOW: usize = 512;
 
 pub(super) type Numbered = (u64, WorkerEvent);
@@ -70,8 +71,8 @@ impl Outbox {
         self.sent_evaluations -= usize::from(was_sent && !is_other);
     }
 
-    /// Takes waiting events into the window, and returns them. Other events do not count for the window, because the leader may postpone
-    /// them for a long time.
+    /// Takes waiting events into the window, and returns them. Other events do not count for the
+    /// window, because the leader may postpone them for a long time.
     pub fn release(&mut self, now: Now) -> Vec<Numbered> {
         let mut released = Vec::new();
         for (sequence, event) in self.events.range(self.first_waiting..) {
@@ -86,7 +87,8 @@ impl Outbox {
         released
     }
 
-    /// The events in the window that were sent at least `age_ms` ago, and those that get a place now.
+    /// The events in the window that were sent at least `age_ms` ago, and those that get a place
+    /// now.
     pub fn due(&mut self, now: Now, age_ms: u64) -> Vec<Numbered> {
         let mut due = Vec::new();
         for (sequence, sent) in self
@@ -142,6 +144,7 @@ mod tests {
                 value: 1.0,
             });
         }
+
         let mut sent = outbox.release(Now(0));
         assert_eq!(sent.len(), 1 + WINDOW);
         assert_eq!(outbox.due(Now(9), 9), sent);
@@ -151,6 +154,7 @@ mod tests {
             sent.extend(outbox.release(Now(9)));
             assert!(sent.len() <= sequence as usize + WINDOW);
         }
+
         assert!(sent.iter().map(|(sequence, _)| *sequence).eq(1..2_002));
         assert_eq!(outbox.due(Now(18), 9), sent[..1]);
     }

@@ -9,7 +9,7 @@ use super::time_text;
 use crate::cluster::{Artifact, Cluster};
 use crate::dataset::BlobRef;
 use crate::id::{Digest, TrialId, WallMs};
-use crate::outputs::{FileManifest, Links};
+use crate::model::outputs::{FileManifest, Links};
 
 /// A file attached to a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,9 +20,11 @@ pub struct ArtifactDocument {
     pub added: String,
 }
 
-/// The artifacts of a trial, ordered by name. The files of a manifest are left out unless `manifests` has that manifest.
+/// The artifacts of a trial, ordered by name. The files of a manifest are left out unless
+/// `manifests` has that manifest.
 ///
-/// Of several files with one name, the newest file has the name, and the others are below `attempt-N/`.
+/// Of several files with one name, the newest file has the name, and the others are below
+/// `attempt-N/`.
 pub fn artifacts_of(
     cluster: &Cluster,
     id: TrialId,
@@ -31,6 +33,7 @@ pub fn artifacts_of(
     let Some((sweep, trial)) = cluster.sweep(id.sweep).zip(cluster.trial(id)) else {
         return Vec::new();
     };
+
     // Each file with its time, the number of its attempt, and whether it is late.
     let mut files: Vec<(WallMs, u32, bool, &str, BlobRef)> = Vec::new();
     for (name, Artifact { blob, added }) in cluster.library().artifacts(id).into_iter().flatten() {
@@ -41,6 +44,7 @@ pub fn artifacts_of(
         let attempt = writer.map_or(1, |record| record.attempt.without_member().0);
         files.push((*added, attempt, false, name, *blob));
     }
+
     for set in sweep.outputs(id.number) {
         let manifest = set
             .files
@@ -67,6 +71,7 @@ pub fn artifacts_of(
             ));
         }
     }
+
     // The attempt comes first, since a clock may have been set back.
     files.sort_by_key(|(added, attempt, ..)| (*attempt, *added));
     let mut named: BTreeMap<String, (WallMs, BlobRef)> = BTreeMap::new();
@@ -85,6 +90,7 @@ pub fn artifacts_of(
         }
         named.entry(name).or_insert((added, blob));
     }
+
     let document = |(name, (added, blob)): (String, (WallMs, BlobRef))| ArtifactDocument {
         name,
         bytes: blob.bytes,
@@ -94,7 +100,8 @@ pub fn artifacts_of(
     named.into_iter().map(document).collect()
 }
 
-/// Whether one path would be both a file and a folder with this further name, so that the files could not be downloaded together.
+/// Whether one path would be both a file and a folder with this further name, so that the files
+/// could not be downloaded together.
 fn is_file_and_folder<T>(named: &BTreeMap<String, T>, name: &str) -> bool {
     // In the order of names, `0` follows `/`.
     let mut below = named.range(format!("{name}/")..format!("{name}0"));

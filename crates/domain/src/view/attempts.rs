@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::time_text;
 use crate::cluster::{AttemptGpu, Sweep, Trial};
-use crate::fault::{AttemptEnd, SAVED_NOTHING};
+use crate::model::fault::{AttemptEnd, SAVED_NOTHING};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttemptDocument {
@@ -50,11 +50,14 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
             Some(next) => next.from_step != record.from_step,
             None => writers.any(|writer| writer == record.attempt.without_member()),
         };
+
         let end = record.ended.as_ref().map(|(_, end)| match end {
-            // For example, it has only waited behind another attempt, and its trial then started on an idle slot.
+            // For example, it has only waited behind another attempt, and its trial then started on
+            // an idle slot.
             AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),
             end => end.to_string(),
         });
+
         let note = sweep.attempt_note(trial.number, record.attempt);
         attempts.push(AttemptDocument {
             attempt: record.attempt.without_member().0,
@@ -68,6 +71,7 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
             not_counted: note.and_then(|note| note.excuse.clone()),
         });
     }
+
     attempts
 }
 
@@ -90,7 +94,7 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
             .checkpoints
             .iter()
             .any(|saved| saved.attempt.without_member() < last.attempt.without_member());
-    Some(crate::arguments::command_of(
+    Some(crate::model::arguments::command_of(
         &program,
         &spec,
         &trial.parameters,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Sweep;
-use crate::confirm::Candidate;
+use crate::model::seed_comparison::Candidate;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConfirmationDocument {

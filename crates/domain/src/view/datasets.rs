@@ -27,7 +27,8 @@ pub struct DatasetDocument {
     /// The label column in the newest sweep that uses this version, and its number of classes.
     pub label: Option<String>,
     pub classes: Option<u64>,
-    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above are those of its blobs.
+    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above are those
+    /// of its blobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree: Option<TreeDocument>,
 }
@@ -53,6 +54,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         .find(|sweep| sweep.dataset == Some(manifest.version));
     let is_classified = user.is_some_and(|sweep| sweep.spec.task == Some(Task::Classification));
     let label = user.and_then(|sweep| sweep.spec.data.as_ref()?.label.clone());
+
     Some(DatasetDocument {
         name: name.to_owned(),
         owner: cluster.library().owner(name).map(str::to_owned),
@@ -98,9 +100,9 @@ pub fn datasets(cluster: &Cluster) -> Vec<DatasetDocument> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::command::Command;
     use crate::id::{LogIndex, WallMs};
-    use crate::select;
+    use crate::messages::command::Command;
+    use crate::view::selector;
 
     /// Registers the same rows under these names and from these sources, in order.
     fn with_datasets(added: &[(&str, &str)]) -> Cluster {
@@ -158,7 +160,7 @@ mod tests {
     fn last_selects_the_dataset_that_was_added_last() {
         let check = |added: &[(&str, &str)], expected: Result<&str, &str>| {
             let restored = Cluster::decode(&with_datasets(added).encode()).unwrap();
-            let found = select::dataset(&restored, "last").map_err(|error| error.to_string());
+            let found = selector::dataset(&restored, "last").map_err(|error| error.to_string());
             assert_eq!(found, expected.map_err(str::to_owned), "{added:?}");
         };
         check(&[], Err("no dataset is named last"));

@@ -38,14 +38,16 @@ pub struct TellDocument {
     pub state: String,
     /// Whether the report repeats an earlier one, and changed nothing.
     pub repeated: bool,
-    /// Whether the trial has the reported value. False if it has another one, or was stopped before.
+    /// Whether the trial has the reported value. False if it has another one, or was stopped
+    /// before.
     pub kept: bool,
     /// Whether to continue with the trial. False if it has ended or waits at a rung.
     #[serde(rename = "continue")]
     pub proceed: bool,
 }
 
-/// The answer to a client that has asked for a trial and got this one; `None` if another attempt is current.
+/// The answer to a client that has asked for a trial and got this one; `None` if another attempt is
+/// current.
 pub fn ask_document(cluster: &Cluster, leader: &Leader, id: AttemptId) -> Option<AskDocument> {
     let sweep = cluster.sweep(id.trial.sweep)?;
     let trial = cluster.current(id)?;

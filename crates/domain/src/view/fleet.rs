@@ -1,17 +1,18 @@
 //! The documents of workers and coordinators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::holds::unsaved;
 use super::{HoldDocument, PoolDocument, UnsavedDocument, time_text};
-use crate::ability::Abilities;
 use crate::cluster::{Cluster, WorkerState};
-use crate::hold::{Closure, Hold, HoldKind};
 use crate::id::WorkerId;
 use crate::leader::{Leader, LostWorker, holds};
-use crate::order::{GpuLoad, WorkerInfo};
+use crate::messages::order::GpuLoad;
+use crate::model::capability::Capabilities;
+use crate::model::hold::{Cordon, Hold, HoldKind};
+use crate::model::worker::WorkerInfo;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerDocument {
@@ -40,7 +41,8 @@ pub struct WorkerDocument {
     /// What a drain would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedDocument>,
-    /// The names of the coordinator's [`Abilities`] that it has not named in its greeting, because it is older.
+    /// The names of the coordinator's [`Capabilities`] that it has not named in its greeting,
+    /// because it is older.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
@@ -65,7 +67,8 @@ pub struct FleetDocument {
     /// Workers that were lost or have left, and for which trials wait instead of being refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<WorkerDocument>,
-    /// Other workers that are away, and will be closed when they are back. `None` from coordinators that cannot close workers.
+    /// Other workers that are away, and will be closed when they are back. `None` from coordinators
+    /// that cannot close workers.
     #[serde(default)]
     pub closed: Option<Vec<WorkerDocument>>,
     /// What may keep workers from joining, with the remedy.
@@ -73,7 +76,7 @@ pub struct FleetDocument {
     pub notices: Vec<String>,
     #[serde(default)]
     pub pools: Vec<PoolDocument>,
-    /// The [newer settings](crate::settings) that the leader knows.
+    /// The [newer settings](crate::model::settings) that the leader knows.
     #[serde(default)]
     pub settings: Vec<String>,
 }
@@ -84,6 +87,7 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
     for hold in holds(cluster, leader) {
         by_worker.entry(hold.worker).or_default().push(hold);
     }
+
     let row = |w: &WorkerState| {
         let holds = by_worker.get(&w.id()).map_or(&[][..], Vec::as_slice);
         let contact = leader.and_then(|leader| leader.contact(w.id()));
@@ -112,11 +116,11 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         });
         let mut running: Vec<String> = running.collect();
         running.dedup(); // an attempt may have several members here
-        let abilities = contact.and_then(|contact| contact.abilities);
-        let is_lacking = |name: &&str| abilities.is_some_and(|own| !own.has(name));
-        let lacks = Abilities::ALL.names().filter(is_lacking);
+        let capabilities = contact.and_then(|contact| contact.capabilities);
+        let is_lacking = |name: &&str| capabilities.is_some_and(|own| !own.has(name));
+        let lacks = Capabilities::ALL.names().filter(is_lacking);
         WorkerDocument {
-            used: crate::placement::used_slots(cluster, w) as u32,
+            used: crate::view::used_slots(cluster, w) as u32,
             running,
             set_aside: holds
                 .iter()
@@ -135,22 +139,23 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
 pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
     let row = |lost: &LostWorker| WorkerDocument {
         lost: Some(time_text(lost.at)),
-        set_aside: closures_of(cluster, lost.info.worker),
+        set_aside: cordons_of(cluster, lost.info.worker),
         ..idle_worker(&lost.info, "lost", Some(lost.loss.to_string()))
     };
     leader.lost_workers(cluster).map(row).collect()
 }
 
-pub fn away_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
-    let away = leader.away_workers(cluster);
+pub fn unreachable_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
+    let away = leader.unreachable_workers(cluster);
     away.map(|info| idle_worker(info, "away", None)).collect()
 }
 
-/// The closed workers that are neither in the fleet nor among the lost ones. Only their names are known.
+/// The closed workers that are neither in the fleet nor among the lost ones. Only their names are
+/// known.
 pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
     let is_lost = |id| leader.is_some_and(|l| l.lost_workers(cluster).any(|w| w.info.worker == id));
-    let is_away = |one: &&Closure| cluster.worker(one.worker).is_none() && !is_lost(one.worker);
-    let away = cluster.closures().iter().filter(is_away);
+    let is_away = |one: &&Cordon| cluster.worker(one.worker).is_none() && !is_lost(one.worker);
+    let away = cluster.cordons().iter().filter(is_away);
     let names: BTreeMap<WorkerId, &String> = away.map(|one| (one.worker, &one.name)).collect();
     let row = |(worker, name): (WorkerId, &String)| {
         let info = WorkerInfo {
@@ -163,15 +168,15 @@ pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerD
             numerics: String::new(),
         };
         WorkerDocument {
-            set_aside: closures_of(cluster, worker),
+            set_aside: cordons_of(cluster, worker),
             ..idle_worker(&info, "away", None)
         }
     };
     names.into_iter().map(row).collect()
 }
 
-fn closures_of(cluster: &Cluster, worker: WorkerId) -> Vec<HoldDocument> {
-    let own = cluster.closures().iter().filter(|one| one.worker == worker);
+fn cordons_of(cluster: &Cluster, worker: WorkerId) -> Vec<HoldDocument> {
+    let own = cluster.cordons().iter().filter(|one| one.worker == worker);
     own.map(|one| HoldDocument::of(cluster, &one.hold()))
         .collect()
 }
@@ -196,4 +201,12 @@ fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> Worker
         unsaved: Vec::new(),
         lacks: Vec::new(),
     }
+}
+
+/// Number of slots of a worker that its attempts use.
+pub fn used_slots(cluster: &Cluster, worker: &WorkerState) -> usize {
+    let slots = cluster
+        .places_on(worker)
+        .flat_map(|(.., place)| place.slots);
+    slots.collect::<BTreeSet<_>>().len()
 }

@@ -1,12 +1,17 @@
 //! The GPU hours of each user in a period, and their mean load.
 
+#[cfg(test)]
+mod tests;
+
 use std::ops::RangeInclusive;
 
 use chrono::{DateTime, Datelike, Days, Months, NaiveDate};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Day;
-use crate::{Cluster, Leader, WallMs};
+use crate::cluster::Cluster;
+use crate::id::WallMs;
+use crate::leader::Leader;
+use crate::model::gpu_time::Day;
 
 /// `queue --period PERIOD -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,7 +20,8 @@ pub struct HoursDocument {
     pub from: String,
     pub to: String,
     pub users: Vec<UserHours>,
-    /// Hours that versions up to 0.4.0 have counted without their days, and that may lie in this period.
+    /// Hours that versions up to 0.4.0 have counted without their days, and that may lie in this
+    /// period.
     pub undated_hours: f64,
 }
 
@@ -38,12 +44,14 @@ pub fn hours(
     for load in leader.unwritten_loads() {
         days.add(load.day, load.user, load.time);
     }
+
     let dated_from = |first: Day| -> f64 {
         days.by_user(first..=Day(u64::MAX))
             .values()
             .map(|time| time.hours())
             .sum()
     };
+
     let total: f64 = cluster
         .gpus_by_user(now)
         .values()
@@ -56,6 +64,7 @@ pub fn hours(
     } else {
         total - dated
     };
+
     HoursDocument {
         from: date_of(*period.start()).to_string(),
         to: date_of(*period.end()).to_string(),

@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{WorkerDocument, closed_workers, lost_workers, workers};
-use crate::hold::HoldKind;
+use crate::cluster::Cluster;
+use crate::id::{AttemptId, Now};
+use crate::leader::Leader;
+use crate::model::hold::HoldKind;
 use crate::placement::GPU_MODEL;
-use crate::{AttemptId, Cluster, Leader, Now};
 
 /// An entry of `GET /v1/fleet/machines`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,6 +105,7 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
                 .idle_ms(now, worker.id(), device, holder)
                 .unwrap_or(0)
         };
+
         for (id, sweep, place) in cluster.running_on(worker) {
             let job = JobOnMachine {
                 trial: sweep.label_of(id.trial.number),
@@ -125,8 +128,10 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
                 .filter_map(|id| document.devices.get(usize::from(id.slot.0)));
             machine.slots_used += devices.filter(|device| *device == "cpu").count() as u32;
         }
+
         all.push(machine);
     }
+
     all.extend(lost_workers(cluster, leader).iter().map(without_jobs));
     all.extend(
         closed_workers(cluster, Some(leader))
@@ -178,6 +183,7 @@ fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
         Some(reason) => format!("{state}: {reason}"),
         None => state.clone(),
     });
+
     let load = worker.gpus.iter().find(|load| load.device == device);
     let memory = load.filter(|load| load.memory_bytes > 0);
     GpuCell {

@@ -1,4 +1,5 @@
-//! Single settings of the spec in the document of a trial. They can also be read if the whole spec cannot, as that of a later version.
+//! Single settings of the spec in the document of a trial. They can also be read if the whole spec
+//! cannot, as that of a later version.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{attempts, parameters_json, value_json};
-use crate::arguments::{command_of, shell_line};
-use crate::cluster::{SeenFiles, Sweep, Trial};
+use crate::cluster::{Sweep, Trial};
 use crate::dataset::BlobRef;
 use crate::id::Digest;
-use crate::origin::Origin;
+use crate::model::arguments::{command_of, shell_line};
+use crate::model::observation::SeenFiles;
+use crate::model::origin::Origin;
 use crate::spec::{Spec, TrialValue};
 
 /// Maximum number of characters of a command in a list.
@@ -29,7 +30,8 @@ pub struct Provenance {
     /// Each name says which value of its metric it is, as in `best loss` and `last loss`.
     pub results: Facts,
     pub parameters: Facts,
-    /// `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A registered model may have `served files`.
+    /// `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A registered
+    /// model may have `served files`.
     /// A trial in place has `folder` and `named files`.
     pub source: Facts,
     /// `NAME@VERSION` by the key in the spec.
@@ -72,7 +74,8 @@ pub struct FileDiff {
     pub patch: Option<String>,
 }
 
-/// Whether the files and variables of a sweep are kept from a reader. `submitter`: the reader's name, if the reader has that role.
+/// Whether the files and variables of a sweep are kept from a reader. `submitter`: the reader's
+/// name, if the reader has that role.
 pub fn hides_program(sweep: &Sweep, submitter: Option<&str>) -> bool {
     submitter.is_some()
         && submitter != sweep.owner()
@@ -155,6 +158,7 @@ pub fn provenance(
             git.commit.clone()
         }
     });
+
     // A program that is only offered a seed may use another one.
     let is_seed_passed = trial.parameters.contains_key("seed")
         || program.is_none_or(|program| program.command.iter().any(|word| word.contains("{seed}")));
@@ -209,6 +213,7 @@ pub fn provenance(
             .iter()
             .map(|(name, input)| (format!("inputs.{name}"), input.describe())),
     );
+
     if let Some(rows) = &spec.data {
         data.insert("data.dataset".to_owned(), rows.dataset.clone());
         data.extend(
@@ -217,6 +222,7 @@ pub fn provenance(
                 .map(|valid| ("data.valid".to_owned(), valid)),
         );
     }
+
     let mut settings = Facts::new();
     let mut variables = Facts::new();
     let mut packages = Facts::new();
@@ -224,6 +230,7 @@ pub fn provenance(
         flatten("", &spec.resolved(), &mut settings);
         settings.retain(|key, _| program.is_some() || !trial.parameters.contains_key(key));
     }
+
     if let Some(program) = program.filter(|_| !is_hidden && !is_replaced) {
         variables.clone_from(&program.env);
         // Their user has kept these values out of the spec.
@@ -237,6 +244,7 @@ pub fn provenance(
             );
         }
     }
+
     for (name, version) in sweep
         .packages(trial.number)
         .iter()
@@ -248,6 +256,7 @@ pub fn provenance(
             .and_modify(|first| *first = format!("{first}, {version}"))
             .or_insert_with(|| version.to_owned());
     }
+
     Provenance {
         trial: sweep.label_of(trial.number),
         results: Facts::from_iter(
@@ -269,7 +278,7 @@ pub fn provenance(
         variables,
         hidden: is_hidden,
         no_files: files.err().map(str::to_owned),
-        no_repeat: crate::repeat::obstacle(sweep, trial, is_hidden),
+        no_repeat: crate::cluster::repeat::obstacle(sweep, trial, is_hidden),
     }
 }
 

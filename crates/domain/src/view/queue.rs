@@ -58,7 +58,8 @@ pub struct WaitingEntry {
     pub reason: String,
     /// The GPUs that are kept for it, such as `second cuda:1`.
     pub kept: Vec<String>,
-    /// The sweeps that must succeed first. Until then, this sweep is listed last, and its position gives it no claim.
+    /// The sweeps that must succeed first. Until then, this sweep is listed last, and its position
+    /// gives it no claim.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
     /// The command of a program without a search.
@@ -93,14 +94,17 @@ pub fn queue(
     reasons: BTreeMap<SweepId, String>,
     wall: WallMs,
 ) -> QueueDocument {
-    let running = cluster.workers().flat_map(|w| running(cluster, w, wall));
-    let mut running: Vec<RunningEntry> = running.collect();
+    let mut running: Vec<RunningEntry> = cluster
+        .workers()
+        .flat_map(|w| running(cluster, w, wall))
+        .collect();
     running.sort_by(|a, b| a.worker.cmp(&b.worker));
     let waiting = waiting(cluster, leader, reasons);
     let mut users = cluster.gpus_by_user(wall);
     for entry in waiting.iter().filter(|entry| entry.gpus > 0.0) {
         users.entry(entry.owner.clone()).or_default();
     }
+
     let mut holds = crate::leader::holds(cluster, Some(leader));
     holds.retain(|hold| hold.sweep.is_none());
     // A GPU that is set aside only counts while it is in use.
@@ -120,6 +124,7 @@ pub fn queue(
             .into_iter();
         gpus.filter(|gpu| is_open(gpu) || is_used(gpu)).count() as u32
     };
+
     let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
     QueueDocument {
         gpus: cluster.workers().map(gpus_of).sum(),
@@ -193,6 +198,7 @@ fn waiting(
             *reason = told;
         }
     }
+
     // These wait for something else than their turn, such as the pause after a failure.
     reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::is_waiting));
     line.extend(reasons);
@@ -203,8 +209,10 @@ fn waiting(
             .or_default()
             .extend(gpu_name(cluster, slot));
     }
-    let line = line.into_iter();
-    let line = line.filter_map(|(id, reason)| Some((cluster.sweep(id)?, reason)));
+
+    let line = line
+        .into_iter()
+        .filter_map(|(id, reason)| Some((cluster.sweep(id)?, reason)));
     let entries = (1..)
         .zip(line)
         .map(|(position, (sweep, reason))| WaitingEntry {

@@ -17,10 +17,12 @@ pub struct TrialRow {
     pub attempts: u32,
     pub value: Option<f64>,
     pub epochs: u64,
-    /// For a running built-in trial: its epochs at its last logged step, with the fraction of the current epoch.
+    /// For a running built-in trial: its epochs at its last logged step, with the fraction of the
+    /// current epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epochs_trained: Option<f64>,
-    /// Set for a program that counts steps instead of epochs. With `unit: step`, `epochs` has the same number.
+    /// Set for a program that counts steps instead of epochs. With `unit: step`, `epochs` has the
+    /// same number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub steps: Option<u64>,
     pub parameters: BTreeMap<String, serde_json::Value>,
@@ -35,7 +37,8 @@ pub struct TrialRow {
     /// The seed of a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// Whether its metrics meet the requirements in `search.require`. Left out if there are none, or that is not known yet.
+    /// Whether its metrics meet the requirements in `search.require`. Left out if there are none,
+    /// or that is not known yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feasible: Option<bool>,
     /// If it breaks requirements: the sum of the violations. Left out if that is infinite.
@@ -47,7 +50,8 @@ pub struct TrialRow {
     /// With rungs: the best value up to each rung that it has reached, the lowest rung first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_rungs: Vec<f64>,
-    /// With several objectives: their values at the evaluation with the best first objective. Left out if one is not finite.
+    /// With several objectives: their values at the evaluation with the best first objective. Left
+    /// out if one is not finite.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<f64>,
     /// With several objectives, if all trials are shown: whether it is on the Pareto front.
@@ -73,9 +77,10 @@ impl TrialRow {
         self.epochs_trained.unwrap_or(0.0).max(self.epochs as f64)
     }
 
-    /// Compares two trials. Those that meet the requirements, or may do so, come first and are ordered by value. The others follow, ordered
-    /// by violation (Deb et al. 2002). With several objectives, the Pareto front comes first. Trials without a value come last. Of equal
-    /// ones, the lower number comes first.
+    /// Compares two trials. Those that meet the requirements, or may do so, come first and are
+    /// ordered by value. The others follow, ordered by violation (Deb et al. 2002). With several
+    /// objectives, the Pareto front comes first. Trials without a value come last. Of equal ones,
+    /// the lower number comes first.
     pub fn compare(&self, other: &TrialRow, goal: Goal) -> Ordering {
         let is_infeasible = |row: &TrialRow| row.feasible == Some(false);
         let violation = |row: &TrialRow| {
@@ -108,7 +113,8 @@ pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
         sweep.report_times.get(&trial.number),
         trial.checkpoints.last(),
     ) {
-        // The final value of an external trial is stored as that of another epoch, which does not count.
+        // The final value of an external trial is stored as that of another epoch, which does not
+        // count.
         (Some(reports), _) => reports.iter().map(|(unit, _)| *unit).max().unwrap_or(0),
         // A program without an objective reports no evaluations.
         (_, checkpoint) if trial.observations.is_empty() => {

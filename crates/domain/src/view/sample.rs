@@ -8,7 +8,8 @@ use crate::search::Goal;
 /// Maximum number of trials of each kind in a sample.
 const KIND_MAX: usize = 400;
 
-/// Up to 2,000 trials stay as they are. Of more, only the best, running, failed and newest ones stay, and others at equal distances.
+/// Up to 2,000 trials stay as they are. Of more, only the best, running, failed and newest ones
+/// stay, and others at equal distances.
 pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
     if trials.len() <= 5 * KIND_MAX {
         return;

@@ -1,4 +1,5 @@
-//! The states of sweeps and trials as clients see them. A client may be older than its coordinator, so it accepts unknown states.
+//! The states of sweeps and trials as clients see them. A client may be older than its coordinator,
+//! so it accepts unknown states.
 
 use std::fmt;
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::SweepStatus;
-use crate::cluster::{Sweep, SweepState, TrialState, list_names};
-use crate::{Cluster, SweepId};
+use crate::cluster::{Cluster, Sweep, SweepState, TrialState, list_names};
+use crate::id::SweepId;
+use crate::spec::SweepKind;
 
 /// The place of a sweep in a pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -55,6 +56,7 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
         .iter()
         .filter(|sweep| sweep.awaits_steps())
         .map(|sweep| sweep.id);
+
     // A predecessor that itself waits is older than its followers, and so comes first here.
     let mut blocked: BTreeMap<SweepId, String> = BTreeMap::new();
     for sweep in cluster
@@ -71,6 +73,7 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
                 .map(|why| (sweep.id, why)),
         );
     }
+
     let related = |id| {
         cluster.sweep(id).map(|sweep| RelatedSweep {
             sweep: sweep.name.clone(),
@@ -78,6 +81,7 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
             waiting: sweep.is_waiting(),
         })
     };
+
     let document = |sweep: &Sweep| StepDocument {
         predecessors: sweep.predecessors().filter_map(related).collect(),
         followers: sweep.followers().filter_map(related).collect(),
@@ -97,6 +101,7 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
             .map(|(name, input)| (name.clone(), input.origin.clone()))
             .collect(),
     };
+
     let steps = sweeps.iter().filter(|sweep| {
         sweep
             .predecessors()
@@ -118,7 +123,7 @@ fn why_no_success(predecessor: Option<&Sweep>) -> Option<String> {
         _ => return None,
     };
     let remedy = match sweep.next {
-        _ if sweep.spec.step.hands_over => {
+        _ if sweep.spec.kind() == SweepKind::HandOver => {
             format!("see bonfire trial logs {name}/0, correct the spec, and run it with --resume")
         }
         _ if sweep.count(TrialState::Failed) > 0 => {

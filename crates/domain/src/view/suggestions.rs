@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::parameters_json;
 use crate::cluster::{Cluster, Sweep};
 use crate::id::SweepId;
-use crate::suggest::explain;
+use crate::leader::suggester::explain;
 
 /// Maximum number of suggestions in a document.
 pub const SUGGESTIONS_MAX: u32 = 64;
@@ -51,6 +51,7 @@ pub fn suggestions(cluster: &Cluster, id: SweepId, count: u32) -> Option<Suggest
     let population = sweep.scheduler.kind().population();
     let new_members = population.map(|size| size.saturating_sub(sweep.next));
     let requested = count.min(SUGGESTIONS_MAX);
+
     // At the limit, further suggestions are still shown, because a user can raise it.
     let maxima = [left.filter(|left| *left > 0), new_members];
     let count = maxima.into_iter().flatten().fold(requested, u32::min);
@@ -70,6 +71,7 @@ pub fn suggestions(cluster: &Cluster, id: SweepId, count: u32) -> Option<Suggest
             _ => None,
         })
     };
+
     Some(SuggestionsDocument {
         sweep: sweep.name.clone(),
         suggestions: explained

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     ArtifactDocument, AttemptDocument, TrialRow, artifacts_of, attempts, time_text, trial_row,
 };
-use crate::cluster::{Sweep, Trial, TrialState};
-use crate::outputs::Links;
+use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use crate::id::TrialId;
+use crate::model::outputs::Links;
 use crate::spec::Millis;
-use crate::{Cluster, TrialId};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointDocument {
@@ -39,7 +39,8 @@ pub struct TrialDocument {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub env_hidden: bool,
     pub dataset: Option<String>,
-    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a checkpoint.
+    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a
+    /// checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// Digest of the archive of the files that the trial's program was run with.
@@ -85,6 +86,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         .ok();
     let program = sweep.spec.program.as_ref();
     let archive = program.and_then(|program| program.archive);
+
     Some(TrialDocument {
         row: trial_row(sweep, &trial),
         exact: trial.exact,
@@ -96,7 +98,8 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
             if trial.state == TrialState::Running {
                 spec.limits.time = sweep.time_limit_ms(&trial).map(Millis);
             }
-            // Refits and registered models take this spec, and need the rows, but not the steps that have made the rows.
+            // Refits and registered models take this spec, and need the rows, but not the steps
+            // that have made the rows.
             if spec.program.is_none() {
                 *spec.step = Default::default();
             }
@@ -109,4 +112,10 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
         links: Links::new(),
     })
+}
+
+/// The id of a trial for MLflow clients, which allow no slashes or dots: `digits-k3f/4` becomes
+/// `digits-k3f-4`.
+pub fn run_id(trial: &str) -> String {
+    trial.replace('/', "-").replace('.', "_")
 }

@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::admit::argument_warnings;
 use crate::cluster::{Sweep, Warning};
-use crate::time_use::PARALLEL_OVERHEAD;
+use crate::model::arguments::argument_warnings;
+use crate::model::time_use::PARALLEL_OVERHEAD;
 
-/// The topic of the warning that a program's value belongs to several models, such as folds, and so to no single checkpoint.
+/// The topic of the warning that a program's value belongs to several models, such as folds, and so
+/// to no single checkpoint.
 pub const SEVERAL_MODELS: &str = "several-models";
 
 /// A sign that the results of a sweep are not what its user wants.

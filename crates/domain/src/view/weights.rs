@@ -1,7 +1,7 @@
 //! Says why the fleet does not have the weights of a sweep's winner.
 
 use crate::cluster::{Cluster, DROPPED, Sweep, Trial, TrialState};
-use crate::fault::{AttemptEnd, LostCause};
+use crate::model::fault::{AttemptEnd, LostCause};
 use crate::spec::{ModelSpec, TrialValue};
 
 /// Kept files with these endings are no weights. All others may be.
@@ -17,6 +17,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     if !sweep.state.is_terminal() || sweep.spec.is_external() || !has_model {
         return None;
     }
+
     let trial = sweep.trial(sweep.best_trial()?.1)?;
     let files = super::artifacts_of(cluster, sweep.id_of(trial.number), &Default::default());
     let has_packed = sweep
@@ -25,13 +26,16 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         .any(|set| set.files.packed.is_some());
     let has_file = has_packed || files.iter().any(|file| may_be_weights(&file.name));
     let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
-    // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any other epoch.
+
+    // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any
+    // other epoch.
     let is_dropped = sweep.has_dropped_checkpoints(trial.number);
     let are_files_final =
         trial.state == TrialState::Completed && trial.checkpoints.is_empty() && !is_dropped;
     if has_checkpoint_of_value(sweep, &trial) || (has_file && are_files_final && !has_lost) {
         return None;
     }
+
     let mut why = match (loss(&trial), sweep.not_kept(trial.number).first()) {
         _ if is_dropped => format!("its checkpoints were {DROPPED}, which got worse later"),
         (Some(cause), _) => format!("it was lost before the upload had ended ({cause})"),
@@ -45,12 +49,14 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         _ => "it was stopped before its program saved one; save after each epoch, and name the file in checkpoint.files"
             .to_owned(),
     };
+
     if let Some(last) = trial.last_checkpoint() {
         why += &format!("; its last checkpoint is of epoch {}", last.epoch);
     }
     if has_file {
         why += "; its kept files may have the weights, or those of another epoch";
     }
+
     Some(why)
 }
 

@@ -9,15 +9,16 @@ mod newer;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::command::{
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::messages::command::{
     Admission, ClientReport, Command, DecodeError, SweepAction, SweepEnding, TrialAction, decode,
     encode,
 };
-use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
-use bonfire_domain::order::{SlotInfo, WorkerEvent, WorkerInfo};
-use bonfire_domain::origin::{GitRevision, Origin};
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::model::origin::{GitRevision, Origin};
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::search::Value;
 use bonfire_domain::spec::Limits;
 use bonfire_domain::{
@@ -41,6 +42,7 @@ fn examples() -> Vec<(&'static str, Command)> {
         ("optimizer.lr".to_owned(), Value::Real(1e-3)),
         ("optimizer.nesterov".to_owned(), Value::Bool(true)),
     ]);
+
     let report = |event| Command::Report {
         worker,
         sequence: 9,
@@ -49,6 +51,7 @@ fn examples() -> Vec<(&'static str, Command)> {
     };
     let tell = |report| Command::Tell { id, report, at };
     let ended = |end| report(WorkerEvent::Ended { id, end });
+
     let checkpoint = Box::new(Checkpoint {
         step: 1_200,
         epoch: 4,
@@ -58,6 +61,7 @@ fn examples() -> Vec<(&'static str, Command)> {
         value: Some(0.97),
         written: at,
     });
+
     vec![
         (
             "join",
@@ -263,7 +267,7 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "condemn",
-            Command::Condemn {
+            Command::MarkForDeletion {
                 chunks: vec![blob.digest],
             },
         ),
@@ -382,7 +386,7 @@ fn examples() -> Vec<(&'static str, Command)> {
                 sweep,
                 first: 9,
                 candidates: vec![3],
-                repeats: vec![bonfire_domain::command::Repeat { of: 3, seed: 18 }],
+                repeats: vec![bonfire_domain::messages::command::Repeat { of: 3, seed: 18 }],
             },
         ),
         (

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::cluster::{Day, GpuTime, MeasuredLoad, Progress};
-use bonfire_domain::command::{Command, NewStep};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{Failure, failed};
-use bonfire_domain::hold::Closure;
-use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::placement::Place;
+use bonfire_domain::messages::command::{Command, NewStep};
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::fault::{Failure, failed};
+use bonfire_domain::model::gpu_time::{Day, GpuTime, MeasuredLoad};
+use bonfire_domain::model::hold::Cordon;
+use bonfire_domain::model::observation::Progress;
+use bonfire_domain::model::place::Place;
 use bonfire_domain::{Attempt, AttemptId, Digest, Slot, SweepId, TrialId, WallMs, WorkerId};
 
 pub fn examples() -> Vec<(&'static str, Command)> {
@@ -20,12 +21,14 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         attempt: Attempt(2),
     };
     let digest = Digest::of(b"blob");
+
     let report = |event| Command::Report {
         worker: WorkerId(0xfeed),
         sequence: 9,
         event,
         at,
     };
+
     let metrics = BTreeMap::from([("mb".to_owned(), 2.5)]);
     let replaced = WorkerEvent::evaluation(id, 1_200, 4, 0.97, metrics, Some(901..=u64::MAX));
     let files = vec![("model.pt".to_owned(), BlobRef { digest, bytes: 4 })];
@@ -35,6 +38,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         vec!["model.pt".to_owned()],
         vec!["note".to_owned()],
     );
+
     let continued = Command::ContinueSweep {
         sweep,
         before: digest,
@@ -42,6 +46,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         what: "changed a".to_owned(),
         at,
     };
+
     let postponed = Command::PostponeEvent {
         worker: WorkerId(0xfeed),
         sequence: 9,
@@ -50,12 +55,14 @@ pub fn examples() -> Vec<(&'static str, Command)> {
     let step = 1_200;
     let epoch = 4;
     let value = 0.97;
+
     let withdrawn = WorkerEvent::Withdrawn {
         id,
         step,
         epoch,
         value,
     };
+
     let places = vec![Place {
         worker: WorkerId(0xfeed),
         slots: vec![Slot(4), Slot(12)],
@@ -63,7 +70,8 @@ pub fn examples() -> Vec<(&'static str, Command)> {
     let end = failed(Failure::Command, "exit code 1");
     let worker = WorkerId(0xfeed);
     let gpu = || Some("cuda:1".to_owned());
-    let closure = Closure {
+
+    let cordon = Cordon {
         worker,
         name: "host-1234".to_owned(),
         machine: "host".to_owned(),
@@ -73,25 +81,28 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         by: Some("ann".to_owned()),
         since: at,
     };
+
     let from = worker;
     let to = WorkerId(7);
     let name = "host-0007".to_owned();
     let device = gpu();
     let reason = "it runs elsewhere".to_owned();
     let members = vec![(id, places[0].clone())];
+
     let evict = Command::Evict {
         id,
-        eviction: bonfire_domain::job::Eviction {
+        eviction: bonfire_domain::model::allocation::Eviction {
             reason: "disk".to_owned(),
             is_over_limit: true,
         },
         at,
     };
+
     vec![
         ("deliver", deliver(id, BlobRef { digest, bytes: 4 }, at)),
         ("release-slot", Command::ReleaseSlot { worker, id, at }),
         ("evict", evict),
-        ("close", Command::Close(closure)),
+        ("close", Command::Close(cordon)),
         ("reopen", Command::Reopen { worker, device }),
         ("keep-closed", Command::KeepClosed { from, to, name }),
         ("excuse", Command::Excuse { id, reason }),
@@ -197,7 +208,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
 }
 
 fn deliver(id: AttemptId, blob: BlobRef, at: WallMs) -> Command {
-    use bonfire_domain::outputs::{Delivery, PackedFiles, RankPart, Writer};
+    use bonfire_domain::model::outputs::{Delivery, PackedFiles, RankPart, Writer};
 
     let mut delivery = Delivery::new(Writer {
         id,

@@ -1,6 +1,6 @@
 //! The answers that external clients get to their reports.
 
-use bonfire_domain::effect::Effect;
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Cluster, view};
 use serde_json::json;
 
@@ -62,6 +62,7 @@ fn repeated_and_late_reports_get_the_right_answers() {
             ((0, Some(9), 1.0, GOOD), completed),
         ],
     );
+
     // The trial waits at a rung: no report is accepted before it is assigned again.
     check_answers(
         "{ kind: asha, max: 9 }",
@@ -72,6 +73,7 @@ fn repeated_and_late_reports_get_the_right_answers() {
             ((0, Some(1), 3.0, GOOD), "repeated, kept"),
         ],
     );
+
     // At the last rung the trial is complete.
     check_answers(
         "{ kind: asha, min: 9, max: 9 }",

@@ -1,15 +1,16 @@
-//! Requirements for metrics: which trials meet them, which one is the best, and which events samplers get.
+//! Requirements for metrics: which trials meet them, which one is the best, and which events
+//! samplers get.
 #![allow(clippy::unwrap_used)]
 
 mod answers;
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::command::{ClientReport, Command};
-use bonfire_domain::effect::Effect;
+use bonfire_domain::leader::suggester::events;
+use bonfire_domain::messages::command::{ClientReport, Command};
+use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::search::{Assignment, Event, Goal, Sampler};
 use bonfire_domain::spec::check;
-use bonfire_domain::suggest::events;
 use bonfire_domain::view::{self, TrialRow};
 use bonfire_domain::{Attempt, AttemptId, Cluster, LogIndex, SweepId, TrialId, WallMs};
 use proptest::prelude::*;
@@ -44,6 +45,7 @@ impl TestSweep {
             dataset: None,
             at: AT,
         });
+
         for number in 0..trials {
             let x = f64::from(number) / 16.0;
             let parameters =
@@ -62,6 +64,7 @@ impl TestSweep {
                 at: AT,
             });
         }
+
         sweep
     }
 
@@ -159,7 +162,8 @@ fn tell_all(search: &str, reports: &[Report<'_>]) -> (TestSweep, Vec<String>) {
     (sweep, refusals)
 }
 
-/// Checks the refusals of these reports, then each trial as `value feasible violation`, the number of the best trial, and the order of all.
+/// Checks the refusals of these reports, then each trial as `value feasible violation`, the number
+/// of the best trial, and the order of all.
 #[track_caller]
 fn check_reports(reports: &[Report<'_>], expected: &[&str]) {
     let (sweep, mut found) = tell_all(SEARCH, reports);
@@ -176,10 +180,14 @@ fn check_reports(reports: &[Report<'_>], expected: &[&str]) {
         ));
     }
     let order = order(&mut rows);
-    let best = sweep.cluster.sweep(SWEEP).unwrap().best;
-    let best = best.map_or("-".to_owned(), |(value, number)| {
-        format!("{value} of {number}")
-    });
+    let best = sweep
+        .cluster
+        .sweep(SWEEP)
+        .unwrap()
+        .best
+        .map_or("-".to_owned(), |(value, number)| {
+            format!("{value} of {number}")
+        });
     found.push(format!("best {best}, order {order}"));
     assert_eq!(found, expected);
 }
@@ -224,6 +232,7 @@ fn metrics_are_required_with_the_final_value() {
             "best 0.1 of 0, order 0",
         ],
     );
+
     check_reports(
         &[
             (0, Some(1), 0.1, &[]),
@@ -318,8 +327,8 @@ fn snapshots_of_format_6_keep_the_metrics_of_trials() {
 const SEVERAL: &str = "  objectives: [ { metric: loss }, { metric: ms, goal: minimize } ]\n  limit: { trials: 99 }\n  \
                        sampler: { kind: tpe }\n  parameters: { x: { min: 0.0, max: 1.0 } }\n";
 
-/// Checks the refusals of these reports, then each trial as `value [values]`, with a star if it is on the Pareto front, and the order of
-/// all. The first one must be the best trial of the sweep.
+/// Checks the refusals of these reports, then each trial as `value [values]`, with a star if it is
+/// on the Pareto front, and the order of all. The first one must be the best trial of the sweep.
 #[track_caller]
 fn check_several(search: &str, reports: &[Report<'_>], expected: &[&str]) {
     let (sweep, mut found) = tell_all(search, reports);

@@ -1,9 +1,10 @@
 //! `search.confirm`: the best trials are repeated with other seeds.
 
-use bonfire_domain::command::{Command, SweepAction};
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::leader::suggester;
+use bonfire_domain::messages::command::{Command, SweepAction};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::spec::Limits;
-use bonfire_domain::{Cluster, SweepId, suggest, view};
+use bonfire_domain::{Cluster, SweepId, view};
 
 use super::edit::sweep;
 use super::noop;
@@ -81,6 +82,7 @@ fn the_best_mean_wins_and_a_clear_loser_gets_two_seeds() {
             ("story/1", 2.0, 9),
             "{scheduler}"
         );
+
         let seeds = confirmation
             .candidates
             .iter()
@@ -95,8 +97,9 @@ fn the_best_mean_wins_and_a_clear_loser_gets_two_seeds() {
             expected,
             "{scheduler}"
         );
+
         assert!(confirmation.complete && confirmation.tie);
-        let events = suggest::events(sweep(&story)).into_iter();
+        let events = suggester::events(sweep(&story)).into_iter();
         let created =
             events.filter(|(_, e)| matches!(e, bonfire_domain::search::Event::Created { .. }));
         assert_eq!((document.trials.len(), created.count()), (15, 5));

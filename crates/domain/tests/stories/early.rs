@@ -1,8 +1,8 @@
 //! Trials that idle slots train ahead of their promotion.
 
 use bonfire_domain::cluster::Trial;
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::{SweepId, TrialId, WallMs};
 
 use super::story::Story;
@@ -14,7 +14,8 @@ fn trial(story: &Story, number: u32) -> Trial {
     trial.unwrap().into_owned()
 }
 
-/// Two of three trials have reached the first rung. The better one, trial 1, trains ahead of its promotion while trial 2 trains.
+/// Two of three trials have reached the first rung. The better one, trial 1, trains ahead of its
+/// promotion while trial 2 trains.
 fn with_an_early_trial() -> Story {
     let mut story = on_rungs(2);
     for (number, value) in [(0, 1.3), (1, 1.1)] {
@@ -34,8 +35,8 @@ fn with_an_early_trial() -> Story {
     story
 }
 
-/// Trial 2 reaches its rung with a worse value, so trial 1 is promoted. It continues after epoch `from`, and the sweep ends as if no slot
-/// had been idle.
+/// Trial 2 reaches its rung with a worse value, so trial 1 is promoted. It continues after epoch
+/// `from`, and the sweep ends as if no slot had been idle.
 fn check_promotion(mut story: Story, from: u64) {
     story.observe(1, 2, 1, 1.2);
     story.save(1, 2, 1, 1.2);
@@ -195,7 +196,8 @@ fn early_trial_may_reach_its_next_rung_before_its_promotion() {
     check_promotion(story, 3);
 }
 
-/// When the sweep is resumed, regular trials continue, and those that trained ahead wait for their promotion.
+/// When the sweep is resumed, regular trials continue, and those that trained ahead wait for their
+/// promotion.
 #[test]
 fn early_trial_waits_after_a_pause() {
     let mut story = with_an_early_trial();

@@ -1,9 +1,9 @@
 //! `search.limit.parallel`, and edits of running sweeps.
 
 use bonfire_domain::cluster::{Sweep, TrialState, plan_edit};
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::{Cluster, LogIndex, SweepId};
 
 use super::noop;

@@ -1,11 +1,11 @@
 //! Sweeps and trials that continue after their end with raised limits.
 
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::leader::suggester::{self, Suggester};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::spec::Limits;
-use bonfire_domain::suggest::{self, Suggester};
 use bonfire_domain::{Cluster, LogIndex, SweepId, TrialId, WallMs};
 
 use super::story::Story;
@@ -166,7 +166,8 @@ fn auto_trains_the_best_of_a_few_trials_to_the_end_also_after_more_epochs() {
     assert_eq!(states(&story), ["completed", "pruned", "pruned"]);
 }
 
-/// Trials that waited at a rung when the sweep ended are compared with the new ones, as if all had been created at the start.
+/// Trials that waited at a rung when the sweep ended are compared with the new ones, as if all had
+/// been created at the start.
 #[test]
 fn new_trials_can_promote_old_ones() {
     for kind in ["asha", "hyperband", "pasha"] {
@@ -417,7 +418,7 @@ fn sampler_is_rebuilt_from_reopened_trials() {
     train(&mut story, |_| false);
     let mut suggester = Suggester::new();
     suggester.rebuild(&story.cluster);
-    assert!(suggest::events(sweep(&story)).len() > 18);
+    assert!(suggester::events(sweep(&story)).len() > 18);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! External trials: clients ask for them and report results.
 
-use bonfire_domain::command::{ClientReport, Command, SweepAction, TrialAction};
 use bonfire_domain::leader::Input;
+use bonfire_domain::messages::command::{ClientReport, Command, SweepAction, TrialAction};
 use bonfire_domain::view;
 use bonfire_domain::{Leader, LeaderConfig, SweepId, WallMs};
 
@@ -197,6 +197,7 @@ fn paused_sweep_assigns_no_trials_but_accepts_reports() {
             at: WallMs(0),
         }]
     };
+
     story.write("a user pauses");
     story.apply(None, control(SweepAction::Pause));
     story.ask(73);
@@ -215,6 +216,7 @@ fn paused_sweep_assigns_no_trials_but_accepts_reports() {
             at: WallMs(0),
         }],
     );
+
     story.tell(1, 1, at(1, 0.1));
     story.tell(1, 1, value(0.1));
     story.write("a user cancels");
@@ -244,7 +246,8 @@ fn stop_at_and_the_limit_of_failures_end_the_sweep() {
     }
 }
 
-/// A running trial has a value, so it is pruned when the sweep ends. Later reports are still answered.
+/// A running trial has a value, so it is pruned when the sweep ends. Later reports are still
+/// answered.
 #[test]
 fn client_learns_that_the_sweep_has_ended() {
     let mut story = Story::new();

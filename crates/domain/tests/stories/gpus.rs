@@ -1,7 +1,7 @@
 //! Built-in models on GPUs that their workers have tested.
 
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerInfo;
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::placement::{GpuSupport, model_label};
 use bonfire_domain::{SweepId, WorkerId};
 

@@ -1,10 +1,10 @@
 //! Attempts on several workers.
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::command::Command;
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{Listening, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::order::{Listening, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::{SlotId, SweepId, WorkerId, view};
 
 use super::edit::{command, edit, refusal};
@@ -190,7 +190,8 @@ fn two_groups_run_one_after_the_other() {
     assert_eq!(running(&story), [1, 1]);
 }
 
-/// When all are ready, each member gets the addresses of the others. If the order was lost, it is repeated.
+/// When all are ready, each member gets the addresses of the others. If the order was lost, it is
+/// repeated.
 #[test]
 fn members_get_all_addresses_when_all_are_ready() {
     let mut story = pair();
@@ -212,6 +213,7 @@ fn members_get_all_addresses_when_all_are_ready() {
         story.text[before..].matches("Meet").count()
     };
     assert_eq!(count_meets(1, 0, &[]), 0);
+
     assert_eq!(count_meets(2, 1, &[]), 2);
     assert_eq!(count_meets(1, 0, &[0, 1]), 1);
     assert_eq!(count_meets(2, 1, &[]), 1);
@@ -219,8 +221,8 @@ fn members_get_all_addresses_when_all_are_ready() {
     let slot = story.cluster.trial(id.trial).unwrap().slot;
     assert_eq!(slot.map(|slot: SlotId| slot.worker), Some(WorkerId(1)));
     let peers = format!(
-        r#"peers: [Peer {{ number: 0, address: "10.0.0.1:4000", abilities: {0:?} }}, Peer {{ number: 1, address: "10.0.0.2:4000", abilities: {0:?} }}]"#,
-        Abilities::ALL
+        r#"peers: [Peer {{ number: 0, address: "10.0.0.1:4000", capabilities: {0:?} }}, Peer {{ number: 1, address: "10.0.0.2:4000", capabilities: {0:?} }}]"#,
+        Capabilities::ALL
     );
     assert!(story.text.contains(&peers), "{}", story.text);
 }
@@ -237,7 +239,8 @@ fn elastic() -> Story {
     story
 }
 
-/// The slot of the lost worker is free again, so another worker replaces it, and a third one joins when it is there.
+/// The slot of the lost worker is free again, so another worker replaces it, and a third one joins
+/// when it is there.
 #[test]
 fn a_built_in_model_continues_with_the_remaining_members() {
     let mut story = elastic();
@@ -253,6 +256,7 @@ fn a_built_in_model_continues_with_the_remaining_members() {
             .map(|(member, _)| member.attempt.member())
             .collect()
     };
+
     assert_eq!(
         numbers(&story),
         [1, 2],
@@ -260,6 +264,7 @@ fn a_built_in_model_continues_with_the_remaining_members() {
     );
     story.join(3, 1);
     assert_eq!(numbers(&story), [1, 2, 3]);
+
     let check_workers = |story: &Story, expected: &str| {
         let why = story
             .leader
@@ -275,6 +280,7 @@ fn a_built_in_model_continues_with_the_remaining_members() {
         let worker = WorkerId(worker);
         story.apply(None, vec![Command::Lose { worker, at }]);
     }
+
     check(&story, "running", 1, 1);
     check_workers(&story, "w3");
     // An error that would happen on all members ends the trial.

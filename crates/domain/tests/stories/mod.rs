@@ -1,4 +1,5 @@
-//! Longer examples with cluster, leader and session, as readable text: `tests/golden/stories/*.txt`.
+//! Longer examples with cluster, leader and session, as readable text:
+//! `tests/golden/stories/*.txt`.
 //! `UPDATE_GOLDEN=1` writes them again. Read the difference before you commit it.
 // Golden files are read and written here, which the crate itself may not do.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
@@ -22,15 +23,14 @@ mod values;
 mod waiting;
 mod workers;
 
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::{Action, Input};
-use bonfire_domain::order::{Activity, Loading, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::messages::order::{Activity, Loading, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::view::selector;
 use bonfire_domain::view::{self, SweepDocument};
-use bonfire_domain::{
-    Digest, LogIndex, Suggester, SweepId, TrialId, WallMs, WorkerId, select, spec,
-};
+use bonfire_domain::{Digest, LogIndex, Suggester, SweepId, TrialId, WallMs, WorkerId, spec};
 
 use story::{Story, worker_info};
 
@@ -124,6 +124,7 @@ fn a_fork_is_not_compared_at_rungs() {
     };
     reach(&mut story, 0, 1.3);
     let parent = story.cluster.trial(id(0)).unwrap().into_owned();
+
     story.apply(
         None,
         vec![Command::Fork {
@@ -135,6 +136,7 @@ fn a_fork_is_not_compared_at_rungs() {
         }],
     );
     reach(&mut story, 1, 1.2);
+
     // It is better than all others and has trained for longer.
     story.observe(1, 2, 2, 0.1);
     let scheduler = |story: &Story| story.cluster.sweep(SweepId(0)).unwrap().scheduler().clone();
@@ -142,6 +144,7 @@ fn a_fork_is_not_compared_at_rungs() {
     story.observe(1, 2, 9, 0.05);
     story.end(1, 2, AttemptEnd::Reached);
     reach(&mut story, 3, 1.1);
+
     // The best of the three trials of the sampler continues.
     let running = story.cluster.sweep(SweepId(0)).unwrap().running();
     assert_eq!(running.first(), Some(&3));
@@ -254,6 +257,7 @@ fn a_stopped_trial_stays_stopped() {
         action: TrialAction::Stop,
         at: WallMs(0),
     };
+
     let control = |action| Command::ControlSweep {
         sweep: SweepId(0),
         action,
@@ -267,6 +271,7 @@ fn a_stopped_trial_stays_stopped() {
         first_unacknowledged: 1,
         ..WorkerStatus::default()
     };
+
     let worker = WorkerId(1);
     // A lost order is repeated unchanged, and still asks for a checkpoint.
     story.event("w1 says what it runs", Input::Heartbeat { worker, status });
@@ -279,6 +284,7 @@ fn a_stopped_trial_stays_stopped() {
     story.write("a user resumes, then cancels the sweep with a last checkpoint");
     story.apply(None, vec![control(SweepAction::Resume)]);
     story.apply(None, vec![control(SweepAction::Cancel { save: true })]);
+
     story.end(1, 2, AttemptEnd::Yielded);
     story.check_golden("stopped_trial.txt");
 }
@@ -290,6 +296,7 @@ fn progress_of_preparing_data_is_shown() {
     story.submit(&noop(""));
     let id = story.current(0);
     let worker = WorkerId(1);
+
     let heartbeat = |loading: Vec<Loading>| {
         let status = WorkerStatus {
             attempts: vec![id],
@@ -299,6 +306,7 @@ fn progress_of_preparing_data_is_shown() {
         };
         Input::Heartbeat { worker, status }
     };
+
     let check = |story: &Story, expected: Option<&str>| {
         let sweep = story.cluster.sweep(id.trial.sweep).unwrap();
         let why = story.leader.why_sweep(&story.cluster, sweep);
@@ -311,12 +319,14 @@ fn progress_of_preparing_data_is_shown() {
         assert_eq!(why, of_trial);
     };
     check(&story, None);
+
     story.lead(heartbeat(vec![Loading {
         id,
         activity: Activity::PreparingRows,
         done: 300,
         total: 2_000,
     }]));
+
     check(&story, Some("prepares its data: 300 of 2000 rows (15 %)"));
     story.lead(heartbeat(vec![]));
     check(&story, None);
@@ -348,7 +358,7 @@ fn the_best_checkpoint_meets_the_requirements() {
         story.save(1, 0, epoch, value);
     }
     let trial = story.current(0).trial;
-    let best = select::checkpoint(&story.cluster, "story/0", true);
+    let best = selector::checkpoint(&story.cluster, "story/0", true);
     assert_eq!(best, Ok((trial, 2)));
 }
 
@@ -363,7 +373,7 @@ fn a_checkpoint_can_get_its_value_later() {
         story.save_with(1, 0, epoch, None);
         story.save(1, 0, epoch, value);
     }
-    let best = select::checkpoint(&story.cluster, "story/0", true);
+    let best = selector::checkpoint(&story.cluster, "story/0", true);
     assert_eq!(best, Ok((trial, 2)));
 }
 
@@ -381,7 +391,8 @@ fn documents_with_infinite_metrics_are_readable() {
     assert!(read.trials[0].metrics.is_empty());
 }
 
-/// The idle slot has another numerics class than the busy one. Even so, the trial must not return to the queue of the busy slot.
+/// The idle slot has another numerics class than the busy one. Even so, the trial must not return
+/// to the queue of the busy slot.
 #[test]
 fn a_queued_trial_moves_to_an_idle_slot() {
     let mut story = Story::new();
@@ -449,6 +460,7 @@ fn an_empty_answer_of_the_sampler_does_not_end_the_sweep() {
             _ => None,
         });
     let (sweep, first, seen) = request.unwrap();
+
     let (parameters, exhausted) = Suggester::new().suggest(sweep, first, 1);
     let empty = Input::Suggested {
         sweep,
@@ -463,6 +475,7 @@ fn an_empty_answer_of_the_sampler_does_not_end_the_sweep() {
         [],
         "it neither ends the sweep nor asks again at once"
     );
+
     let again = story.leader.step(story.time(), &story.cluster, Input::Tick);
     assert!(
         matches!(again[..], [Action::Suggest { first: 0, .. }]),

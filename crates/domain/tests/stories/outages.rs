@@ -4,10 +4,11 @@ mod in_place;
 mod versions;
 
 use bonfire_domain::cluster::{Trial, TrialState};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::leader::{Input, WorkerTimeouts};
-use bonfire_domain::order::{WorkerEvent, WorkerStatus};
-use bonfire_domain::select::DEPLOYMENT;
+use bonfire_domain::leader::Input;
+use bonfire_domain::messages::order::{WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::worker_timeouts::WorkerTimeouts;
+use bonfire_domain::spec::DEPLOYMENT_TAG;
 use bonfire_domain::{AttemptId, Leader, LeaderConfig, SweepId, WorkerId, view};
 
 use super::noop;
@@ -81,7 +82,7 @@ fn four_workers(timeouts: WorkerTimeouts, rest: &str) -> Story {
 }
 
 fn server_tag() -> String {
-    format!("tracking: {{ tags: {{ '{DEPLOYMENT}': a }} }}\n")
+    format!("tracking: {{ tags: {{ '{DEPLOYMENT_TAG}': a }} }}\n")
 }
 
 #[test]

@@ -1,16 +1,18 @@
-//! `checkpoint.keep.trials`: examples, and random histories in which no weights may be lost that anybody can still need.
+//! `checkpoint.keep.trials`: examples, and random histories in which no weights may be lost that
+//! anybody can still need.
 
 #![allow(clippy::print_stdout)] // a test that fails shows its seed
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::cluster::{Sweep, SweepState, Trial, TrialState};
-use bonfire_domain::command::{self, Command, SweepAction, TrialAction};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause, failed};
-use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::origin::Origin;
+use bonfire_domain::messages::command::{self, Command, SweepAction, TrialAction};
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
+use bonfire_domain::model::origin::Origin;
 use bonfire_domain::spec::{Limits, TrialValue};
-use bonfire_domain::{Cluster, Digest, LogIndex, SweepId, WallMs, select, spec, view};
+use bonfire_domain::view::{self, selector};
+use bonfire_domain::{Cluster, Digest, LogIndex, SweepId, WallMs, spec};
 
 use super::edit::sweep;
 use super::programs::{join, program};
@@ -23,7 +25,8 @@ const REQUIRE: &str = "require: [ metrics.mb < 0.6 ]";
 const CONFIRM: &str = "confirm: { trials: 2, seeds: 2 }";
 const ASHA: &str = "scheduler: { kind: asha }";
 
-/// A search of a program with `search` as further lines, or of a built-in model if they have no objective.
+/// A search of a program with `search` as further lines, or of a built-in model if they have no
+/// objective.
 fn text(keep: &str, trials: u32, search: &[&str]) -> String {
     let is_program = search.iter().any(|line| line.starts_with("objective"));
     let name = if is_program { "x" } else { "model.x" };
@@ -52,7 +55,8 @@ fn holders(sweep: &Sweep) -> Vec<u32> {
     holders.map(|trial| trial.number).collect()
 }
 
-/// Runs a trial for each row: the value that it saves, a later one that it does not save, and whether it then fails.
+/// Runs a trial for each row: the value that it saves, a later one that it does not save, and
+/// whether it then fails.
 #[track_caller]
 fn check(keep: &str, rows: &[(Option<f64>, f64, bool)], expected: &[u32]) -> Story {
     let text = text(keep, rows.len() as u32, &[LOSS]) + "retry: { attempts: 1 }\n";
@@ -103,7 +107,7 @@ fn commands_say_why_checkpoints_are_gone() {
     assert_eq!(dropped, [true, false]);
     let space = document.space.unwrap();
     assert_eq!((space.bytes, space.trials), (1, 1));
-    let error = select::checkpoint(&story.cluster, "story/0", true).unwrap_err();
+    let error = selector::checkpoint(&story.cluster, "story/0", true).unwrap_err();
     assert!(error.to_string().contains("checkpoint.keep.trials"));
     let trial = sweep(&story).id_of(0);
     let at = WallMs(0);
@@ -170,11 +174,13 @@ fn step_trial(story: &mut Story, dice: &mut Dice) {
     let Some(&number) = running.get(dice.below(running.len().max(1))) else {
         return story.pass(200);
     };
+
     let trial = sweep(story).trial(number).unwrap().into_owned();
     let start = trial.parent.map_or(0, |(_, step)| step);
     let epoch = trial.epochs().max(start);
     let is_program = sweep(story).spec.program.is_some();
     let target = if is_program { 3 } else { trial.target_epoch };
+
     let end = match dice.below(30) {
         0 => failed(Failure::Unusable, "bug"),
         1 => AttemptEnd::Lost(LostCause::Killed),
@@ -211,6 +217,7 @@ fn step_user(story: &mut Story, dice: &mut Dice) {
         action,
         at,
     };
+
     let more = |trials, epochs| {
         let limits = Limits {
             trials,
@@ -219,11 +226,13 @@ fn step_user(story: &mut Story, dice: &mut Dice) {
         };
         on_sweep(SweepAction::Extend { limits })
     };
+
     let last = sweep
         .trial(number)
         .unwrap()
         .last_checkpoint()
         .map(|c| c.step);
+
     let command = match dice.below(9) {
         0 => on_trial(TrialAction::Stop),
         1 => on_trial(TrialAction::Resume),
@@ -245,8 +254,10 @@ fn best_saved(sweep: &Sweep) -> Option<f64> {
     let trials = sweep.trials();
     let searched = trials.iter().filter(|t| sweep.repeat(t.number).is_none());
     let values = searched.flat_map(|trial| {
-        let own = trial.checkpoints.iter();
-        let own = own.filter(|c| trial.parent.is_none_or(|(_, start)| start != c.step));
+        let own = trial
+            .checkpoints
+            .iter()
+            .filter(|c| trial.parent.is_none_or(|(_, start)| start != c.step));
         own.filter_map(|c| c.value).filter(|value| !value.is_nan())
     });
     values.min_by(|a, b| sweep.spec.objective.goal.order(*a, *b))

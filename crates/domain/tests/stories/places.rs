@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::{SweepState, plan_edit};
-use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
-use bonfire_domain::placement::{Load, Place, decide_starts, describe_gpu};
+use bonfire_domain::leader::placement::decide_starts;
+use bonfire_domain::messages::order::{WorkerEvent, WorkerStatus};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::place::Place;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
+use bonfire_domain::placement::{Load, describe_gpu};
 use bonfire_domain::spec::{self, Spec};
 use bonfire_domain::{AttemptId, Cluster, SweepId, WorkerId};
 use proptest::prelude::*;
@@ -41,7 +44,7 @@ fn join(story: &mut Story, number: u64, gpus: &str) {
     if number >= OLD {
         story.lead(Input::Connected {
             info,
-            abilities: Abilities::NONE,
+            capabilities: Capabilities::NONE,
             status: WorkerStatus::default(),
         });
     }
@@ -174,7 +177,7 @@ fn a_trial_waits_for_a_worker_that_is_away_instead_of_mixing_models() {
     "w2".clone_into(&mut info.name);
     let greeting = Input::Connected {
         info,
-        abilities: Abilities::ALL,
+        capabilities: Capabilities::ALL,
         status: WorkerStatus::default(),
     };
     let delayed = story.leader.step(story.time(), &story.cluster, greeting);
@@ -335,6 +338,7 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
         let new = (submitted[sweep.0 as usize], Vec::new());
         attempts.entry(sweep).or_insert(new).1.push(place);
     }
+
     let mut attempts: Vec<_> = attempts.into_values().collect();
     let taken = count_taken(machines, &attempts);
     let expected = if fits_one_model(next, machines, &vec![Taken::default(); taken.len()]) {
@@ -343,8 +347,16 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
         fits(next, machines, &taken, None)
     };
     let spec: Spec = spec::check(job(0, &next.resources()).as_bytes(), &[]).unwrap();
-    let starts = decide_starts(cluster, |_| Abilities::ALL, &spec, &load, false, |_| true);
+    let starts = decide_starts(
+        cluster,
+        |_| Capabilities::ALL,
+        &spec,
+        &load,
+        false,
+        |_| true,
+    );
     assert_eq!(starts.is_ok(), expected, "{next:?}: {starts:?}");
+
     // All that are offered fit at once.
     attempts.extend(
         starts

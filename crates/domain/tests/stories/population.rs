@@ -1,11 +1,12 @@
 //! Population-based training on the replicated state.
 
+use bonfire_domain::cluster::invariants;
 use bonfire_domain::cluster::{Sweep, TrialState};
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::search::Value;
-use bonfire_domain::{Cluster, LogIndex, SweepId, TrialId, WallMs, invariant, view};
+use bonfire_domain::{Cluster, LogIndex, SweepId, TrialId, WallMs, view};
 
 use super::noop;
 use super::story::Story;
@@ -81,12 +82,13 @@ fn a_fork_without_a_checkpoint_fails() {
     train(&mut story, 0, 1.3);
     train(&mut story, 1, 1.1);
     train(&mut story, 2, 1.2);
-    let fork = (3..6).find(|number| {
-        sweep(&story)
-            .trial(*number)
-            .is_some_and(|t| t.parent.is_some())
-    });
-    let fork = fork.unwrap();
+    let fork = (3..6)
+        .find(|number| {
+            sweep(&story)
+                .trial(*number)
+                .is_some_and(|t| t.parent.is_some())
+        })
+        .unwrap();
     let step = story.cluster.trial(id(fork)).unwrap().parent.unwrap().1;
     let end = AttemptEnd::Failed {
         failure: Failure::DamagedCheckpoint { step },
@@ -143,6 +145,7 @@ fn checkpoints_from_which_forks_may_start_are_kept() {
         story.observe(1, 0, epoch, 0.4);
         story.save(1, 0, epoch, 0.4);
     }
+
     let steps = |story: &Story| -> Vec<u64> {
         let trial = sweep(story).live_trial(0).unwrap();
         trial.checkpoints.iter().map(|c| c.step).collect()
@@ -155,10 +158,12 @@ fn checkpoints_from_which_forks_may_start_are_kept() {
     };
     let refused = story.cluster.clone().apply(LogIndex(999), delete);
     assert_eq!(refused, [Effect::Refused(Refusal::StillReferenced)]);
+
     train(&mut story, 1, 0.9);
     let fork = sweep(&story).live_trial(3).unwrap();
     assert_eq!((fork.parent, fork.target_epoch), (Some((0, 3)), 6));
-    // The checkpoint at the end of the next interval replaces this one. The fork has its own reference.
+    // The checkpoint at the end of the next interval replaces this one. The fork has its own
+    // reference.
     train(&mut story, 0, 0.3);
     assert_eq!(steps(&story), [6]);
     let shared = sweep(&story).live_trial(3).unwrap().checkpoints[0].clone();
@@ -262,6 +267,7 @@ fn documents_show_the_parent_of_a_fork_and_what_it_replaced() {
     for (number, value) in [(0, 0.5), (1, 0.7), (2, 0.6)] {
         train(&mut story, number, value);
     }
+
     let why = |story: &Story, number| {
         let time = story.time();
         story
@@ -269,6 +275,7 @@ fn documents_show_the_parent_of_a_fork_and_what_it_replaced() {
             .why_trial(time, &story.cluster, id(number))
             .join("; ")
     };
+
     let waits =
         "reached the end of its interval at epoch 3: it will continue, or be replaced by a fork";
     assert_eq!(why(&story, 1), waits);
@@ -282,6 +289,7 @@ fn documents_show_the_parent_of_a_fork_and_what_it_replaced() {
         (&row(0).parent, row(3).parent.as_deref()),
         (&None, Some("story/0@6"))
     );
+
     assert_eq!(
         (document.rungs[0].at, document.rungs[0].planned),
         (9, Some(3))
@@ -297,6 +305,7 @@ fn outdated_decisions_are_refused_and_change_nothing() {
     for (number, value) in [(0, 0.5), (1, 0.7), (2, 0.6)] {
         train(&mut story, number, value);
     }
+
     // Trial 0 trains its second interval; 1 and 2 wait.
     let exploit = |trial: u32, number: u32, parent: u32, step: u64| {
         let x = ("model.x".to_owned(), Value::Real(0.5));
@@ -309,6 +318,7 @@ fn outdated_decisions_are_refused_and_change_nothing() {
             at: WallMs(0),
         }
     };
+
     #[track_caller]
     fn check(cluster: &Cluster, command: Command, expected: &str) {
         let mut cluster = cluster.clone();
@@ -320,8 +330,9 @@ fn outdated_decisions_are_refused_and_change_nothing() {
             }
             effects => assert_eq!("", expected, "{effects:?}"),
         }
-        invariant::check_all(&cluster).unwrap();
+        invariants::check_all(&cluster).unwrap();
     }
+
     let cluster = &story.cluster;
     check(cluster, exploit(1, 3, 0, 3), "");
     check(cluster, exploit(1, 4, 0, 3), "the next trial has number 3");
@@ -334,6 +345,7 @@ fn outdated_decisions_are_refused_and_change_nothing() {
     check(cluster, exploit(7, 3, 0, 3), "no such trial");
     let mut paused = cluster.clone();
     let sweep = SweepId(0);
+
     let action = SweepAction::Pause;
     let at = WallMs(0);
     paused.apply(LogIndex(998), Command::ControlSweep { sweep, action, at });
@@ -342,11 +354,13 @@ fn outdated_decisions_are_refused_and_change_nothing() {
     for (number, value) in [(0, 0.5), (1, 0.7), (2, 0.6)] {
         train(&mut full, number, value);
     }
+
     check(
         &full.cluster,
         exploit(1, 3, 0, 3),
         "the limit of 3 trials is reached",
     );
+
     // Other schedulers replace no trials.
     let mut asha = Story::new();
     asha.join(1, 1);
@@ -358,8 +372,8 @@ fn outdated_decisions_are_refused_and_change_nothing() {
     check(&asha.cluster, exploit(0, 2, 0, 3), refusal);
 }
 
-/// Seed 327 of the simulation: the trial had reported the value of its interval and was lost before it could save, while its sweep was
-/// paused.
+/// Seed 327 of the simulation: the trial had reported the value of its interval and was lost before
+/// it could save, while its sweep was paused.
 #[test]
 fn a_trial_lost_at_the_end_of_an_interval_continues_after_a_pause() {
     let mut story = started(1, PLAIN);

@@ -1,7 +1,7 @@
 //! Events whose blobs cannot be confirmed, and streams that break late.
 
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::cluster::TrialState;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::{AttemptId, Cluster};
 
 use super::*;
@@ -41,7 +41,8 @@ fn ended(id: AttemptId) -> WorkerEvent {
     WorkerEvent::Ended { id, end }
 }
 
-/// Sends events, numbered from 1, and checks which are acknowledged. `waiting`: the numbers of those whose blobs cannot be confirmed.
+/// Sends events, numbered from 1, and checks which are acknowledged. `waiting`: the numbers of
+/// those whose blobs cannot be confirmed.
 #[track_caller]
 fn check(story: &mut Story, events: &[WorkerEvent], waiting: &[u64], expected: &[u64]) {
     story.text.clear();

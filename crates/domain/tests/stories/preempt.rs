@@ -1,8 +1,9 @@
 //! Sweeps with `resources.preempt` interrupt trials with a lower priority.
 
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::{SweepId, select};
+use bonfire_domain::SweepId;
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::view::selector;
 
 use super::noop;
 use super::programs::{join, program};
@@ -45,7 +46,7 @@ fn running(story: &Story) -> String {
 }
 
 fn end(story: &mut Story, label: &str, end: AttemptEnd) {
-    let trial = select::trial(&story.cluster, label).unwrap();
+    let trial = selector::trial(&story.cluster, label).unwrap();
     let sweep = story.cluster.sweep(trial.sweep).unwrap();
     let id = sweep.attempt_of(&sweep.trial(trial.number).unwrap());
     story.report(1, "an attempt ends", WorkerEvent::Ended { id, end });

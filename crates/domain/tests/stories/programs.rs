@@ -1,11 +1,12 @@
-//! Sweeps of users' programs: kept files, images, retries, misspelt objectives and changing numbers of workers.
+//! Sweeps of users' programs: kept files, images, retries, misspelt objectives and changing numbers
+//! of workers.
 
 use bonfire_domain::cluster::{Cluster, UNTRAINED_EPOCH};
-use bonfire_domain::command::{Command, SweepAction};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{FirstEpoch, GpuLoad, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::command::{Command, SweepAction};
+use bonfire_domain::messages::order::{FirstEpoch, GpuLoad, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{Digest, SweepId, WorkerId, spec, view};
 
@@ -96,8 +97,13 @@ fn a_retry_runs_only_failed_trials_and_replaces_the_files() {
     check_attempts(&story, "completed", &attempts);
     retry(&mut story, "refused, because no trial has failed");
     check_attempts(&story, "completed", &attempts);
-    let referenced = story.cluster.library().blobs().referenced();
-    let referenced: Vec<Digest> = referenced.map(|(digest, _)| *digest).collect();
+    let referenced: Vec<Digest> = story
+        .cluster
+        .library()
+        .blobs()
+        .referenced()
+        .map(|(digest, _)| *digest)
+        .collect();
     assert_eq!(referenced, [blob("second").digest]);
 }
 

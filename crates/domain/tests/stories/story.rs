@@ -2,17 +2,19 @@
 
 use std::path::PathBuf;
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::command::{ClientReport, Command};
+use bonfire_domain::cluster::invariants;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::effect::Effect;
-use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::order::{Order, SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::command::{ClientReport, Command};
+use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::{
     Attempt, AttemptId, Cluster, Digest, Leader, LeaderConfig, LogIndex, Now, Suggester, SweepId,
-    TrialId, WallMs, WorkerId, invariant, spec,
+    TrialId, WallMs, WorkerId, spec,
 };
 
 /// The description of a worker with CPU slots.
@@ -76,7 +78,7 @@ impl Story {
         for command in commands {
             effects.extend(self.cluster.apply(LogIndex(self.index), command));
         }
-        invariant::check_all(&self.cluster).unwrap();
+        invariants::check_all(&self.cluster).unwrap();
         self.suggester.rebuild(&self.cluster);
         self.lead(Input::Applied { tag, effects });
     }
@@ -190,7 +192,7 @@ impl Story {
             &format!("w{number} joins"),
             Input::Connected {
                 info,
-                abilities: Abilities::ALL,
+                capabilities: Capabilities::ALL,
                 status,
             },
         );
@@ -288,7 +290,7 @@ impl Story {
                 _ => {}
             }
         }
-        invariant::check_all(&self.cluster).unwrap();
+        invariants::check_all(&self.cluster).unwrap();
         self.suggester.rebuild(&self.cluster);
         self.lead(Input::Applied { tag: None, effects });
         self.write_state();

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::job::JobTime;
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{WorkerEvent, WorkerStatus};
+use bonfire_domain::leader::suggester;
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::order::{WorkerEvent, WorkerStatus};
+use bonfire_domain::model::allocation::JobTime;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::search::Event;
-use bonfire_domain::{Cluster, Digest, SweepId, WorkerId, select, suggest, view};
+use bonfire_domain::view::{self, selector};
+use bonfire_domain::{Cluster, Digest, SweepId, WorkerId};
 
 use super::edit::{edit, sweep};
 use super::programs::{join, program};
@@ -77,7 +79,7 @@ fn learnt(story: &Story) -> Vec<f64> {
         Event::Observed { value, .. } => Some(value),
         _ => None,
     };
-    suggest::events(sweep(story))
+    suggester::events(sweep(story))
         .into_iter()
         .filter_map(value)
         .collect()
@@ -128,7 +130,7 @@ fn the_spec_chooses_the_best_last_or_mean_value() {
         complete(&mut story, 1, &[7.0, 2.0]);
         complete(&mut story, 2, &[3.0, 4.0]);
         check_best(&story, "completed", Some(winner));
-        let checkpoint = select::checkpoint(&story.cluster, "story/0", true);
+        let checkpoint = selector::checkpoint(&story.cluster, "story/0", true);
         assert_eq!(
             (checkpoint.unwrap().1, &learnt(&story)[..]),
             (step, sampler)
@@ -252,7 +254,8 @@ fn a_retried_trial_competes_with_the_confirmed_winner() {
     check_best(&story, "completed", Some(("story/0", 1.0)));
 }
 
-/// Runs the only trial in jobs of two seconds until it fails, or in ten. `saves`: whether it saves in a job. Returns the number of jobs.
+/// Runs the only trial in jobs of two seconds until it fails, or in ten. `saves`: whether it saves
+/// in a job. Returns the number of jobs.
 fn count_jobs(ran_ms: u64, saves: fn(u64) -> bool) -> u64 {
     let mut story = start(1, "", "");
     for job in 1..=10 {

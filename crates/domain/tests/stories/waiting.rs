@@ -1,9 +1,9 @@
 //! Why sweeps wait, what happens with full disks, and which workers are listed as lost.
 
-use bonfire_domain::command::Command;
-use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{Unreachable, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::order::{Unreachable, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{AttemptId, SweepId, WorkerId, spec, view};
 
@@ -286,8 +286,12 @@ fn submit_as(story: &mut Story, who: &str, resources: &str) {
 
 fn running_and_queue(story: &Story) -> (Vec<u32>, Vec<u32>) {
     let running = story.cluster.sweeps().filter(|s| !s.running().is_empty());
-    let queue = story.leader.queue(&story.cluster).into_iter();
-    let queue = queue.map(|(sweep, _)| sweep.0).collect();
+    let queue = story
+        .leader
+        .queue(&story.cluster)
+        .into_iter()
+        .map(|(sweep, _)| sweep.0)
+        .collect();
     (running.map(|sweep| sweep.id.0).collect(), queue)
 }
 

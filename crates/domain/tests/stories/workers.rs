@@ -2,10 +2,11 @@
 
 mod evictions;
 
-use bonfire_domain::command::{Admission, Command};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::command::{Admission, Command};
+use bonfire_domain::messages::order::{WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::{AttemptId, SweepId, TrialId, WorkerId};
 
 use super::story::{Story, worker_info};
@@ -23,7 +24,8 @@ fn why_waiting(story: &Story) -> String {
     why.unwrap_or_default()
 }
 
-/// Checks what the only trial waits for, or that it is `running`. `rest`: the rest of the spec, or `device NAME` for a trial on that GPU.
+/// Checks what the only trial waits for, or that it is `running`. `rest`: the rest of the spec, or
+/// `device NAME` for a trial on that GPU.
 #[track_caller]
 fn check(workers: &[WorkerInfo], rest: &str, expected: &str) {
     let mut story = Story::new();
@@ -75,6 +77,7 @@ fn a_trial_runs_on_a_suitable_worker_or_has_a_reason_to_wait() {
         zone,
         "running",
     );
+
     check(
         &[cpu(), labelled(2, "b")],
         zone,
@@ -87,6 +90,7 @@ fn a_trial_runs_on_a_suitable_worker_or_has_a_reason_to_wait() {
     let share = "resources: { gpu: 1 }\n";
     check(&both, share, "running");
     check(&both, "", "running");
+
     check(&[cpu()], share, "no worker has a GPU");
     check(
         &[labelled(1, "a"), gpu(2)],
@@ -134,7 +138,8 @@ fn end_first(story: &mut Story, trials: usize) {
     }
 }
 
-/// Running trials continue. A slot or GPU that becomes free goes to the sweep with less than its share.
+/// Running trials continue. A slot or GPU that becomes free goes to the sweep with less than its
+/// share.
 #[test]
 fn sweeps_of_equal_priority_share_the_slots() {
     let mut gpus = worker_info(1, 16);
@@ -301,7 +306,8 @@ fn events_are_accepted_after_a_worker_joined_with_an_old_heartbeat() {
     }
 }
 
-/// A trial that continues in the numerics class of its checkpoint stays bit-exact. In another class it continues as well, but is not exact.
+/// A trial that continues in the numerics class of its checkpoint stays bit-exact. In another class
+/// it continues as well, but is not exact.
 #[test]
 fn a_trial_continues_in_its_numerics_class_if_possible() {
     let started = || {
@@ -314,11 +320,13 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
         other.numerics = "other".to_owned();
         (story, other)
     };
+
     let trial = |story: &Story| story.cluster.trial(id(0)).unwrap().into_owned();
     let failed = || AttemptEnd::Failed {
         failure: Failure::Crashed { signal: 11 },
         detail: "segfault".to_owned(),
     };
+
     // Of two free slots, the one in the numerics class of the checkpoint is used.
     let (mut story, other) = started();
     story.join_as(other.clone(), None);
@@ -330,6 +338,7 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
     story.pass(1_000);
     let slot = trial(&story).slot.unwrap();
     assert_eq!((slot.worker, trial(&story).exact), (WorkerId(3), true));
+
     // If there is none, another class is used.
     let (mut story, other) = started();
     story.join_as(other, None);
@@ -375,7 +384,8 @@ fn a_failed_trial_starts_again_on_another_worker() {
     assert_eq!(fail_to_store(&mut story), 4, "{}", story.text);
 }
 
-/// Executors of three different trials must crash on it. A single trial that crashes three times is probably the cause itself.
+/// Executors of three different trials must crash on it. A single trial that crashes three times is
+/// probably the cause itself.
 #[test]
 fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last() {
     const MANY: &str = "retry: { attempts: 9 }\nsearch:\n  sampler: { kind: sobol, seed: 1 }\n  limit: { trials: 3 }\n  \
@@ -384,6 +394,7 @@ fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last
         failure: Failure::Crashed { signal: 6 },
         detail: "abort".to_owned(),
     };
+
     let holds = |story: &Story| {
         let workers = bonfire_domain::view::workers(&story.cluster, Some(&story.leader));
         workers[0]
@@ -392,6 +403,7 @@ fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last
             .map(|hold| hold.line("w1"))
             .collect::<Vec<_>>()
     };
+
     let mut story = Story::new();
     story.join(1, 3);
     story.submit(&noop(MANY));
@@ -400,6 +412,7 @@ fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last
         story.pass(1_000);
         assert_eq!(story.cluster.trial(id(0)).unwrap().state.name(), "running");
     }
+
     story.end(1, 1, crashed());
     story.end(1, 2, crashed());
     assert!(holds(&story).is_empty(), "it is the last one");
@@ -428,12 +441,14 @@ fn a_trial_that_is_killed_each_time_fails_for_lack_of_memory() {
         story.pass(2_000);
     };
     kill(&mut story);
+
     kill(&mut story);
     story.save(1, 0, 1, 0.5);
     for _ in 0..3 {
         kill(&mut story);
         assert_eq!(trial(&story).state.name(), "running", "{}", story.text);
     }
+
     kill(&mut story);
     let failed = trial(&story);
     assert_eq!(failed.state.name(), "failed");

@@ -38,12 +38,14 @@ pub(super) fn describe(index: u16) -> Result<CudaGpu, DeviceError> {
     })
 }
 
-/// Opens a GPU. Compiled kernels are kept in the user's cache folder, which a worker sets to a folder of its own.
+/// Opens a GPU. Compiled kernels are kept in the user's cache folder, which a worker sets to a
+/// folder of its own.
 #[allow(unsafe_code)]
 pub(super) fn open(index: u16) -> Result<Device, DeviceError> {
     describe(index)?;
     let device = result::device::get(index.into()).map_err(driver_error)?;
-    // SAFETY: the driver has returned `device` and the context, which burn shares and which lives as long as the process.
+    // SAFETY: the driver has returned `device` and the context, which burn shares and which lives
+    // as long as the process.
     let context = unsafe {
         result::primary_ctx::retain(device).and_then(|context| result::ctx::set_current(context))
     };

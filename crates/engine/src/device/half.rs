@@ -1,11 +1,14 @@
-//! Training in half precision: the weights stay in f32, and each pass computes with copies of them in bf16 or f16.
+//! Training in half precision: the weights stay in f32, and each pass computes with copies of them
+//! in bf16 or f16.
 //!
-//! A sum in 16 bits stops growing after some hundred terms. burn's reductions add in f32, and so do its matrix products on a GPU. Its
-//! convolutions and the gradients of its embeddings do not, so built-in models never run those in 16 bits.
+//! A sum in 16 bits stops growing after some hundred terms. burn's reductions add in f32, and so do
+//! its matrix products on a GPU. Its convolutions and the gradients of its embeddings do not, so
+//! built-in models never run those in 16 bits.
 //!
-//! Small gradients would become zero in f16, so a pass multiplies the loss by a power of two and divides the gradients by it (loss
-//! scaling). If that makes them too large, the pass is repeated with a smaller factor. So unlike with a dynamic scale, a step depends only
-//! on the weights and the batch, and no step is skipped.
+//! Small gradients would become zero in f16, so a pass multiplies the loss by a power of two and
+//! divides the gradients by it (loss scaling). If that makes them too large, the pass is repeated
+//! with a smaller factor. So unlike with a dynamic scale, a step depends only on the weights and
+//! the batch, and no step is skipped.
 //!
 //! Source: Micikevicius et al. 2018, <https://arxiv.org/abs/1710.03740>.
 
@@ -40,9 +43,11 @@ pub(crate) fn format(precision: Precision, device: &Device) -> Result<Option<Flo
 /// Which parameters get 16 bits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rounded {
-    /// Those of dense layers and convolutions. Embeddings and normalisations stay in f32, as with PyTorch's autocast.
+    /// Those of dense layers and convolutions. Embeddings and normalisations stay in f32, as with
+    /// PyTorch's autocast.
     Products,
-    /// For models of burn's layers, which need the same format for their input and their parameters.
+    /// For models of burn's layers, which need the same format for their input and their
+    /// parameters.
     All,
 }
 
@@ -98,7 +103,8 @@ pub(crate) fn factors(format: FloatDType, targets: usize) -> impl Iterator<Item 
         .map(|power| 2f32.powi(power))
 }
 
-/// Divides the gradients of a loss that was multiplied by `factor`. Returns `None` if they are too large for the format.
+/// Divides the gradients of a loss that was multiplied by `factor`. Returns `None` if they are too
+/// large for the format.
 ///
 /// # Errors
 /// [`TrainError::Backend`] if the device cannot be read.
@@ -126,7 +132,8 @@ struct Divide {
     from: GradientsParams,
     to: GradientsParams,
     factor: f32,
-    /// The sum of the absolute values of each gradient, which is not finite if one of its values is not.
+    /// The sum of the absolute values of each gradient, which is not finite if one of its values is
+    /// not.
     sums: Vec<Tensor<1>>,
 }
 

@@ -13,7 +13,8 @@ pub(super) fn remember(free: u64, total: u64) {
 }
 
 impl TrainError {
-    /// The error for a message or a panic of the tensor library, which reports a full GPU only as text.
+    /// The error for a message or a panic of the tensor library, which reports a full GPU only as
+    /// text.
     pub fn from_backend(text: &str) -> TrainError {
         match lack_of_memory(text) {
             Some(error) => error.into(),

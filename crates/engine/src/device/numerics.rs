@@ -7,8 +7,8 @@ use std::io::Read;
 use bonfire_spec::numerics::CACHE;
 use gemm_common::cache::CACHE_INFO;
 
-/// The class on one line: build, CPU model, and what the matrix kernels depend on at run time, which is the instruction set and the
-/// first-level data cache (bytes, ways, bytes per line).
+/// The class on one line: build, CPU model, and what the matrix kernels depend on at run time,
+/// which is the instruction set and the first-level data cache (bytes, ways, bytes per line).
 ///
 /// Reads the start of the running binary, or all of it if it has no build id, so keep the result.
 pub fn numerics_class() -> String {
@@ -21,7 +21,8 @@ pub fn numerics_class() -> String {
     )
 }
 
-/// The first-level data cache as the matrix kernels see it. It can differ between processors with the same name, and in virtual machines.
+/// The first-level data cache as the matrix kernels see it. It can differ between processors with
+/// the same name, and in virtual machines.
 fn cache() -> String {
     let first_level = CACHE_INFO[0];
     // For smaller caches the kernels use these values.
@@ -36,15 +37,15 @@ pub(crate) fn cpu_name() -> String {
     name_in(&text).unwrap_or_else(|| std::env::consts::ARCH.to_owned())
 }
 
-/// ARM's processors have no name in `/proc/cpuinfo`, or only that of their architecture. They are called by the numbers of the maker and
-/// of the part, for each kind of core that they have.
+/// ARM's processors have no name in `/proc/cpuinfo`, or only that of their architecture. They are
+/// called by the numbers of the maker and of the part, for each kind of core that they have.
 fn name_in(cpuinfo: &str) -> Option<String> {
     let values = |wanted: &'static str| {
         let fields = cpuinfo.lines().filter_map(|line| line.split_once(':'));
         fields.filter_map(move |(key, value)| (key.trim() == wanted).then_some(value.trim()))
     };
-    let cores = values("CPU implementer").zip(values("CPU part"));
-    let cores: BTreeSet<String> = cores
+    let cores: BTreeSet<String> = values("CPU implementer")
+        .zip(values("CPU part"))
         .map(|(maker, part)| format!("{maker}:{part}"))
         .collect();
     if !cores.is_empty() {
@@ -94,7 +95,8 @@ fn instruction_set() -> &'static str {
     std::env::consts::ARCH
 }
 
-/// The linker's build id of the running binary, or the first 20 bytes of its BLAKE3 hash if it has none.
+/// The linker's build id of the running binary, or the first 20 bytes of its BLAKE3 hash if it has
+/// none.
 fn build_id() -> String {
     let Ok(mut file) = File::open("/proc/self/exe") else {
         return concat!("unknown ", env!("CARGO_PKG_VERSION")).to_owned();
@@ -127,9 +129,11 @@ fn elf_build_id(bytes: &[u8]) -> Option<&[u8]> {
                 .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
         )
     };
+
     if bytes.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
+
     let table = number(32, 8)?;
     let size = number(54, 2)?;
     let count = number(56, 2)?;
@@ -152,6 +156,7 @@ fn elf_build_id(bytes: &[u8]) -> Option<&[u8]> {
             note = start.checked_add(size.next_multiple_of(4))?;
         }
     }
+
     None
 }
 

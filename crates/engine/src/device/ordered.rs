@@ -1,5 +1,6 @@
-//! Reductions on a GPU whose order only the shapes determine. burn's sum of all values uses atomic additions, so its last digits differ
-//! from run to run. Its reductions along a dimension have one thread for each result, which leaves most of a GPU idle if they are long.
+//! Reductions on a GPU whose order only the shapes determine. burn's sum of all values uses atomic
+//! additions, so its last digits differ from run to run. Its reductions along a dimension have one
+//! thread for each result, which leaves most of a GPU idle if they are long.
 
 use burn::tensor::{FloatDType, Tensor};
 
@@ -50,7 +51,8 @@ pub(crate) enum Reduction {
 }
 
 impl Reduction {
-    /// The result is in f32. If the dimension is long, a first stage reduces it to about the square root of its length.
+    /// The result is in f32. If the dimension is long, a first stage reduces it to about the square
+    /// root of its length.
     pub(crate) fn in_stages<const D: usize>(self, values: Tensor<D>, dim: usize) -> Tensor<D> {
         let length = values.dims()[dim];
         let count = values.shape().num_elements();
@@ -74,7 +76,8 @@ impl Reduction {
         }
     }
 
-    /// Each thread reduces values at equal distances, so that neighbouring threads read neighbouring values.
+    /// Each thread reduces values at equal distances, so that neighbouring threads read
+    /// neighbouring values.
     fn shorten<const D: usize>(self, values: Tensor<D>, dim: usize) -> Tensor<D> {
         let mut shape = values.dims();
         let length = shape[dim];

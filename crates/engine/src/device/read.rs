@@ -20,7 +20,8 @@ pub fn values_read() -> u64 {
 pub(crate) fn read<const D: usize>(tensor: Tensor<D>) -> Result<TensorData, TrainError> {
     VALUES_READ.fetch_add(tensor.shape().num_elements() as u64, Ordering::Relaxed);
     let data = tensor.try_into_data().map_err(backend_error)?;
-    // A GPU copies the values when they are first used, and only then reports that computing them has failed.
+    // A GPU copies the values when they are first used, and only then reports that computing them
+    // has failed.
     data.as_slice::<f32>().map_err(backend_error)?;
     Ok(data)
 }
@@ -29,7 +30,8 @@ pub(crate) fn backend_error(error: impl std::fmt::Debug) -> TrainError {
     TrainError::from_backend(&format!("{error:?}"))
 }
 
-/// Like [`read`], as a vector of f32. On the CPU, values that no other tensor shares are not copied.
+/// Like [`read`], as a vector of f32. On the CPU, values that no other tensor shares are not
+/// copied.
 ///
 /// # Errors
 /// See [`read`].

@@ -9,8 +9,8 @@ use burn::tensor::{Device, DeviceKind, read_sync};
 use super::VulkanGpu;
 use crate::error::DeviceError;
 
-/// The GPUs of this machine, discrete ones first. If there is none, a software driver takes its place, but only if the variable of the
-/// tensor library selects it.
+/// The GPUs of this machine, discrete ones first. If there is none, a software driver takes its
+/// place, but only if the variable of the tensor library selects it.
 pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
     let instance = Instance::new(InstanceDescriptor {
         backends: Backends::PRIMARY,
@@ -18,8 +18,10 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
     });
     let adapters = read_sync(instance.enumerate_adapters(Backends::PRIMARY));
     let of_type = |wanted: DeviceType, kind: fn(usize) -> DeviceKind| {
-        let infos = adapters.iter().map(|adapter| adapter.get_info());
-        let infos = infos.filter(move |info| info.device_type == wanted);
+        let infos = adapters
+            .iter()
+            .map(|adapter| adapter.get_info())
+            .filter(move |info| info.device_type == wanted);
         infos.enumerate().map(move |(number, info)| {
             let gpu = VulkanGpu {
                 name: info.name,
@@ -29,6 +31,7 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
             (kind(number), gpu)
         })
     };
+
     let mut gpus: Vec<_> = of_type(DeviceType::DiscreteGpu, DeviceKind::DiscreteGpu)
         .chain(of_type(
             DeviceType::IntegratedGpu,
@@ -40,11 +43,12 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
     if gpus.is_empty() && selected.is_ok_and(|kind| kind == "Cpu") {
         gpus.extend(of_type(DeviceType::Cpu, |_| DeviceKind::Cpu).take(1));
     }
+
     gpus
 }
 
-/// Opens GPU number `index` of [`all`]. `None` means the first one or, if there is no GPU, a software driver. Each is opened only once per
-/// process.
+/// Opens GPU number `index` of [`all`]. `None` means the first one or, if there is no GPU, a
+/// software driver. Each is opened only once per process.
 pub(super) fn open(index: Option<u16>) -> Result<Device, DeviceError> {
     static OPEN: Mutex<BTreeMap<u16, Device>> = Mutex::new(BTreeMap::new());
     let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
-//! Converts a built-in model with its preprocessing into an ONNX file, from raw columns to predictions.
+//! Converts a built-in model with its preprocessing into an ONNX file, from raw columns to
+//! predictions.
 
 mod calendar;
 mod format;
@@ -38,13 +39,16 @@ pub fn convert(
         let problem = problems.first().map_or("", |problem| &problem.message);
         format!("the spec cannot be read: {problem}")
     })?;
+
     let (Some(input), Some(output)) = (&description.input, &description.output) else {
         return Err("the model has no description of its input".to_owned());
     };
+
     let encodings = &description.preprocessing;
     if encodings.iter().any(Encoding::is_slow) {
         return Err("pretrained models, and models that decode images, cannot be converted to ONNX; use --format pytorch".to_owned());
     }
+
     let mut builder = Builder::new(tensors);
     let reading = spec.data.as_ref().map(|data| &data.reading);
     let null_texts = reading.map(null_texts).unwrap_or_default();
@@ -67,12 +71,14 @@ pub fn convert(
             ));
         }
     };
+
     let threshold = description.threshold_for(output);
     add_outputs(&mut builder, &predictions, output, threshold);
     let operators = [("", 17), (ML, 2)].map(|(domain, version)| OperatorSet {
         domain: domain.to_owned(),
         version,
     });
+
     let model = ModelProto {
         ir_version: 8,
         producer_name: "bonfire".to_owned(),
@@ -120,6 +126,7 @@ fn prepare(
             }
             Encoding::Embedded(_) => continue, // refused before
         };
+
         builder
             .graph
             .input
@@ -154,6 +161,7 @@ fn prepare(
         };
         parts.push(part);
     }
+
     match parts.as_slice() {
         [one] => one.clone(),
         parts => {
@@ -201,15 +209,18 @@ fn normalise(
         let epsilon = [Attribute::float("epsilon", 1e-5)];
         return Ok(builder.op("BatchNormalization", &inputs, &epsilon));
     }
+
     let layer = format!("{block}.norm.layer_norm");
     if builder.has(&format!("{layer}.gamma")) {
         return builder.layer_norm(&x, &layer);
     }
+
     let group = format!("{block}.norm.group_norm");
     let Some([channels, height, width]) = image.filter(|_| builder.has(&format!("{group}.gamma")))
     else {
         return Ok(x);
     };
+
     // All channels form one group.
     let flat = builder.reshape(&x, &[-1, 1, channels * height * width]);
     let one = builder.floats(&[1], &[1.0]);
@@ -247,6 +258,7 @@ fn cnn(
     let InputShape::Image(sides) = input else {
         return Err("the model has no image as its input".to_owned());
     };
+
     let [channels, mut height, mut width] = sides.map(i64::from);
     let mut x = builder.reshape(x, &[-1, channels, height, width]);
     for block in 0.. {
@@ -274,6 +286,7 @@ fn cnn(
             width /= 2;
         }
     }
+
     let flat = builder.op("Flatten", &[&x], &[Attribute::int("axis", 1)]);
     let dense = builder.linear(&flat, "dense")?;
     let dense = activate(builder, &dense, activation);
@@ -297,12 +310,14 @@ fn transformer(
     let is_pad = builder.op("Equal", &[tokens, &pad], &[]);
     let is_causal = *output == OutputShape::NextByte;
     let mask = if is_causal {
-        let later = (0..context).flat_map(|row| (0..context).map(move |column| column > row));
-        let later: Vec<bool> = later.collect();
+        let later: Vec<bool> = (0..context)
+            .flat_map(|row| (0..context).map(move |column| column > row))
+            .collect();
         builder.booleans(&[1, 1, context, context], &later)
     } else {
         builder.reshape(&is_pad, &[-1, 1, 1, context])
     };
+
     for layer in 0.. {
         let layer = format!("encoder.layers.{layer}");
         if !builder.has(&format!("{layer}.norm_1.gamma")) {
@@ -324,6 +339,7 @@ fn transformer(
         let outer = builder.linear(&inner, &format!("{layer}.pwff.linear_outer"))?;
         x = builder.op("Add", &[&x, &outer], &[]);
     }
+
     x = builder.layer_norm(&x, "norm")?;
     if !is_causal {
         // The mean over all tokens that are not padding.
@@ -339,6 +355,7 @@ fn transformer(
         let count = builder.op("Max", &[&count, &one], &[]);
         x = builder.op("Div", &[&sum, &count], &[]);
     }
+
     builder.linear(&x, "output")
 }
 
@@ -417,6 +434,7 @@ fn add_outputs(
             .output
             .push(ValueInfo::new(&name, kind, shape));
     };
+
     match output {
         OutputShape::Classes { names, .. } => {
             let classes = names.len() as i64;

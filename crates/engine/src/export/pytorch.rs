@@ -9,7 +9,8 @@ const NAMES: [(&str, &str); 2] = [(".gamma", ".weight"), (".beta", ".bias")];
 /// The embeddings of a transformer, which have the same layout in PyTorch.
 const EMBEDDINGS: [&str; 2] = ["tokens.weight", "positions.weight"];
 
-/// Renames weights, and transposes those of linear layers, since PyTorch stores one row for each output.
+/// Renames weights, and transposes those of linear layers, since PyTorch stores one row for each
+/// output.
 ///
 /// # Errors
 /// The weights are damaged.
@@ -33,10 +34,10 @@ pub fn convert(weights: &[u8]) -> Result<Vec<u8>, SafeTensorError> {
             data,
         ));
     }
-    let views = converted.iter().map(|(name, dtype, shape, data)| {
-        Ok((name, TensorView::new(*dtype, shape.clone(), data)?))
-    });
-    let views: Vec<_> = views.collect::<Result<_, SafeTensorError>>()?;
+    let views: Vec<_> = converted
+        .iter()
+        .map(|(name, dtype, shape, data)| Ok((name, TensorView::new(*dtype, shape.clone(), data)?)))
+        .collect::<Result<_, SafeTensorError>>()?;
     safetensors::serialize(views, None)
 }
 
@@ -87,6 +88,7 @@ mod tests {
         let found = SafeTensors::deserialize(&converted).unwrap();
         let weight = found.tensor("a.weight").unwrap();
         assert_eq!(weight.shape(), [3, 2]);
+
         assert_eq!(weight.data(), bytes(&[1.0, 4.0, 2.0, 5.0, 3.0, 6.0]));
         assert_eq!(found.tensor("n.weight").unwrap().data(), gamma);
         let tokens = found.tensor("tokens.weight").unwrap();

@@ -1,8 +1,11 @@
-//! Self-attention in tiles of 16 queries. The matrix of all scores is never stored: the backward pass computes each tile again.
+//! Self-attention in tiles of 16 queries. The matrix of all scores is never stored: the backward
+//! pass computes each tile again.
 //!
-//! A tile has one line per key and one lane per query. So the softmax needs no sums across a vector.
+//! A tile has one line per key and one lane per query. So the softmax needs no sums across a
+//! vector.
 //!
-//! Source: Dao et al. 2022, <https://arxiv.org/abs/2205.14135>. Here a tile holds all keys, because it takes only 64 bytes for each.
+//! Source: Dao et al. 2022, <https://arxiv.org/abs/2205.14135>. Here a tile holds all keys, because
+//! it takes only 64 bytes for each.
 
 mod products;
 mod softmax;
@@ -33,7 +36,8 @@ pub enum Mask<'a> {
     Padding(&'a Tensor<2, Bool>),
 }
 
-/// The `context` that `layer` computes with `x` as query, key and value. burn computes it with `quiet_softmax`.
+/// The `context` that `layer` computes with `x` as query, key and value. burn computes it with
+/// `quiet_softmax`.
 ///
 /// - `x`: shape `[rows, positions, width]`.
 pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) -> Tensor<3> {
@@ -48,6 +52,7 @@ pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) 
         };
         return plain_attention(layer, x, is_hidden);
     }
+
     let attention = Attention {
         heads: layer.n_heads,
         width: layer.d_k,
@@ -60,8 +65,10 @@ pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) 
         masked_score: layer.min_float as f32,
         dropout: DropoutMask::draw(&layer.dropout, &device),
     };
-    let inputs = [&layer.query, &layer.key, &layer.value].map(|layer| linear(layer, x.clone()));
-    let inputs = inputs.map(Tensor::into_dispatch);
+
+    let inputs = [&layer.query, &layer.key, &layer.value]
+        .map(|layer| linear(layer, x.clone()))
+        .map(Tensor::into_dispatch);
     let context = operation(inputs, [rows, positions, width], |[q, k, v]| {
         let [y] = attention.each_head(
             [&q, &k, &v],
@@ -93,8 +100,9 @@ struct Attention {
     dropout: Option<DropoutMask>,
 }
 
-/// The queries, keys or values of a head, or their gradient. A panel has [`LANES`] features, in one line for each position. The panels
-/// follow each other, and zeros fill up the features and the positions to a multiple of [`LANES`].
+/// The queries, keys or values of a head, or their gradient. A panel has [`LANES`] features, in one
+/// line for each position. The panels follow each other, and zeros fill up the features and the
+/// positions to a multiple of [`LANES`].
 type Panels = Vec<Line>;
 
 /// Up to [`LANES`] queries of a head.
@@ -135,6 +143,7 @@ impl Attention {
                 work(head, &packed)
             },
         );
+
         from_fn(|output| {
             let chunk = chunk_of_rows(row);
             generate(
@@ -159,8 +168,9 @@ impl Attention {
         })
     }
 
-    /// Calls `work` with the index of each line in the [`Panels`] of a head, and with the place of the line's features in a row of the
-    /// batch. That row has the shape `[positions, heads, width]`.
+    /// Calls `work` with the index of each line in the [`Panels`] of a head, and with the place of
+    /// the line's features in a row of the batch. That row has the shape
+    /// `[positions, heads, width]`.
     #[inline(always)]
     fn each_line(&self, head: usize, mut work: impl FnMut(usize, Range<usize>)) {
         for position in 0..self.positions {
@@ -272,7 +282,8 @@ impl Attention {
         }
     }
 
-    /// The dot product of each key's features with each query's features. Lines of zeros fill up the keys to a multiple of [`ROWS`].
+    /// The dot product of each key's features with each query's features. Lines of zeros fill up
+    /// the keys to a multiple of [`ROWS`].
     #[inline(always)]
     fn dot_products(&self, tile: QueryTile, by_query: &Panels, by_key: &Panels) -> Vec<Line> {
         let mut features = vec![[Line::default(); LANES]; self.width.div_ceil(LANES)];

@@ -7,10 +7,12 @@ use super::gpu::{self, norm::Over};
 use super::operation::{channels_first, channels_last, has_kernels, operation};
 use super::vector::{chunk_of_rows, column_sums, generate, map_tasks};
 
-/// Loops run over at least this many values, because there may be fewer channels than a vector has lanes.
+/// Loops run over at least this many values, because there may be fewer channels than a vector has
+/// lanes.
 const RUN_MIN: usize = 256;
 
-/// `burn::tensor::module::batch_norm_train`. Returns the output, and the mean and the biased variance of each channel without autodiff.
+/// `burn::tensor::module::batch_norm_train`. Returns the output, and the mean and the biased
+/// variance of each channel without autodiff.
 pub(crate) fn batch_norm_train<const D: usize>(
     x: Tensor<D>,
     gamma: Tensor<1>,
@@ -100,6 +102,7 @@ fn normalize<const D: usize>(
             (y, backward)
         },
     );
+
     let tensor = |values| Tensor::from_data(TensorData::new(values, [channels.0]), &device);
     (y, statistics.map(tensor))
 }
@@ -119,7 +122,8 @@ impl Channels {
         (0..self.run()).map(|at| value(at % self.0)).collect()
     }
 
-    /// For each channel, the sums of the two values that `terms` computes from `x - mean` and `other`.
+    /// For each channel, the sums of the two values that `terms` computes from `x - mean` and
+    /// `other`.
     #[inline(always)]
     fn sums(
         self,

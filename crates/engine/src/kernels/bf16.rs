@@ -1,9 +1,10 @@
 //! The matrix product in bf16, with sums in f32.
 //!
-//! AVX-512's `vdpbf16ps` multiplies pairs of bf16, which take the 32 bits of one f32. So both sides are packed as pairs, and run through the
-//! loops of the product in f32. The instruction adds the product of the upper halves first, and each pair has its earlier term there. The
-//! bits are therefore those of the product in f32, except that the instruction treats subnormal numbers as zero. Other processors pack
-//! the same pairs, and multiply them in f32.
+//! AVX-512's `vdpbf16ps` multiplies pairs of bf16, which take the 32 bits of one f32. So both sides
+//! are packed as pairs, and run through the loops of the product in f32. The instruction adds the
+//! product of the upper halves first, and each pair has its earlier term there. The bits are
+//! therefore those of the product in f32, except that the instruction treats subnormal numbers as
+//! zero. Other processors pack the same pairs, and multiply them in f32.
 
 mod instruction;
 #[cfg(test)]
@@ -28,7 +29,8 @@ pub(super) fn widen(value: bf16) -> f32 {
     f32::from_bits(u32::from(value.to_bits()) << 16)
 }
 
-/// Rounds to the nearest bf16, and ties to the even one. Unlike `bf16::from_f32`, it has no branches.
+/// Rounds to the nearest bf16, and ties to the even one. Unlike `bf16::from_f32`, it has no
+/// branches.
 #[inline(always)]
 pub(super) fn round(value: f32) -> bf16 {
     let bits = value.to_bits();
@@ -124,6 +126,7 @@ fn add_product(
     } else {
         (offsets(left.rows.len(), pairs), offsets(pairs, 1))
     };
+
     let mut right_pairs = vec![0.0; pairs * right.width];
     for (index, columns) in left.columns.chunks(BLOCK_DEPTH).enumerate() {
         let block = Matrix { columns, ..left };
@@ -147,7 +150,8 @@ fn add_product(
     }
 }
 
-/// Makes one row of pairs from each two rows of a block of the right side. The result is stored in `memory`.
+/// Makes one row of pairs from each two rows of a block of the right side. The result is stored in
+/// `memory`.
 #[inline(always)]
 fn pair_rows<'a>(block: DenseMatrix<'_, bf16>, memory: &'a mut [f32]) -> DenseMatrix<'a> {
     let depth = block.depth.div_ceil(2);
@@ -179,8 +183,10 @@ struct OffsetReader<'a> {
 
 impl<'a> OffsetReader<'a> {
     fn new(offsets: &'a [usize]) -> OffsetReader<'a> {
-        let runs = offsets.chunk_by(|a, b| a + 1 == *b);
-        let runs: Vec<_> = runs.map(|run| run[0]..run[0] + run.len()).collect();
+        let runs: Vec<_> = offsets
+            .chunk_by(|a, b| a + 1 == *b)
+            .map(|run| run[0]..run[0] + run.len())
+            .collect();
         let are_long = runs.len() == 1 || runs.len() * RUN_MIN <= offsets.len();
         let runs = are_long.then_some(runs);
         OffsetReader { offsets, runs }

@@ -1,16 +1,20 @@
 //! Chooses the shapes in which a GPU gets matrix products in 16 bits.
 //!
-//! burn divides the result of a product into blocks, each of which one multiprocessor computes. Their size follows from the proportions of
-//! one batch, and the size for tall results needs more registers than a thread has. So rows are divided into batches that get better blocks.
-//! That neither copies values nor splits a sum.
+//! burn divides the result of a product into blocks, each of which one multiprocessor computes.
+//! Their size follows from the proportions of one batch, and the size for tall results needs more
+//! registers than a thread has. So rows are divided into batches that get better blocks. That
+//! neither copies values nor splits a sum.
 //!
-//! Source: `routines/selector/plane.rs` of cubek-matmul 0.3. `tests/soak/cuda-kernels/test_shapes.py` fails if a later version chooses worse blocks.
+//! Source: `routines/selector/plane.rs` of cubek-matmul 0.3.
+//! `tests/soak/cuda-kernels/test_shapes.py` fails if a later version chooses worse blocks.
 
-/// The multiprocessors of an A100. The GPU's own number is not used, so that only the shapes decide.
+/// The multiprocessors of an A100. The GPU's own number is not used, so that only the shapes
+/// decide.
 const BLOCKS_ENOUGH: usize = 108;
 /// The block whose kernel keeps some of its sums in memory (spilling).
 const SPILLING: [usize; 2] = [512, 128];
-/// burn joins batches again if that gives a squarer result, unless their rows are a multiple of this.
+/// burn joins batches again if that gives a squarer result, unless their rows are a multiple of
+/// this.
 const KEPT_ROWS: usize = 32;
 
 /// The number of rows in each batch, for a result with this shape. It divides `rows`.

@@ -22,7 +22,8 @@ pub(crate) fn cast<const D: usize>(x: Tensor<D>, format: FloatDType) -> Tensor<D
     })
 }
 
-/// Converts parameters of a model to another format. Gradients are still those of the original parameters.
+/// Converts parameters of a model to another format. Gradients are still those of the original
+/// parameters.
 pub(crate) fn cast_parameters<M: Module>(model: &M, format: FloatDType, rounded: Rounded) -> M {
     model.clone().map(&mut Cast {
         format,

@@ -1,5 +1,6 @@
-//! Convolutions of images. Each of the three passes is a matrix product whose left side is read from the padded images in place: a row is
-//! a position of the window, and a column is a pixel and channel inside the window.
+//! Convolutions of images. Each of the three passes is a matrix product whose left side is read
+//! from the padded images in place: a row is a position of the window, and a column is a pixel and
+//! channel inside the window.
 
 #[cfg(feature = "gpu")]
 mod unfolded;
@@ -20,8 +21,8 @@ use super::vector::{chunk_of_rows, generate, map_tasks};
 use crate::device::half::{in_f32, layer_in_f32};
 use crate::device::is_cpu;
 
-/// `layer.forward(x)`. burn computes it with groups, with `Same` padding unless the stride and dilation are 1, and on a GPU with
-/// a dilation.
+/// `layer.forward(x)`. burn computes it with groups, with `Same` padding unless the stride and
+/// dilation are 1, and on a GPU with a dilation.
 pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
     let Some(conv) = Conv::of(layer, x.dims()).filter(|conv| conv.has_kernels(&x)) else {
         return layer_in_f32(layer, x, Conv2d::forward);
@@ -30,9 +31,11 @@ pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
     convolve(conv, x, layer.weight.val().permute([2, 3, 1, 0]), bias)
 }
 
-/// A convolution with a square kernel of an odd size, and with the padding that keeps the size of the images if the stride is 1.
+/// A convolution with a square kernel of an odd size, and with the padding that keeps the size of
+/// the images if the stride is 1.
 ///
-/// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The kernel reads it in this order, so it needs no copy.
+/// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The kernel reads
+///   it in this order, so it needs no copy.
 pub(crate) fn padded_conv2d(
     x: Tensor<4>,
     weight: Tensor<4>,
@@ -82,7 +85,8 @@ fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Ten
     )
 }
 
-/// - `tensors`: the images, the weights and the bias. The images and the result have the channels last.
+/// - `tensors`: the images, the weights and the bias. The images and the result have the channels
+///   last.
 fn on_cpu<T: Number>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
     let [height, width] = conv.axes.map(|axis| axis.outputs());
     let shape = [conv.images, height, width, conv.outputs];
@@ -145,15 +149,17 @@ impl Axis {
         (self.padded() - 1 - self.reach()) / self.stride + 1
     }
 
-    /// The padding of the output's gradient that contains every window that could cover an input pixel.
+    /// The padding of the output's gradient that contains every window that could cover an input
+    /// pixel.
     fn gradient_padding(&self) -> [usize; 2] {
         let before = self.reach().saturating_sub(self.padding[0]) / self.stride;
         let last = (self.padding[0] + self.size - 1) / self.stride;
         [before, (last + 1).saturating_sub(self.outputs())]
     }
 
-    /// The weights that were multiplied with the input pixel `first`: their index, and the coordinate of the product in the padded
-    /// gradient. For the pixel one stride further, the weights are the same and the coordinates are one higher.
+    /// The weights that were multiplied with the input pixel `first`: their index, and the
+    /// coordinate of the product in the padded gradient. For the pixel one stride further, the
+    /// weights are the same and the coordinates are one higher.
     fn weights_for(&self, first: usize) -> (Vec<usize>, Vec<usize>) {
         let pixel = first + self.padding[0] + self.gradient_padding()[0] * self.stride;
         let weights = (0..self.kernel).filter_map(|index| {
@@ -201,8 +207,8 @@ impl Conv {
         !x.dims().contains(&0) && self.axes.iter().all(|axis| axis.dilation == 1)
     }
 
-    /// A convolution of the output's gradient. Pixels that are a stride apart meet the same weights, so there is one product for each such
-    /// grid of pixels.
+    /// A convolution of the output's gradient. Pixels that are a stride apart meet the same
+    /// weights, so there is one product for each such grid of pixels.
     fn input_gradient<T: Number>(&self, dy: &[T], weight: &[T]) -> Vec<T> {
         let [down, across] = self.axes;
         let sides = self.axes.map(|a| (a.outputs(), a.gradient_padding()));
@@ -246,7 +252,8 @@ impl Conv {
         dx
     }
 
-    /// The weights in some rows and columns of the kernel, as a matrix with one row for each channel in.
+    /// The weights in some rows and columns of the kernel, as a matrix with one row for each
+    /// channel in.
     fn select<T: Number>(&self, weight: &[T], rows: &[usize], columns: &[usize]) -> Vec<T> {
         let depth = rows.len() * columns.len() * self.outputs;
         let pixels = positions(

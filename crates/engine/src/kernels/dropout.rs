@@ -1,4 +1,5 @@
-//! Dropout without a stored mask: whether a value is kept follows from a hash of its position and a random key.
+//! Dropout without a stored mask: whether a value is kept follows from a hash of its position and a
+//! random key.
 
 use std::ops::Range;
 
@@ -8,7 +9,8 @@ use burn::tensor::{Device, Distribution, Tensor};
 use super::operation::{has_kernels, operation};
 use super::vector::{CHUNK, generate};
 
-/// `layer.forward(x)`, with other random numbers. They also follow from the seed of burn's generator.
+/// `layer.forward(x)`, with other random numbers. They also follow from the seed of burn's
+/// generator.
 pub fn dropout<const D: usize>(layer: &Dropout, x: Tensor<D>) -> Tensor<D> {
     if !has_kernels(&x) {
         return layer.forward(x);

@@ -6,7 +6,8 @@ use burn::tensor::{Int, Tensor};
 use super::operation::{has_kernels, operation};
 use super::vector::{CHUNK, chunk_of_rows, generate};
 
-/// `layer.forward(tokens)` for a small table in f32. On a GPU, burn's gradient has one thread for each column, which adds all tokens.
+/// `layer.forward(tokens)` for a small table in f32. On a GPU, burn's gradient has one thread for
+/// each column, which adds all tokens.
 pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tensor<3> {
     #[cfg(feature = "gpu")]
     {
@@ -16,12 +17,14 @@ pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tenso
             return super::gpu::dense::embedding(table, tokens);
         }
     }
+
     let table = layer.weight.val();
     let [rows, positions] = tokens.dims();
     let [entries, width] = table.dims();
     if !has_kernels(&table) || rows * positions == 0 {
         return layer.forward(tokens);
     }
+
     let tokens = tokens.into_data();
     let starts: Vec<usize> = tokens.iter::<i64>().map(|id| id as usize * width).collect();
     operation(
@@ -41,7 +44,8 @@ pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tenso
     )
 }
 
-/// Each thread has some entries of the table, and adds the gradients of their tokens in the order of the batch.
+/// Each thread has some entries of the table, and adds the gradients of their tokens in the order
+/// of the batch.
 ///
 /// - `starts`: for each token, the position of its entry.
 fn table_gradient(dy: &[f32], starts: &[usize], [entries, width]: [usize; 2]) -> Vec<f32> {

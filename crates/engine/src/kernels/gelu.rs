@@ -14,9 +14,11 @@ pub fn gelu<const D: usize>(x: Tensor<D>) -> Tensor<D> {
     if gpu::fits(&x) {
         return gpu::gelu::gelu(x);
     }
+
     if !has_kernels(&x) {
         return in_f32(x, activation::gelu);
     }
+
     let shape = x.dims();
     operation([x.into_dispatch()], shape, |[x]| {
         let y = generate(
@@ -49,7 +51,8 @@ pub fn gelu<const D: usize>(x: Tensor<D>) -> Tensor<D> {
 
 /// The distribution function and the density of the standard normal distribution.
 ///
-/// Source: Abramowitz and Stegun, "Handbook of Mathematical Functions", formula 26.2.17, whose error is below 7.5e-8.
+/// Source: Abramowitz and Stegun, "Handbook of Mathematical Functions", formula 26.2.17, whose
+/// error is below 7.5e-8.
 #[inline(always)]
 fn normal(x: f32) -> (f32, f32) {
     let density = exp(-0.5 * x * x) * 0.398_942_3;

@@ -1,4 +1,5 @@
-//! Layers on a GPU, made of burn's operations. Their own backward passes need fewer kernels than autodiff, and split long sums.
+//! Layers on a GPU, made of burn's operations. Their own backward passes need fewer kernels than
+//! autodiff, and split long sums.
 
 pub(super) mod dense;
 pub(super) mod gelu;

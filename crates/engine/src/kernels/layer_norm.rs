@@ -10,7 +10,8 @@ use super::operation::{channels_first, channels_last, has_kernels, operation};
 use super::vector::{chunk_of_rows, column_sums, dot, generate, generate_with, sum};
 use crate::device::half::{in_f32, layer_in_f32};
 
-/// What a `LayerNorm` with these parameters computes. It cannot take the layer itself, whose epsilon is private.
+/// What a `LayerNorm` with these parameters computes. It cannot take the layer itself, whose
+/// epsilon is private.
 pub fn layer_norm<const D: usize>(
     x: Tensor<D>,
     gamma: Tensor<1>,

@@ -20,7 +20,8 @@ use crate::device::half::{is_half, layer_in_f32};
 /// With fewer rows, packing the weights takes longer than burn's product.
 const ROWS_MIN: usize = 8;
 
-/// `layer.forward(x)`. burn computes it for fewer than 8 rows. If the weights have 16 bits, `x` is rounded to them.
+/// `layer.forward(x)`. burn computes it for fewer than 8 rows. If the weights have 16 bits, `x` is
+/// rounded to them.
 pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let weight = layer.weight.val();
     let x = if is_half(&weight) {
@@ -53,8 +54,8 @@ pub(crate) fn can_fuse_shard(rows: usize) -> bool {
     has_vectors() && (ROWS_MIN..=BLOCK_DEPTH).contains(&rows)
 }
 
-/// [`linear`] in f32 on the CPU, for the rows of all virtual shards of a subtree. The gradients have
-/// the bits of a separate pass for each shard, added along the tree.
+/// [`linear`] in f32 on the CPU, for the rows of all virtual shards of a subtree. The gradients
+/// have the bits of a separate pass for each shard, added along the tree.
 ///
 /// - `shards`: the rows of each shard.
 pub(crate) fn linear_of_shards(layer: &Linear, x: Tensor<2>, shards: &[Range<usize>]) -> Tensor<2> {

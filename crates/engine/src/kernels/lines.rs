@@ -1,4 +1,5 @@
-//! Cache lines of values, and the two things that the compiler does not do by itself: prefetching and transposing.
+//! Cache lines of values, and the two things that the compiler does not do by itself: prefetching
+//! and transposing.
 
 use std::array::from_fn;
 use std::slice;
@@ -50,7 +51,8 @@ pub(super) enum Cache {
     Second,
 }
 
-/// Asks the processor to load the cache line of `values[index]`. The index may be out of bounds. Stable Rust can only ask on x86.
+/// Asks the processor to load the cache line of `values[index]`. The index may be out of bounds.
+/// Stable Rust can only ask on x86.
 #[inline(always)]
 pub(super) fn prefetch<T>(values: &[T], index: usize, cache: Cache) {
     let address = values.as_ptr().wrapping_add(index).cast::<i8>();

@@ -1,10 +1,13 @@
-//! The matrix product of dense layers and convolutions, and its division among threads. The product reads its left side through two
-//! tables of offsets, so a convolution needs no unfolded copy of its images. General libraries cannot do that.
+//! The matrix product of dense layers and convolutions, and its division among threads. The product
+//! reads its left side through two tables of offsets, so a convolution needs no unfolded copy of
+//! its images. General libraries cannot do that.
 //!
-//! A thread computes a rectangle of the output. For each block of terms, the thread packs its part of the right side, which then stays in
-//! the second-level cache while all rows of the rectangle are multiplied with it.
+//! A thread computes a rectangle of the output. For each block of terms, the thread packs its part
+//! of the right side, which then stays in the second-level cache while all rows of the rectangle
+//! are multiplied with it.
 //!
-//! Source for the tiles and panels: Goto and van de Geijn 2008, "Anatomy of high-performance matrix multiplication".
+//! Source for the tiles and panels: Goto and van de Geijn 2008, "Anatomy of high-performance matrix
+//! multiplication".
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +30,8 @@ const RECTANGLE_MAX: [usize; 2] = [64 * TILE_ROWS, 12 * TILE_COLUMNS];
 const PACKING_COST: usize = 20;
 /// Smaller products, in multiplications, take less time than handing a part to another thread.
 const PARALLEL_MIN: usize = 1 << 20;
-/// Threads share the terms of a product whose result has at most so many values, and whose sums have at least so many blocks.
+/// Threads share the terms of a product whose result has at most so many values, and whose sums
+/// have at least so many blocks.
 const SMALL_RESULT_MAX: usize = 40_000;
 const DEEP_BLOCKS_MIN: usize = 8;
 /// The values of the blocks' products that a thread computes before they are added.
@@ -57,7 +61,8 @@ impl<T> Matrix<'_, T> {
         }
     }
 
-    /// Whether more values are neighbours in memory down a column than along a row. A copy is fastest in that direction.
+    /// Whether more values are neighbours in memory down a column than along a row. A copy is
+    /// fastest in that direction.
     pub fn is_by_column(&self) -> bool {
         let first_run = |offsets: &[usize]| {
             let neighbours = offsets.iter().zip(offsets[0]..);
@@ -73,7 +78,8 @@ pub(super) trait Number: Element + Pod {
 
     fn round(value: f32) -> Self;
 
-    /// Computes the product on this thread, and adds `bias` to each row. Each row of `output` begins as the rounded bias.
+    /// Computes the product on this thread, and adds `bias` to each row. Each row of `output`
+    /// begins as the rounded bias.
     fn multiply(
         left: Matrix<'_, Self>,
         right: DenseMatrix<'_, Self>,
@@ -116,8 +122,8 @@ fn add_product(
     }
 }
 
-/// The row-major product, computed on all threads, with `bias` added to each row. The result has the same bits with any instruction set
-/// and any number of threads.
+/// The row-major product, computed on all threads, with `bias` added to each row. The result has
+/// the same bits with any instruction set and any number of threads.
 pub(super) fn product<T: Number>(
     left: Matrix<'_, T>,
     right: DenseMatrix<'_, T>,
@@ -189,8 +195,9 @@ pub(super) fn deep_product<T: Number>(left: Matrix<'_, T>, right: DenseMatrix<'_
 
 /// The rows and columns of the output that a thread computes at a time.
 ///
-/// Both sides are packed once for each rectangle, which favours large squares. Small rectangles keep all threads busy until the end. So the
-/// longer side is cut again and again, and the size with the shortest estimated time wins.
+/// Both sides are packed once for each rectangle, which favours large squares. Small rectangles
+/// keep all threads busy until the end. So the longer side is cut again and again, and the size
+/// with the shortest estimated time wins.
 fn rectangle(shape: [usize; 2], threads: usize) -> [usize; 2] {
     let tile = [TILE_ROWS, TILE_COLUMNS];
     let sides = |cuts: [usize; 2]| {

@@ -1,11 +1,12 @@
 //! Fast layers, each with its own backward pass.
 //!
-//! Each function computes what burn's layer of the same name does. On a GPU, it combines burn's operations. It calls burn's layer on a
-//! processor without AVX2 or NEON, and with the options that the function names. Results do not depend on the number of threads: each sum
-//! has an order that only the shapes determine. In half precision, sums are made in f32.
+//! Each function computes what burn's layer of the same name does. On a GPU, it combines burn's
+//! operations. It calls burn's layer on a processor without AVX2 or NEON, and with the options that
+//! the function names. Results do not depend on the number of threads: each sum has an order that
+//! only the shapes determine. In half precision, sums are made in f32.
 //!
-//! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored with the channels last. The next layer
-//! reads them without a copy.
+//! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored
+//! with the channels last. The next layer reads them without a copy.
 
 mod add;
 mod attention;

@@ -1,6 +1,8 @@
-//! Makes an operation of burn's autodiff from two functions on slices: the forward and the backward pass.
+//! Makes an operation of burn's autodiff from two functions on slices: the forward and the backward
+//! pass.
 //!
-//! Tensors are converted to the format of the slices, which is f32 except for products in bf16. Each result is rounded once.
+//! Tensors are converted to the format of the slices, which is f32 except for products in bf16.
+//! Each result is rounded once.
 
 #[cfg(feature = "gpu")]
 pub(super) mod gpu;
@@ -36,7 +38,8 @@ pub(crate) fn has_kernels<const D: usize>(x: &Tensor<D>) -> bool {
     has_format && !x.dims().contains(&0) && is_cpu(&x.device()) && has_vectors()
 }
 
-/// The values of a tensor in row-major order. They are copied only if the tensor stores them in another order.
+/// The values of a tensor in row-major order. They are copied only if the tensor stores them in
+/// another order.
 pub(super) struct Values<T = f32>(FlexTensor, PhantomData<T>);
 
 impl<T: Element + Pod> Values<T> {
@@ -46,21 +49,24 @@ impl<T: Element + Pod> Values<T> {
         Values(copy.unwrap_or_else(|| tensor.to_contiguous()), PhantomData)
     }
 
-    /// A row-major copy of images or of a convolution's weights whose dimensions were permuted; `None` for other tensors. burn would copy
-    /// them on one thread, and compute the position of each value.
+    /// A row-major copy of images or of a convolution's weights whose dimensions were permuted;
+    /// `None` for other tensors. burn would copy them on one thread, and compute the position of
+    /// each value.
     fn copy_images(tensor: &FlexTensor) -> Option<FlexTensor> {
         let layout = tensor.layout();
         let values = tensor.storage::<T>();
         let shape: [usize; 4] = layout.shape()[..].try_into().ok()?;
-        let strides = layout
+        let strides: Vec<usize> = layout
             .strides()
             .iter()
-            .map(|stride| usize::try_from(*stride).ok());
-        let strides: Vec<usize> = strides.collect::<Option<_>>()?;
+            .map(|stride| usize::try_from(*stride).ok())
+            .collect::<Option<_>>()?;
         let width = shape[3];
+
         if layout.is_contiguous() || strides[3] <= 1 {
             return None;
         }
+
         let mut rows = vec![layout.start_offset()];
         for (size, stride) in shape[..3].iter().zip(&strides) {
             rows = rows
@@ -68,6 +74,7 @@ impl<T: Element + Pod> Values<T> {
                 .flat_map(|row| (0..*size).map(move |index| row + index * stride))
                 .collect();
         }
+
         let copy = generate(
             rows.len() * width,
             chunk_of_rows(width),
@@ -82,7 +89,8 @@ impl<T: Element + Pod> Values<T> {
         Some(FlexTensor::from_data(TensorData::new(copy, shape)))
     }
 
-    /// A tensor of the same shape with the result of `change` for each value, computed on all threads.
+    /// A tensor of the same shape with the result of `change` for each value, computed on all
+    /// threads.
     fn map<U: Element + Pod>(&self, change: impl Fn(T) -> U + Sync) -> FlexTensor {
         let values: &[T] = self;
         let changed = generate(
@@ -121,7 +129,8 @@ pub(super) fn flat<T: Element>(values: Vec<T>) -> FlexTensor {
     FlexTensor::from_data(TensorData::new(values, [length]))
 }
 
-/// A view with the second dimension last. For images, its shape is `[rows, height, width, channels]`.
+/// A view with the second dimension last. For images, its shape is
+/// `[rows, height, width, channels]`.
 pub(super) fn channels_last<const D: usize>(x: Tensor<D>) -> Tensor<D> {
     let mut order: [usize; D] = std::array::from_fn(|dimension| dimension);
     order[1..].rotate_left(1);
@@ -145,10 +154,11 @@ pub(super) fn bias_or_zeros(
     bias.map_or_else(zeros, Param::val)
 }
 
-/// Runs `forward`, and records the operation if an input is on a device with autodiff. The output has the format of the first input.
+/// Runs `forward`, and records the operation if an input is on a device with autodiff. The output
+/// has the format of the first input.
 ///
-/// - `forward`: returns the values of the output, and the backward pass. That gets the gradient of the output and which inputs need a
-///   gradient, and returns the gradients of at least those.
+/// - `forward`: returns the values of the output, and the backward pass. That gets the gradient of
+///   the output and which inputs need a gradient, and returns the gradients of at least those.
 pub(super) fn operation<const N: usize, const D: usize, B>(
     inputs: [DispatchTensor; N],
     shape: [usize; D],
@@ -168,8 +178,8 @@ where
     })
 }
 
-/// Like [`operation`], but both passes get the tensors as they are. Their results may have any shape and format: the output gets these
-/// here, and each gradient those of its input.
+/// Like [`operation`], but both passes get the tensors as they are. Their results may have any
+/// shape and format: the output gets these here, and each gradient those of its input.
 pub(super) fn on_tensors<const N: usize, const D: usize, B>(
     inputs: [DispatchTensor; N],
     shape: [usize; D],

@@ -11,7 +11,8 @@ use super::vector::{LANES, vectorized};
 /// Rows that are copied together, panel by panel, while the next ones are prefetched.
 const ROWS_TOGETHER: usize = 8;
 
-/// A part of a row-major matrix, or the transpose of that part. It has `depth` rows and `width` columns.
+/// A part of a row-major matrix, or the transpose of that part. It has `depth` rows and `width`
+/// columns.
 #[derive(Clone, Copy)]
 pub(super) struct DenseMatrix<'a, T = f32> {
     values: &'a [T],
@@ -80,8 +81,8 @@ impl<'a, T> DenseMatrix<'a, T> {
     }
 }
 
-/// Cuts `block` into panels of [`LANES`] columns, and calls `work` with the lines of one panel after the other. Zeros fill up the last
-/// panel.
+/// Cuts `block` into panels of [`LANES`] columns, and calls `work` with the lines of one panel
+/// after the other. Zeros fill up the last panel.
 pub(super) fn with_panels(block: DenseMatrix<'_>, work: impl FnOnce(&[Line])) {
     thread_local! {
         /// The same memory each time is still in the cache, and need not be cleared.

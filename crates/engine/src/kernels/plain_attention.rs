@@ -1,5 +1,6 @@
-//! Self-attention from burn's operations, for where [`super::attention`] has no kernel. Unlike burn's layer, it computes the softmax in
-//! f32, and takes an input in f32 also if the weights have 16 bits.
+//! Self-attention from burn's operations, for where [`super::attention`] has no kernel. Unlike
+//! burn's layer, it computes the softmax in f32, and takes an input in f32 also if the weights have
+//! 16 bits.
 
 use burn::nn::attention::MultiHeadAttention;
 use burn::tensor::activation::quiet_softmax;
@@ -10,7 +11,8 @@ use super::softmax::softmax;
 use crate::device::half::in_f32;
 
 /// - `x`: shape `[rows, positions, width]`.
-/// - `is_hidden`: the scores that are masked. Its shape is broadcast to `[rows, heads, queries, keys]`.
+/// - `is_hidden`: the scores that are masked. Its shape is broadcast to
+///   `[rows, heads, queries, keys]`.
 pub(crate) fn plain_attention(
     layer: &MultiHeadAttention,
     x: Tensor<3>,

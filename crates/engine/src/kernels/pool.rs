@@ -15,6 +15,7 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
         PaddingConfig2d::Explicit(top, left, bottom, right) => [[top, bottom], [left, right]],
         PaddingConfig2d::Same => return layer.forward(x),
     };
+
     let windows = [(0, height), (1, width)].map(|(axis, size)| {
         windows(
             size,
@@ -23,10 +24,12 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
             padding[axis],
         )
     });
+
     let is_plain = has_kernels(&x) && layer.dilation == [1; 2] && !layer.ceil_mode;
     let ([Some(rows), Some(columns)], true) = (windows, is_plain) else {
         return layer.forward(x);
     };
+
     let sides = [rows.len(), columns.len()];
     let mut pool = Pool {
         offsets: Vec::new(),
@@ -34,6 +37,7 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
         channels,
         image: height * width * channels,
     };
+
     for ys in &rows {
         for xs in &columns {
             for y in ys {
@@ -42,6 +46,7 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
             }
         }
     }
+
     let shape = [images, sides[0], sides[1], channels];
     let x = [channels_last(x).into_dispatch()];
     channels_first(operation(x, shape, |[x]| {
@@ -50,8 +55,8 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
     }))
 }
 
-/// The coordinates of the pixels in each window along one axis. Padding never wins, so the nearest pixel takes its place. `None` if there
-/// is no window, or one that only has padding.
+/// The coordinates of the pixels in each window along one axis. Padding never wins, so the nearest
+/// pixel takes its place. `None` if there is no window, or one that only has padding.
 fn windows(
     size: usize,
     kernel: usize,
@@ -131,7 +136,8 @@ impl Pool {
                     for (window, (dy, winners)) in
                         self.offsets.chunks_exact(self.window).zip(&mut pixels)
                     {
-                        // Each pixel of the window gets an addition, because vectors cannot add to the winners alone.
+                        // Each pixel of the window gets an addition, because vectors cannot add to
+                        // the winners alone.
                         for (index, offset) in (0..).zip(window) {
                             let dx = &mut image[*offset..][..self.channels];
                             for ((dx, dy), winner) in dx.iter_mut().zip(dy).zip(winners) {
@@ -145,7 +151,8 @@ impl Pool {
     }
 }
 
-/// Finds the maxima of `N` channels in a window, and returns `N`. Of equal values the first wins, and NaN wins against all.
+/// Finds the maxima of `N` channels in a window, and returns `N`. Of equal values the first wins,
+/// and NaN wins against all.
 #[inline(always)]
 fn maxima<const N: usize>(
     window: &[usize],

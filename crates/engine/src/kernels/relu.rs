@@ -5,7 +5,8 @@ use burn::tensor::{Tensor, activation};
 use super::operation::{Values, channels_first, channels_last, has_kernels, operation};
 use super::vector::{CHUNK, generate};
 
-/// ReLU of the sum of one or more tensors of the same shape, which is `[rows, features]` or that of images.
+/// ReLU of the sum of one or more tensors of the same shape, which is `[rows, features]` or that of
+/// images.
 pub(crate) fn relu_of_sum<const N: usize, const D: usize>(terms: [Tensor<D>; N]) -> Tensor<D> {
     if !has_kernels(&terms[0]) {
         let sum = terms[1..]
@@ -14,6 +15,7 @@ pub(crate) fn relu_of_sum<const N: usize, const D: usize>(terms: [Tensor<D>; N])
             .fold(terms[0].clone(), Tensor::add);
         return activation::relu(sum);
     }
+
     let terms = terms.map(channels_last);
     let shape = terms[0].dims();
     channels_first(operation(

@@ -1,7 +1,8 @@
 //! The gradient of a dense layer's weights over several virtual shards.
 //!
 //! A tile of the gradient is computed for one shard after the other, and added along the tree while
-//! it is in the first-level cache. So the whole gradient is written once, and not once for each shard.
+//! it is in the first-level cache. So the whole gradient is written once, and not once for each
+//! shard.
 
 use std::ops::Range;
 
@@ -68,7 +69,8 @@ impl ShardSums {
     }
 }
 
-/// For one tile after the other, the tile's columns of each row of `x`. Zeros fill up the last tile.
+/// For one tile after the other, the tile's columns of each row of `x`. Zeros fill up the last
+/// tile.
 fn pack_inputs(x: &[f32], width: usize, columns: Range<usize>) -> Vec<[f32; ROWS]> {
     let mut packed = Vec::with_capacity(BAND_TILES * x.len() / width);
     for first in columns.step_by(ROWS) {
@@ -150,8 +152,8 @@ impl Band<'_> {
     }
 }
 
-/// Computes the tile of a shard, which takes the last place of `stack`. Adds up the tiles of `stack`
-/// from right to left, and writes their sum to the first place.
+/// Computes the tile of a shard, which takes the last place of `stack`. Adds up the tiles of
+/// `stack` from right to left, and writes their sum to the first place.
 #[inline(always)]
 fn add_shard<S: Simd, const V: usize>(
     simd: S,

@@ -23,9 +23,11 @@ pub fn log_softmax<const D: usize>(x: Tensor<D>) -> Tensor<D> {
     if gpu::fits(&x) {
         return in_f32(x, gpu::softmax::log_softmax);
     }
+
     if !has_kernels(&x) {
         return in_f32(x, |x| activation::log_softmax(x, D - 1));
     }
+
     let shape = x.dims();
     let width = shape[D - 1];
     let chunk = chunk_of_rows(shape[D - 1]);

@@ -21,7 +21,8 @@ fn device() -> Device {
     Device::flex().autodiff()
 }
 
-/// Numbers between -1 and 1 without a pattern. They do not come from burn's generator, which other tests may use at the same time.
+/// Numbers between -1 and 1 without a pattern. They do not come from burn's generator, which other
+/// tests may use at the same time.
 fn numbers<const D: usize>(shape: [usize; D], seed: usize) -> Tensor<D> {
     let number = |at: usize| {
         let hash = crate::numbers::random::hash(&[at, seed].map(usize::to_le_bytes).concat());
@@ -218,6 +219,7 @@ fn large_inputs_equal_burns_and_threads_do_not_change_bits() {
         .with_dropout(0.0)
         .init(&device);
     let tokens = |x: Tensor<4>| x.flatten::<3>(2, 3).swap_dims(1, 2);
+
     let ours = |x| {
         let x = group_norm(&group, max_pool2d(&pool, conv2d(&conv, x)));
         let (x, _) = batch_norm_train(x, numbers([24], 2), numbers([24], 3), 1e-5);
@@ -233,12 +235,14 @@ fn large_inputs_equal_burns_and_threads_do_not_change_bits() {
         ))
         .unsqueeze()
     };
+
     let burns = |x| {
         let x = group.forward(pool.forward(conv.forward(x)));
         let x = module::batch_norm_train(x, numbers([24], 2), numbers([24], 3), 1e-5).output;
         let x = attention.forward(MhaInput::self_attn(tokens(x))).context;
         activation::log_softmax(norm.forward(activation::gelu(dense.forward(x))), 2).unsqueeze()
     };
+
     let layers = (
         conv.clone(),
         dense.clone(),
@@ -307,6 +311,7 @@ fn attention_drops_the_same_weights_in_both_passes() {
         let y = seeded(x.clone() + direction.clone() * step);
         (y * numbers([2, 20, 8], 1)).sum().into_scalar::<f32>()
     };
+
     let dx = &passes(&layer, &x, seeded)[1];
     let slope: f32 = dx
         .iter()
@@ -407,7 +412,8 @@ fn scaling_flattening_and_running_statistics_have_the_bits_of_burn() {
     assert!(bits(vec![values(ours)]) == bits(vec![values(burns)]));
 }
 
-/// Stored trials were trained with the second way: the kernel in f32 on rounded values, of which each result is rounded once.
+/// Stored trials were trained with the second way: the kernel in f32 on rounded values, of which
+/// each result is rounded once.
 #[test]
 fn layers_in_bf16_have_the_bits_of_those_in_f32_on_rounded_values() {
     fn check<M: Module + Sync, const D: usize>(

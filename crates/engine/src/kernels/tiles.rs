@@ -1,7 +1,9 @@
-//! The innermost loops of the matrix product. They add the terms of one block to a tile of the output, whose sums are in registers.
+//! The innermost loops of the matrix product. They add the terms of one block to a tile of the
+//! output, whose sums are in registers.
 //!
-//! The left side of a tile is copied first, so that the loop over the terms finds each value at a constant distance from one address. A narrow
-//! product uses each value too seldom to pay for that copy; see [`narrow`].
+//! The left side of a tile is copied first, so that the loop over the terms finds each value at a
+//! constant distance from one address. A narrow product uses each value too seldom to pay for that
+//! copy; see [`narrow`].
 
 mod narrow;
 
@@ -19,7 +21,8 @@ pub(super) const TILE_ROWS: usize = 12;
 pub(super) const TILE_COLUMNS: usize = 2 * LANES;
 /// The rows of a tile at the end of the output, if no more are left.
 const SHORT_ROWS: usize = 4;
-/// A left side that is stored by columns is copied for so many rows at a time, so that whole cache lines are used.
+/// A left side that is stored by columns is copied for so many rows at a time, so that whole cache
+/// lines are used.
 pub(super) const GROUP_ROWS: usize = 4 * TILE_ROWS;
 /// Values of the left side that are prefetched together, while [`LANES`] terms are added.
 const PREFETCH_VALUES: usize = 4 * LANES;
@@ -38,7 +41,8 @@ pub(super) struct Operands<'a, 'b> {
     pub output: &'a mut [&'b mut [f32]],
 }
 
-/// Adds the product to the output, on this thread. Each sum starts at zero and gets its terms in their order.
+/// Adds the product to the output, on this thread. Each sum starts at zero and gets its terms in
+/// their order.
 #[inline(never)]
 pub(super) fn add_block(operands: Operands<'_, '_>) {
     Arch::new().dispatch(AddBlock(Fused, operands));
@@ -66,7 +70,8 @@ impl Step for Fused {
     }
 }
 
-/// The loops of [`add_block`]. They only move the values of both sides, whose 32 bits mean what the [`Step`] makes of them.
+/// The loops of [`add_block`]. They only move the values of both sides, whose 32 bits mean what the
+/// [`Step`] makes of them.
 pub(super) struct AddBlock<'a, 'b, T>(pub T, pub Operands<'a, 'b>);
 
 impl<T: Step> WithSimd for AddBlock<'_, '_, T> {
@@ -75,8 +80,8 @@ impl<T: Step> WithSimd for AddBlock<'_, '_, T> {
     #[inline(always)]
     fn with_simd<S: Simd>(self, simd: S) {
         let AddBlock(step, operands) = self;
-        // As many sums as the registers hold: 24 of 32 with AVX-512 and NEON, and 12 of 16 with AVX2. The constant conditions keep the
-        // loops for other vectors from being compiled.
+        // As many sums as the registers hold: 24 of 32 with AVX-512 and NEON, and 12 of 16 with
+        // AVX2. The constant conditions keep the loops for other vectors from being compiled.
         if const { S::F32_LANES == 16 } {
             Tiles::<S, T, 12, 2, 1> { simd, step }.add(operands);
         } else if const { S::F32_LANES == 8 } {
@@ -99,7 +104,8 @@ struct Tiles<S, T, const R: usize, const P: usize, const V: usize> {
 /// The copy of the left side for `R` rows.
 #[derive(Clone, Copy)]
 struct Left<'a, const R: usize> {
-    /// Each piece has [`LANES`] terms. The loops get the distances between its rows and between its terms as constants.
+    /// Each piece has [`LANES`] terms. The loops get the distances between its rows and between its
+    /// terms as constants.
     pieces: &'a [[Line; R]],
     /// The original left side, and the offsets in it that the next copy will read.
     next: (&'a [f32], &'a [usize]),
@@ -126,11 +132,14 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
             rows,
             columns,
         } = left;
-        let runs = columns.chunks(LANES).map(|columns| is_run(columns, LANES));
-        let runs: Vec<bool> = runs.collect();
+        let runs: Vec<bool> = columns
+            .chunks(LANES)
+            .map(|columns| is_run(columns, LANES))
+            .collect();
         let mut pieces = vec![[Line::default(); R]; runs.len()];
         let mut next = Vec::new();
         let prefetches = right.len() >= PREFETCH_PANELS_MIN * columns.len();
+
         for (tile, (own_rows, output)) in rows.chunks(R).zip(output.chunks_mut(R)).enumerate() {
             for ((piece, columns), is_run) in
                 pieces.iter_mut().zip(columns.chunks(LANES)).zip(&runs)
@@ -149,11 +158,13 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
                     }
                 }
             }
+
             next.clear();
             let next_rows = rows.chunks(R).nth(tile + 1).filter(|_| prefetches);
             for row in next_rows.unwrap_or_default() {
                 next.extend(columns.chunks(PREFETCH_VALUES).map(|part| row + part[0]));
             }
+
             let mut left = Left {
                 pieces: &pieces,
                 next: (values, &next),
@@ -162,7 +173,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         }
     }
 
-    /// Copies the left side column by column: in a piece, the `R` values of each term are neighbours.
+    /// Copies the left side column by column: in a piece, the `R` values of each term are
+    /// neighbours.
     #[inline(always)]
     fn add_by_columns(self, left: Matrix<'_>, right: &[Line], output: &mut [&mut [f32]]) {
         let Matrix {
@@ -193,10 +205,12 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
                     }
                 }
             }
+
             next.clear();
             if let Some(row) = rows.get((group + 1) * GROUP_ROWS) {
                 next.extend(columns.iter().map(|column| row + column));
             }
+
             let mut left = Left {
                 pieces: &[],
                 next: (values, &next),
@@ -208,7 +222,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         }
     }
 
-    /// Adds all tiles of up to `R` rows. In a piece of `left`, rows are `ROW` values apart, and terms `TERM`.
+    /// Adds all tiles of up to `R` rows. In a piece of `left`, rows are `ROW` values apart, and
+    /// terms `TERM`.
     #[inline(always)]
     fn add_tiles<const ROW: usize, const TERM: usize>(
         self,
@@ -248,7 +263,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
 
     /// Adds a tile of `H` rows and `W` panels, which begins at the column `first`.
     ///
-    /// This is a function of its own, and its loops cannot panic. Otherwise the compiler moves sums out of their registers.
+    /// This is a function of its own, and its loops cannot panic. Otherwise the compiler moves sums
+    /// out of their registers.
     #[inline(never)]
     fn add_tile<const H: usize, const W: usize, const ROW: usize, const TERM: usize>(
         self,
@@ -271,7 +287,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
                 for (index, (piece, (one, other))) in
                     left.pieces.iter().zip(one.iter().zip(other)).enumerate()
                 {
-                    // Prefetches are spread over the pieces, because the processor waits if too many are under way.
+                    // Prefetches are spread over the pieces, because the processor waits if too
+                    // many are under way.
                     if let Some(row) = output.get(index) {
                         // A row of the output is not aligned, so it touches one more cache line.
                         (0..=W).for_each(|line| prefetch(row, first + line * LANES, Cache::Second));

@@ -1,7 +1,8 @@
 //! Loops that the compiler turns into vector instructions, and their division among threads.
 //!
-//! The instruction set is chosen at run time, so it only applies to code that is inlined into [`vectorized`]. That is why closures and
-//! small functions in this folder have `#[inline(always)]`.
+//! The instruction set is chosen at run time, so it only applies to code that is inlined into
+//! [`vectorized`]. That is why closures and small functions in this folder have
+//! `#[inline(always)]`.
 
 use std::mem::MaybeUninit;
 use std::ops::Range;
@@ -17,7 +18,8 @@ pub(super) const LANES: usize = 16;
 /// Approximate number of values that a thread processes at a time.
 pub(super) const CHUNK: usize = 1 << 14;
 
-/// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow function call.
+/// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow
+/// function call.
 pub(super) fn has_vectors() -> bool {
     !matches!(Arch::new(), Arch::Scalar)
 }
@@ -28,8 +30,8 @@ pub(crate) fn vectorized<T>(work: impl FnOnce() -> T) -> T {
     Arch::new().dispatch(work)
 }
 
-/// Calls `work` with each index below `N`, without a loop. An array that is only indexed like this can stay in registers, also at levels of
-/// optimisation that unroll few loops.
+/// Calls `work` with each index below `N`, without a loop. An array that is only indexed like this
+/// can stay in registers, also at levels of optimisation that unroll few loops.
 #[inline(always)]
 pub(super) fn unrolled<const N: usize>(mut work: impl FnMut(usize)) {
     macro_rules! each {
@@ -60,7 +62,8 @@ pub(super) fn map_tasks<I: Send, T: Send>(
     threads::map(tasks.enumerate(), &run)
 }
 
-/// Makes `length` values in chunks of `chunk`, on all threads. `fill` gets the position of a chunk, and the chunk, which is zero.
+/// Makes `length` values in chunks of `chunk`, on all threads. `fill` gets the position of a chunk,
+/// and the chunk, which is zero.
 #[inline(always)]
 pub(super) fn generate<V: Pod + Send>(
     length: usize,
@@ -72,7 +75,8 @@ pub(super) fn generate<V: Pod + Send>(
 
 /// Like [`generate`], and also returns what `fill` has returned for each chunk.
 ///
-/// Each chunk is cleared just before it is filled. Clearing all values first would be another pass over memory, on one thread.
+/// Each chunk is cleared just before it is filled. Clearing all values first would be another pass
+/// over memory, on one thread.
 #[inline(always)]
 #[allow(unsafe_code)]
 pub(super) fn generate_with<V: Pod + Send, T: Send>(
@@ -90,16 +94,18 @@ pub(super) fn generate_with<V: Pod + Send, T: Send>(
             fill(index * chunk, unsafe { values.assume_init_mut() })
         },
     );
-    // SAFETY: the chunks cover `length` values, and `map_tasks` has returned, so each was initialised.
+    // SAFETY: the chunks cover `length` values, and `map_tasks` has returned, so each was
+    // initialised.
     unsafe { values.set_len(length) };
     (values, results)
 }
 
-/// What fills a rectangle: it gets the rectangle's rows and columns, and its part of each of these rows.
+/// What fills a rectangle: it gets the rectangle's rows and columns, and its part of each of these
+/// rows.
 type FillRectangle<'a, V> = dyn Fn(Range<usize>, Range<usize>, &mut [&mut [V]]) + Sync + 'a;
 
-/// Makes a row-major matrix with `rows` rows, in rectangles with at most `sides` rows and columns, on all threads. Each row begins as a
-/// copy of `first`.
+/// Makes a row-major matrix with `rows` rows, in rectangles with at most `sides` rows and columns,
+/// on all threads. Each row begins as a copy of `first`.
 #[allow(unsafe_code)]
 pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
     rows: usize,
@@ -111,7 +117,9 @@ pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
     let length = rows * first.len();
     let across = width.div_ceil(sides[1]);
     let mut values = Vec::with_capacity(length);
-    // The memory of each rectangle: in one part if it has whole rows, otherwise in one part for each row.
+
+    // The memory of each rectangle: in one part if it has whole rows, otherwise in one part for
+    // each row.
     let mut rectangles = Vec::new();
     for band in values.spare_capacity_mut()[..length].chunks_mut(sides[0] * width) {
         if across == 1 {
@@ -126,6 +134,7 @@ pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
             }
         }
     }
+
     map_tasks(rectangles.into_iter(), |index, parts| {
         let top = index / across * sides[0];
         let left = index % across * sides[1];
@@ -140,7 +149,9 @@ pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
         }
         fill(top..top + output.len(), columns, &mut output);
     });
-    // SAFETY: the rectangles cover `length` values, and `map_tasks` has returned, so each was initialised.
+
+    // SAFETY: the rectangles cover `length` values, and `map_tasks` has returned, so each was
+    // initialised.
     unsafe { values.set_len(length) };
     values
 }
@@ -199,8 +210,8 @@ pub(super) fn column_sums<'a>(parts: impl Iterator<Item = &'a [f32]>, width: usi
     sums
 }
 
-/// e to the power of `x`, for `x` up to 0, with a relative error below 3e-7. Below -64 it is 0, because products of smaller results
-/// would be subnormal, and slow.
+/// e to the power of `x`, for `x` up to 0, with a relative error below 3e-7. Below -64 it is 0,
+/// because products of smaller results would be subnormal, and slow.
 #[inline(always)]
 pub(super) fn exp(x: f32) -> f32 {
     // Adding this rounds to an integer, which is then in the last bits.

@@ -43,6 +43,7 @@ impl ModelInfo {
                 &batch.weights,
             );
         }
+
         let mut metrics = self.metrics(&tally);
         metrics.extend(ranking.iter().flat_map(Ranking::metrics));
         match metrics.first() {

@@ -1,4 +1,5 @@
-//! Loss functions. A loss is the sum over all targets of a batch; their weights are summed separately.
+//! Loss functions. A loss is the sum over all targets of a batch; their weights are summed
+//! separately.
 
 use bonfire_spec::BatchTarget;
 use bonfire_spec::classes::Positive;
@@ -21,7 +22,8 @@ pub(crate) enum LossFunction {
         /// Only for the metrics.
         positive: Option<Positive>,
     },
-    /// Squared error of the standardised target. `std`, its standard deviation, converts metrics back to the unit of the target.
+    /// Squared error of the standardised target. `std`, its standard deviation, converts metrics
+    /// back to the unit of the target.
     Value { std: f64 },
     /// Cross-entropy at each of `context` positions, over [`VOCABULARY`].
     NextByte { context: usize },
@@ -104,8 +106,9 @@ impl LossFunction {
         }
     }
 
-    /// The sum of the targets' class weights, by which the sum of losses is divided in the end. Sample weights have a mean of 1, and are
-    /// not part of it: else a batch with only light rows would count as much as any other.
+    /// The sum of the targets' class weights, by which the sum of losses is divided in the end.
+    /// Sample weights have a mean of 1, and are not part of it: else a batch with only light rows
+    /// would count as much as any other.
     pub fn weight(&self, target: &BatchTarget) -> f64 {
         match (self, target) {
             (
@@ -121,14 +124,17 @@ impl LossFunction {
 
     /// The sum of weighted losses, shape `[1]`.
     ///
-    /// With label smoothing e over C classes and class weights w, a target y costs `(1 - e) * w[y] * -ln p[y] + e / C * sum over c of w[c]
+    /// With label smoothing e over C classes and class weights w, a target y costs `(1 - e) *
+    /// w[y] * -ln p[y] + e / C * sum over c of w[c]
     /// * -ln p[c]`.
     ///
     /// - `output`: shape `[targets, outputs]`.
-    /// - `batch_target`: the same targets as `target`, as they are in the batch. They select the class weights.
+    /// - `batch_target`: the same targets as `target`, as they are in the batch. They select the
+    ///   class weights.
     /// - `of_rows`: the sample weights.
     ///
-    /// Source: Szegedy et al. 2016, section 7, <https://arxiv.org/abs/1512.00567>; weighted as in PyTorch's `CrossEntropyLoss`.
+    /// Source: Szegedy et al. 2016, section 7, <https://arxiv.org/abs/1512.00567>; weighted as in
+    /// PyTorch's `CrossEntropyLoss`.
     pub fn loss(
         &self,
         output: Tensor<2>,
@@ -166,8 +172,8 @@ impl LossFunction {
         loss * (1.0 - smoothing) - sum(all_log_p) * (smoothing / *classes as f64)
     }
 
-    /// The gradient of [`LossFunction::loss`] with respect to `output`, without sample weights. On a GPU, autodiff would need several times as many kernels for it,
-    /// and atomic additions.
+    /// The gradient of [`LossFunction::loss`] with respect to `output`, without sample weights. On
+    /// a GPU, autodiff would need several times as many kernels for it, and atomic additions.
     ///
     /// A cross-entropy is `sum over c of q[c] * -ln p[c]`, so its gradient is `p * sum(q) - q`.
     pub fn gradient(
@@ -184,12 +190,14 @@ impl LossFunction {
         };
         let all = TensorData::new((0..classes as i32).collect(), [1, classes]);
         let all = Tensor::<2, Int>::from_data(all, &device);
+
         let (smoothing, weights) = match self {
             LossFunction::Classes {
                 smoothing, weights, ..
             } => (*smoothing, weights.as_ref()),
             _ => (0.0, None),
         };
+
         let own = 1.0 - smoothing;
         let share = smoothing / classes as f64;
         let by_class = match (weights, batch_target) {
@@ -200,6 +208,7 @@ impl LossFunction {
             }
             _ => None,
         };
+
         let p = softmax(output);
         let q = p.full_like(share).mask_fill(ids.equal(all), own + share);
         match by_class {
@@ -257,7 +266,8 @@ pub(crate) fn weighted(rows: Tensor<2>, weights: &[f32]) -> Tensor<2> {
     rows * weights
 }
 
-/// The same values. In the backward pass, the gradient of each row is multiplied by its sample weight.
+/// The same values. In the backward pass, the gradient of each row is multiplied by its sample
+/// weight.
 pub(crate) fn with_weighted_gradient(output: Tensor<2>, weights: &[f32]) -> Tensor<2> {
     if weights.is_empty() {
         return output;
@@ -288,7 +298,8 @@ fn class_weights(
             Ok(Some(counts.iter().map(|c| balanced(c) as f32).collect()))
         }
         ClassWeights::Given(given) => {
-            // Blanks around a name do not count. Classes that earlier versions have prepared still have them.
+            // Blanks around a name do not count. Classes that earlier versions have prepared still
+            // have them.
             let is_class = |key: &String| names.iter().any(|name| name.trim() == key.trim());
             if let Some(unknown) = given.keys().find(|key| !is_class(key)) {
                 let first: Vec<&str> = names.iter().take(20).map(String::as_str).collect();

@@ -1,4 +1,5 @@
-//! What is known about a model without its tensors: their layout, its loss function, and how its metrics are counted.
+//! What is known about a model without its tensors: their layout, its loss function, and how its
+//! metrics are counted.
 
 use std::ops::Range;
 
@@ -37,7 +38,8 @@ impl ModelInfo {
         entries.map(|entry| (entry.path.as_str(), entry.range.clone()))
     }
 
-    /// A tally without observations: that of the task, followed by the sums of the model's custom metrics and their number of rows.
+    /// A tally without observations: that of the task, followed by the sums of the model's custom
+    /// metrics and their number of rows.
     pub(crate) fn empty_tally(&self) -> Vec<f64> {
         let mut tally = self.loss_function.empty_tally();
         if !self.custom_metrics.is_empty() {

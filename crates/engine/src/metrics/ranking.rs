@@ -1,7 +1,7 @@
 //! Collects the scores for the ranking metrics, such as the area under the ROC curve.
 //!
-//! They are computed exactly from all rows, for the positive class against all others. Without one, each class in turn is positive, and
-//! the result is the mean over the classes that have rows.
+//! They are computed exactly from all rows, for the positive class against all others. Without one,
+//! each class in turn is positive, and the result is the mean over the classes that have rows.
 
 use std::ops::Range;
 
@@ -11,7 +11,8 @@ use bonfire_spec::scoring::{Formula, Metric, RankedClass, ScoreLevel};
 
 use crate::metrics::MetricName;
 
-/// Maximum number of scores (rows times classes), which take 256 MiB. If there are more, these metrics are left out.
+/// Maximum number of scores (rows times classes), which take 256 MiB. If there are more, these
+/// metrics are left out.
 const SCORES_MAX: usize = 1 << 26;
 
 /// The scores of all rows so far.
@@ -61,7 +62,8 @@ impl Ranking {
         }
     }
 
-    /// Adds rows with the probabilities from `Predictor::predict`. Rows whose probabilities were rounded to the same number tie.
+    /// Adds rows with the probabilities from `Predictor::predict`. Rows whose probabilities were
+    /// rounded to the same number tie.
     pub fn add_probabilities(&mut self, probabilities: &[f64], labels: &[i32], weights: &[f32]) {
         if self.add_labels(labels, weights) {
             let rows = probabilities.chunks_exact(self.classes.max(1));
@@ -85,7 +87,8 @@ impl Ranking {
         true
     }
 
-    /// Empty if no ranked class has both rows of its own and others, or if there were too many scores.
+    /// Empty if no ranked class has both rows of its own and others, or if there were too many
+    /// scores.
     pub fn metrics(&self) -> Vec<(MetricName, f64)> {
         let mut positives: Vec<Vec<(f32, f64)>> = vec![Vec::new(); self.classes];
         if !self.is_full {
@@ -96,6 +99,7 @@ impl Ranking {
                 }
             }
         }
+
         let formula = |metric: &Metric| {
             let Formula::Ranking { value, .. } = metric.formula() else {
                 return None;
@@ -104,6 +108,7 @@ impl Ranking {
         };
         let mut sums: Vec<_> = Metric::ALL.iter().filter_map(formula).collect();
         let mut classes = 0_u32;
+
         for class in self.ranked.clone() {
             let positives = std::mem::take(&mut positives[class]);
             if positives.is_empty() {
@@ -117,9 +122,11 @@ impl Ranking {
                 classes += 1;
             }
         }
+
         if classes == 0 {
             return Vec::new();
         }
+
         sums.into_iter()
             .map(|(name, _, sum)| (name, sum / f64::from(classes)))
             .collect()
@@ -129,8 +136,8 @@ impl Ranking {
         self.scores[row * self.ranked.len() + class - self.ranked.start]
     }
 
-    /// Orders the rows by their scores for a class. Only the scores of positive rows are sorted, so that the time for a class with few
-    /// rows is linear in the number of all rows.
+    /// Orders the rows by their scores for a class. Only the scores of positive rows are sorted, so
+    /// that the time for a class with few rows is linear in the number of all rows.
     ///
     /// - `positives`: the scores and weights of the rows with this class.
     fn rank(&self, class: usize, mut positives: Vec<(f32, f64)>) -> RankedClass {
@@ -146,6 +153,7 @@ impl Ranking {
                 }),
             }
         }
+
         let mut negatives = 0.0;
         for (row, label) in self.labels.iter().enumerate() {
             if *label == class {
@@ -164,6 +172,7 @@ impl Ranking {
                 }
             }
         }
+
         RankedClass { levels, negatives }
     }
 }
@@ -172,7 +181,8 @@ impl Ranking {
 mod tests {
     use super::*;
 
-    /// Random logits and labels from a linear congruential generator. Logits are multiples of 8 / `levels`, with 1 added for the label.
+    /// Random logits and labels from a linear congruential generator. Logits are multiples of 8 /
+    /// `levels`, with 1 added for the label.
     fn random_rows(rows: usize, classes: usize, levels: u64) -> (Vec<f32>, Vec<i32>) {
         let mut state = 12_345_u64;
         let mut next = || {
@@ -192,8 +202,8 @@ mod tests {
         (logits, labels)
     }
 
-    /// Expected values are those of scikit-learn 1.9.1: `roc_auc_score` (more than two classes: `multi_class="ovr"`) and
-    /// `average_precision_score` (`average="macro"`) of the same rows.
+    /// Expected values are those of scikit-learn 1.9.1: `roc_auc_score` (more than two classes:
+    /// `multi_class="ovr"`) and `average_precision_score` (`average="macro"`) of the same rows.
     #[track_caller]
     fn check(rows: usize, classes: usize, levels: u64, auc: f64, precision: f64) {
         let (logits, labels) = random_rows(rows, classes, levels);

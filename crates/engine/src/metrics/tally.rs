@@ -1,4 +1,5 @@
-//! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be summed over batches and virtual shards.
+//! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be
+//! summed over batches and virtual shards.
 
 use bonfire_spec::BatchTarget;
 use bonfire_spec::batch::weight_of;
@@ -22,7 +23,8 @@ impl LossFunction {
         match self {
             // Loss and number of rows, then true positives, predictions and labels of each class.
             LossFunction::Classes { classes, .. } => vec![0.0; CLASSES_START + 3 * classes],
-            // Squared error, absolute error, number of rows, sum and sum of squares of the target, all standardised.
+            // Squared error, absolute error, number of rows, sum and sum of squares of the target,
+            // all standardised.
             LossFunction::Value { .. } => vec![0.0; 5],
             // Loss and number of positions.
             LossFunction::NextByte { .. } => vec![0.0; 2],
@@ -48,8 +50,9 @@ impl LossFunction {
         }
     }
 
-    /// Reads what the metrics need from the outputs of a batch: the log probability of each label, then the outputs. A language model has
-    /// only the log probabilities, and a regression only the outputs. The device must not use autodiff.
+    /// Reads what the metrics need from the outputs of a batch: the log probability of each label,
+    /// then the outputs. A language model has only the log probabilities, and a regression only the
+    /// outputs. The device must not use autodiff.
     ///
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
@@ -68,7 +71,8 @@ impl LossFunction {
         Ok(predictions)
     }
 
-    /// Adds the predictions for a batch to `tally`, and their scores to `ranking`. A row counts as much as its sample weight.
+    /// Adds the predictions for a batch to `tally`, and their scores to `ranking`. A row counts as
+    /// much as its sample weight.
     pub fn count(
         &self,
         tally: &mut [f64],
@@ -100,7 +104,8 @@ impl LossFunction {
         }
     }
 
-    /// The metrics of a tally, beginning with the loss without label smoothing and class weights. Empty if there are no observations.
+    /// The metrics of a tally, beginning with the loss without label smoothing and class weights.
+    /// Empty if there are no observations.
     pub fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
         let with_loss = |loss: f64, counts: Counts<'_>| {
             [vec![(Metric::Loss.name(), loss)], counts.metrics()].concat()
@@ -260,8 +265,8 @@ mod tests {
             weights: None,
             positive: Some(Positive::at(1)),
         };
-        // Predictions are 0, 0, 1, 2 (the last one is a tie of 2 and 3), labels 0, 1, 1, 1. Class 3 does not occur. F1 scores: class 0
-        // 2*1/(2+1), class 1 2*1/(1+3), class 2 0.
+        // Predictions are 0, 0, 1, 2 (the last one is a tie of 2 and 3), labels 0, 1, 1, 1. Class 3
+        // does not occur. F1 scores: class 0 2*1/(2+1), class 1 2*1/(1+3), class 2 0.
         let output = [
             9.0, 0.0, 0.0, 0.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0,
         ];
@@ -285,7 +290,8 @@ mod tests {
     #[test]
     fn regression_metrics_match_manual_results() {
         let loss_function = LossFunction::Value { std: 10.0 };
-        // Errors are 1, -1, 0, 2. The target's mean is 1.5, and its squared differences from the mean add up to 5.
+        // Errors are 1, -1, 0, 2. The target's mean is 1.5, and its squared differences from the
+        // mean add up to 5.
         check(
             &loss_function,
             &[1.0, 0.0, 2.0, 5.0],
@@ -297,6 +303,7 @@ mod tests {
                 ("r2", 1.0 - 6.0 / 5.0),
             ],
         );
+
         let constant = BatchTarget::Values(vec![2.0, 2.0]);
         let metrics = |mae: f64, r2| {
             [
@@ -308,6 +315,7 @@ mod tests {
         };
         check(&loss_function, &[2.0, 2.0], &constant, &metrics(0.0, 1.0));
         check(&loss_function, &[3.0, 1.0], &constant, &metrics(1.0, 0.0));
+
         // The sum of the squares of this target has rounding errors.
         let target = f32::from_bits(0x3f80_0003);
         let constant = BatchTarget::Values(vec![target; 2_000]);

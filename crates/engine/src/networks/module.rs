@@ -1,4 +1,5 @@
-//! Converts between burn modules and flat vectors: collects gradients, updates parameters in place, and reads and replaces values.
+//! Converts between burn modules and flat vectors: collects gradients, updates parameters in place,
+//! and reads and replaces values.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use crate::numbers::blocks::{Block, SharedValues, ValuesMut};
 use crate::numbers::flat::{Entry, Layout};
 use crate::numbers::random::hash;
 
-/// Initialises a module: gives each float tensor an id that depends on its path, and draws its values with the device's random generator.
+/// Initialises a module: gives each float tensor an id that depends on its path, and draws its
+/// values with the device's random generator.
 pub(crate) fn initialize<M: Module>(module: M) -> (M, Layout) {
     let module = module.map(&mut SetIds { path: Vec::new() });
     let mut reader = LayoutReader::default();
@@ -72,7 +74,8 @@ impl ModuleVisitor for LayoutReader {
     }
 }
 
-/// Adds the gradients of the parameters to `sum`, shape `[parameters]`. An empty `sum` counts as zeros.
+/// Adds the gradients of the parameters to `sum`, shape `[parameters]`. An empty `sum` counts as
+/// zeros.
 ///
 /// # Errors
 /// [`TrainError::Backend`] if a gradient cannot be read as f32.
@@ -136,7 +139,8 @@ impl ModuleVisitor for AddGradients<'_> {
     }
 }
 
-/// The gradient of each parameter, in the layout's order. On the CPU, the values stay in the memory of their tensors.
+/// The gradient of each parameter, in the layout's order. On the CPU, the values stay in the memory
+/// of their tensors.
 ///
 /// # Errors
 /// See [`add_gradients`].
@@ -159,7 +163,8 @@ pub(crate) fn take_gradients<M: Module>(
     take.1.into_iter().collect()
 }
 
-/// Moves the values of the parameters out of their tensors into blocks. The tensors then read the memory of these blocks.
+/// Moves the values of the parameters out of their tensors into blocks. The tensors then read the
+/// memory of these blocks.
 ///
 /// # Errors
 /// [`TrainError::Backend`] if the device cannot be read.
@@ -230,7 +235,8 @@ pub(crate) fn update_together<M: Module>(
     weights: &mut [Block],
     update: impl FnOnce(Vec<(Range<usize>, ValuesMut<'_>)>),
 ) -> M {
-    // As long as a tensor exists, it shares the values like a snapshot, and they cannot be changed in place.
+    // As long as a tensor exists, it shares the values like a snapshot, and they cannot be changed
+    // in place.
     let mut release = Release(Vec::new());
     let module = module.map(&mut release);
     let mut end = 0;
@@ -275,9 +281,11 @@ impl<'a, I: Iterator<Item = (&'a Block, Shape)>> ModuleMapper for Share<I> {
     }
 }
 
-/// Calls `update` for each buffer of the layout with its position in the flat vector of buffers and its values.
+/// Calls `update` for each buffer of the layout with its position in the flat vector of buffers and
+/// its values.
 ///
-/// On the CPU, values that no other tensor shares are moved out of the tensor and back without a copy.
+/// On the CPU, values that no other tensor shares are moved out of the tensor and back without a
+/// copy.
 pub(crate) fn update_buffers<M: Module>(
     module: M,
     update: impl FnMut(Range<usize>, &mut [f32]),
@@ -341,7 +349,8 @@ impl ModuleVisitor for ReadBuffers {
     }
 }
 
-/// Replaces float tensors, by path, with values in little-endian f32. The caller has checked the shapes.
+/// Replaces float tensors, by path, with values in little-endian f32. The caller has checked the
+/// shapes.
 pub(crate) fn replace_floats<M: Module>(module: M, values: BTreeMap<String, Vec<u8>>) -> M {
     module.map(&mut ReplaceFloats {
         path: Vec::new(),

@@ -1,4 +1,5 @@
-//! What a trainer needs from a burn model: the conversion of a batch to its input, and a forward pass.
+//! What a trainer needs from a burn model: the conversion of a batch to its input, and a forward
+//! pass.
 
 use std::ops::Range;
 
@@ -19,15 +20,18 @@ pub(crate) const BODY: &str = "body.";
 pub(crate) trait Net: Module + 'static {
     type Input: NetInput;
 
-    /// Whether training changes the tensors that have no gradient, by the statistics that a pass returns.
+    /// Whether training changes the tensors that have no gradient, by the statistics that a pass
+    /// returns.
     const UPDATES_BUFFERS: bool = true;
 
     /// The parameters that have 16 bits in a pass in half precision.
     const ROUNDED: Rounded = Rounded::Products;
 
-    /// The outputs of the model, shape `[targets, outputs]`. There is one target per row or, for a language model, one per position.
+    /// The outputs of the model, shape `[targets, outputs]`. There is one target per row or, for a
+    /// language model, one per position.
     ///
-    /// On an autodiff device this is a pass for training, with dropout and normalisation by the batch, otherwise for inference.
+    /// On an autodiff device this is a pass for training, with dropout and normalisation by the
+    /// batch, otherwise for inference.
     fn forward(&self, input: Self::Input, pass: &mut Pass) -> Tensor<2>;
 
     /// Set if one pass can compute several virtual shards.
@@ -58,7 +62,8 @@ pub(crate) trait FusableNet {
 /// What a forward pass produces besides its outputs.
 #[derive(Default)]
 pub(crate) struct Pass {
-    /// Batch statistics of the normalisation layers: mean, then variance, each of shape `[channels]`.
+    /// Batch statistics of the normalisation layers: mean, then variance, each of shape
+    /// `[channels]`.
     pub statistics: Vec<Tensor<1>>,
 }
 

@@ -1,7 +1,8 @@
 //! Values that training can change while a snapshot still reads the old ones.
 //!
-//! If a snapshot shares the values when they change, the new ones are written to a second buffer, which is used from then on. The values
-//! take at most twice their memory, as long as one snapshot is read before the next is taken.
+//! If a snapshot shares the values when they change, the new ones are written to a second buffer,
+//! which is used from then on. The values take at most twice their memory, as long as one snapshot
+//! is read before the next is taken.
 
 use std::mem;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ pub(crate) type SharedValues = Arc<Vec<f32>>;
 #[derive(Debug)]
 pub(crate) struct Block {
     current: SharedValues,
-    /// The buffer for new values if a snapshot shares `current`. Only an older snapshot can share this one.
+    /// The buffer for new values if a snapshot shares `current`. Only an older snapshot can share
+    /// this one.
     other: SharedValues,
 }
 
@@ -43,7 +45,8 @@ impl Block {
         values
     }
 
-    /// Switches to the other buffer. Returns the old values, and the buffer to which the caller must write all new ones.
+    /// Switches to the other buffer. Returns the old values, and the buffer to which the caller
+    /// must write all new ones.
     pub fn out_of_place(&mut self) -> (&[f32], &mut [f32]) {
         mem::swap(&mut self.current, &mut self.other);
         let fits = |buffer: &mut Vec<f32>| buffer.len() == self.other.len();
@@ -55,7 +58,8 @@ impl Block {
         (&self.other, new)
     }
 
-    /// The values, to be changed: in place if no snapshot shares them, otherwise from one buffer to the other.
+    /// The values, to be changed: in place if no snapshot shares them, otherwise from one buffer to
+    /// the other.
     pub fn values_mut(&mut self) -> ValuesMut<'_> {
         if self.is_shared() {
             let (from, to) = self.out_of_place();

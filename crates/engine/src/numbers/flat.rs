@@ -57,7 +57,8 @@ pub(crate) fn map_chunks<I: Send, T: Send>(
     threads::map(chunks.into_iter(), work)
 }
 
-/// Sum of squares in f64, over fixed chunks in a fixed order, so that it does not depend on the number of threads.
+/// Sum of squares in f64, over fixed chunks in a fixed order, so that it does not depend on the
+/// number of threads.
 pub(crate) fn sum_of_squares(values: &[f32]) -> f64 {
     sum_of_squares_of_pieces(&[values])
 }

@@ -1,4 +1,5 @@
-//! Seeded random choices that do not depend on burn's generator, which all models of a process share.
+//! Seeded random choices that do not depend on burn's generator, which all models of a process
+//! share.
 //!
 //! Source: Steele et al. 2014, SplitMix, <https://doi.org/10.1145/2714064.2660195>.
 
@@ -14,7 +15,8 @@ impl Random {
         ((u128::from(bits ^ (bits >> 31)) * count as u128) >> 64) as usize
     }
 
-    /// Draws a share of `0..count`, rounded up. Returns those numbers and the others, both in ascending order.
+    /// Draws a share of `0..count`, rounded up. Returns those numbers and the others, both in
+    /// ascending order.
     pub fn draw(&mut self, count: usize, share: f64) -> (Vec<usize>, Vec<usize>) {
         let wanted = (share * count as f64).ceil() as usize;
         if wanted >= count {

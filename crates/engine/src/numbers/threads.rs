@@ -15,7 +15,8 @@ use rayon::{ThreadBuilder, ThreadPool, ThreadPoolBuilder, Yield};
 
 /// A thread without work polls this long before it begins to sleep.
 const POLLING_MAX: Duration = Duration::from_millis(1);
-/// A thread then sleeps for its idle time divided by this number, so a short gap causes a short delay.
+/// A thread then sleeps for its idle time divided by this number, so a short gap causes a short
+/// delay.
 const SLEEP_DIVISOR: u32 = 8;
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 

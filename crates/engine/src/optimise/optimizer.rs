@@ -1,8 +1,10 @@
-//! SGD, Adam and AdamW, which update slices of parameters in place. The operations and their order are those of burn, so the bits are the
-//! same, except that a subnormal state and a vanishing weight are stored as zero.
+//! SGD, Adam and AdamW, which update slices of parameters in place. The operations and their order
+//! are those of burn, so the bits are the same, except that a subnormal state and a vanishing
+//! weight are stored as zero.
 //!
-//! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015, <https://arxiv.org/abs/1412.6980>
-//! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
+//! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015,
+//! <https://arxiv.org/abs/1412.6980> (reordered as in its section 2, as in burn); Sutskever et al.
+//! 2013 for momentum.
 
 use bonfire_spec::spec::{OptimizerKind, OptimizerSpec};
 
@@ -16,8 +18,8 @@ pub(crate) struct Optimizer {
     spec: OptimizerSpec,
     /// Number of steps taken.
     pub steps_taken: u64,
-    /// Velocity (sgd with momentum) or first moment (adam, adamw) of each parameter, in the layout's order. Empty if the optimiser has
-    /// none.
+    /// Velocity (sgd with momentum) or first moment (adam, adamw) of each parameter, in the
+    /// layout's order. Empty if the optimiser has none.
     pub first: Vec<Vec<Block>>,
     /// Second moment (adam, adamw) of each parameter. Empty if the optimiser has none.
     pub second: Vec<Vec<Block>>,
@@ -83,7 +85,8 @@ impl Optimizer {
         blocks.for_each(|block| block.in_place().fill(0.0));
     }
 
-    /// The names of `first` and `second` in a saved file, or `None` if the optimiser does not have them.
+    /// The names of `first` and `second` in a saved file, or `None` if the optimiser does not have
+    /// them.
     pub fn state_names(&self) -> [Option<&'static str>; 2] {
         state_names(&self.spec)
     }
@@ -103,9 +106,11 @@ impl Optimizer {
         }
     }
 
-    /// Takes a step. The threads share the chunks of all parameters, so that small ones keep them busy too.
+    /// Takes a step. The threads share the chunks of all parameters, so that small ones keep them
+    /// busy too.
     ///
-    /// - `parameters`: the values of each in the layout's order, with a gradient of the same length and a learning rate.
+    /// - `parameters`: the values of each in the layout's order, with a gradient of the same length
+    ///   and a learning rate.
     /// - `scale`: by which the gradients are multiplied.
     pub fn step<'v, 'g>(
         &mut self,
@@ -193,7 +198,8 @@ struct UpdateChunk<'a> {
 }
 
 impl UpdateChunk<'_> {
-    /// Reads and writes each value once, in place or to the other buffer. Copying the values first would double the cost.
+    /// Reads and writes each value once, in place or to the other buffer. Copying the values first
+    /// would double the cost.
     fn update(self, scale: f32) {
         let UpdateChunk {
             rule,
@@ -260,7 +266,8 @@ impl Rule {
         );
     }
 
-    /// Updates the parameters `p` with the gradient `g`. Each old value comes with a reference to where the new one is written.
+    /// Updates the parameters `p` with the gradient `g`. Each old value comes with a reference to
+    /// where the new one is written.
     #[inline(always)]
     fn apply<'p, 'a, P, S>(self, p: P, g: &[f32], first: S, second: S, scale: f32)
     where
@@ -341,15 +348,17 @@ fn decayed(g: f32, p: f32, decay: f32) -> f32 {
     if decay == 0.0 { g } else { p * decay + g }
 }
 
-/// Zero for a subnormal number. The state of an idle unit shrinks to such a number and stays there, and many processors need far longer
-/// for these numbers. Unlike the processors' flags for flushing, this gives the same bits everywhere.
+/// Zero for a subnormal number. The state of an idle unit shrinks to such a number and stays there,
+/// and many processors need far longer for these numbers. Unlike the processors' flags for
+/// flushing, this gives the same bits everywhere.
 #[inline(always)]
 fn flushed(state: f32) -> f32 {
     if state.is_subnormal() { 0.0 } else { state }
 }
 
-/// Zero for a weight below 1e-30. Adam's weight decay takes the weights of an idle unit down to subnormal numbers within some thousand
-/// steps. The limit is above those numbers, because the weight's products with the decay become subnormal first.
+/// Zero for a weight below 1e-30. Adam's weight decay takes the weights of an idle unit down to
+/// subnormal numbers within some thousand steps. The limit is above those numbers, because the
+/// weight's products with the decay become subnormal first.
 #[inline(always)]
 fn flushed_weight(weight: f32) -> f32 {
     if weight.abs() < 1e-30 {

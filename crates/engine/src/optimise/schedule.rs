@@ -4,10 +4,12 @@ use std::f64::consts::PI;
 
 use bonfire_spec::spec::{OptimizerSpec, ScheduleKind, ScheduleSpec};
 
-/// The learning rate of step `step` (from 0), in [0, `optimizer.lr`]. It is 0 only after the last step.
+/// The learning rate of step `step` (from 0), in [0, `optimizer.lr`]. It is 0 only after the last
+/// step.
 ///
-/// During warm-up, the first `warmup * total_steps` steps, it rises linearly from `lr / warmup steps` to `lr`. After that, `linear` and
-/// `cosine` fall to 0 at `total_steps`, and `step` multiplies by `factor` every `every` epochs, counted from the start of training.
+/// During warm-up, the first `warmup * total_steps` steps, it rises linearly from
+/// `lr / warmup steps` to `lr`. After that, `linear` and `cosine` fall to 0 at `total_steps`, and
+/// `step` multiplies by `factor` every `every` epochs, counted from the start of training.
 pub fn learning_rate(
     optimizer: &OptimizerSpec,
     schedule: &ScheduleSpec,

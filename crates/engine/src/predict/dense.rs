@@ -1,5 +1,5 @@
-//! Predictions of models that consist of dense layers, for a few rows. For these, the overhead of the tensor library would be larger than
-//! the computation.
+//! Predictions of models that consist of dense layers, for a few rows. For these, the overhead of
+//! the tensor library would be larger than the computation.
 
 use bonfire_spec::spec::{Activation, ModelSpec, Norm};
 use safetensors::SafeTensors;

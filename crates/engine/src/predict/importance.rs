@@ -1,4 +1,5 @@
-//! Permutation importance: how much worse a model gets if the values of a column are shuffled among the rows.
+//! Permutation importance: how much worse a model gets if the values of a column are shuffled among
+//! the rows.
 //!
 //! Source: Breiman 2001, Random forests, section 10, <https://doi.org/10.1023/A:1010933404324>.
 
@@ -35,7 +36,8 @@ pub struct Importance {
     pub metric: MetricName,
     /// Its value without shuffling.
     pub value: f64,
-    /// For each column, the mean increase of the metric, and its standard deviation over the shuffles.
+    /// For each column, the mean increase of the metric, and its standard deviation over the
+    /// shuffles.
     pub increases: Vec<(f64, f64)>,
 }
 
@@ -64,12 +66,15 @@ impl RowSample {
                 None => all.extend_from_slice(row),
             }
         }
+
         let BatchInput::Values(values) = &batch.input else {
             return;
         };
+
         if self.seen == 0 && matches!(batch.target, BatchTarget::Classes(_)) {
             self.target = BatchTarget::Classes(Vec::new());
         }
+
         for (row, values) in values.chunks_exact(self.inputs).enumerate() {
             let place = if self.seen < self.rows_max {
                 self.seen
@@ -127,6 +132,7 @@ impl RowSample {
             Ok(found.map_or(f64::NAN, |(_, value)| *value))
         };
         let value = measure(self.values.clone())?;
+
         let mut random = Random(1);
         let orders = [(); SHUFFLES].map(|()| random.permutation(self.rows()));
         let mut increases = Vec::new();
@@ -145,6 +151,7 @@ impl RowSample {
             increases.push((mean, (squares / (SHUFFLES - 1) as f64).sqrt()));
             progress(increases.len());
         }
+
         Ok(Importance {
             metric,
             value,

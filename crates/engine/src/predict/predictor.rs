@@ -31,11 +31,13 @@ pub struct Predictor {
     context: Option<usize>,
 }
 
-/// Number of bytes that a language model processes at a time, rounded up to whole texts. It limits the memory for the outputs.
+/// Number of bytes that a language model processes at a time, rounded up to whole texts. It limits
+/// the memory for the outputs.
 const TOKENS_MAX: usize = 1 << 14;
 
 impl Predictor {
-    /// - `weights`: a safetensors file, as in checkpoints. For a pretrained model, the result of [`crate::pretrained::export`].
+    /// - `weights`: a safetensors file, as in checkpoints. For a pretrained model, the result of
+    ///   [`crate::pretrained::export`].
     ///
     /// # Errors
     /// The weights do not belong to the spec's model.
@@ -53,6 +55,7 @@ impl Predictor {
         let mut body = None;
         let mut trained_input = input.clone();
         let mut weights = Cow::Borrowed(weights);
+
         if let ModelSpec::Pretrained(model) = &mut spec.model
             && let Some(network) = &model.network
         {
@@ -67,6 +70,7 @@ impl Predictor {
             trained_input = InputShape::Features(network.architecture.features());
             model.train = TrainedPart::Head;
         }
+
         let mut trainer = build(&TrainerConfig {
             spec: &spec,
             input: &trained_input,
@@ -77,6 +81,7 @@ impl Predictor {
             pretrained: &[],
         })?;
         trainer.load_weights(&weights)?;
+
         Ok(Predictor {
             trainer,
             body,
@@ -90,8 +95,8 @@ impl Predictor {
         })
     }
 
-    /// For each row, the probability of each class, or the value in the units of the target. See [`OutputShape::needs_f64`] for their
-    /// precision.
+    /// For each row, the probability of each class, or the value in the units of the target. See
+    /// [`OutputShape::needs_f64`] for their precision.
     ///
     /// # Errors
     /// The rows have another shape, or the model is a language model.
@@ -113,7 +118,8 @@ impl Predictor {
         predictions
     }
 
-    /// Like [`Predictor::predict`]. Replaces the input of the batch by what [`Predictor::evaluate`] needs to skip the model.
+    /// Like [`Predictor::predict`]. Replaces the input of the batch by what [`Predictor::evaluate`]
+    /// needs to skip the model.
     ///
     /// # Errors
     /// Those of [`Predictor::predict`].
@@ -142,7 +148,8 @@ impl Predictor {
 
     /// Appends `count` bytes to each text, each time the most probable next one.
     ///
-    /// - `prompts`: the last bytes of each text, padded to the model's context length. No text may be empty.
+    /// - `prompts`: the last bytes of each text, padded to the model's context length. No text may
+    ///   be empty.
     ///
     /// # Errors
     /// The model has another task.
@@ -180,7 +187,8 @@ impl Predictor {
         Ok(all)
     }
 
-    /// A faster way to predict a few rows, which any thread can use. `None` if the model does not support it.
+    /// A faster way to predict a few rows, which any thread can use. `None` if the model does not
+    /// support it.
     pub fn fast(&self) -> Option<Arc<FastPredictor>> {
         self.fast.clone()
     }
@@ -212,7 +220,8 @@ impl Predictor {
             .filter(|name| *name != Metric::Loss.name())
     }
 
-    /// The targets of a batch: the index of each class, or the values in the same units as the result of [`Predictor::predict`].
+    /// The targets of a batch: the index of each class, or the values in the same units as the
+    /// result of [`Predictor::predict`].
     pub fn targets(&self, batch: &Batch) -> Vec<f64> {
         match &batch.target {
             BatchTarget::Values(values) => unstandardize(values, &self.output),
@@ -252,7 +261,8 @@ fn apply_body(body: Option<&Frozen>, batch: &mut Batch) -> Result<(), TrainError
     Ok(())
 }
 
-/// Predicts a few rows without the tensor library. Any number of threads can use it at the same time.
+/// Predicts a few rows without the tensor library. Any number of threads can use it at the same
+/// time.
 pub struct FastPredictor {
     dense: DenseNetwork,
     output: OutputShape,
@@ -266,7 +276,8 @@ impl FastPredictor {
         })
     }
 
-    /// Like [`Predictor::predict`]. `None` if there are too many rows or they have another shape; then use [`Predictor::predict`].
+    /// Like [`Predictor::predict`]. `None` if there are too many rows or they have another shape;
+    /// then use [`Predictor::predict`].
     pub fn predict(&self, batch: &Batch) -> Option<Vec<f64>> {
         let BatchInput::Values(values) = &batch.input else {
             return None;

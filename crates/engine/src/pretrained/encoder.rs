@@ -1,6 +1,7 @@
 //! The layers of a transformer encoder, and the table of what differs between its families.
 //!
-//! Sources: Vaswani et al. 2017, <https://arxiv.org/abs/1706.03762>; the names and the details are those of transformers.
+//! Sources: Vaswani et al. 2017, <https://arxiv.org/abs/1706.03762>; the names and the details are
+//! those of transformers.
 
 use bonfire_spec::network::{Encoder, Family};
 use burn::module::{Initializer, Module, Param};
@@ -13,7 +14,8 @@ use crate::kernels::{Mask, add, cast, dropout, gelu, layer_norm, linear, self_at
 /// The beginnings of paths here, each with its published form.
 type Names = &'static [(&'static str, &'static str)];
 
-/// A layer has two branches, attention and the feed-forward layers. The result of each is added to its input.
+/// A layer has two branches, attention and the feed-forward layers. The result of each is added to
+/// its input.
 struct LayerRules {
     /// Whether the input of a branch is normalised. Otherwise the sum is.
     is_pre_norm: bool,

@@ -1,4 +1,5 @@
-//! Reads and writes weights as timm and transformers publish them: under their names, and with their order of dimensions.
+//! Reads and writes weights as timm and transformers publish them: under their names, and with
+//! their order of dimensions.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,8 +24,8 @@ const HEAD: [&str; 2] = ["head.weight", "head.bias"];
 /// A tensor to be written: its type, its shape and its bytes.
 type Written<'a> = (Dtype, Vec<usize>, Cow<'a, [u8]>);
 
-/// The name of a tensor without what differs between files of one family. Those of models with a head have a prefix, and old ones have the
-/// names of TensorFlow.
+/// The name of a tensor without what differs between files of one family. Those of models with a
+/// head have a prefix, and old ones have the names of TensorFlow.
 pub(super) fn plain_name(name: &str) -> String {
     let name = match name.split_once('.') {
         Some(("bert" | "distilbert" | "roberta" | "vit" | "dinov2" | "resnet", rest)) => rest,
@@ -55,7 +56,8 @@ fn permuted_shape(shape: &[usize], axes: &[usize]) -> Vec<usize> {
     axes.iter().map(|axis| shape[*axis]).collect()
 }
 
-/// The values of a tensor of at most four dimensions as f32, with these dimensions in another order.
+/// The values of a tensor of at most four dimensions as f32, with these dimensions in another
+/// order.
 fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
     let as_f32 = |dtype| {
         let data =
@@ -169,8 +171,8 @@ fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
     shapes.found.into_iter().map(named).collect()
 }
 
-/// The names of the head's tensors in an exported file. timm has such a layer. The classifiers of transformers may read other
-/// features, so the head must not have their name.
+/// The names of the head's tensors in an exported file. timm has such a layer. The classifiers of
+/// transformers may read other features, so the head must not have their name.
 fn head_names(architecture: &Architecture) -> [&'static str; 2] {
     match architecture {
         Architecture::Resnet(_) => ["fc.weight", "fc.bias"],
@@ -180,7 +182,8 @@ fn head_names(architecture: &Architecture) -> [&'static str; 2] {
     }
 }
 
-/// A file with everything that predictions need: the published file, with the tensors that were trained in place of its own.
+/// A file with everything that predictions need: the published file, with the tensors that were
+/// trained in place of its own.
 ///
 /// - `trained`: the weights of a checkpoint.
 /// - `tokenizer`: the content of `tokenizer.json`, which is added to the metadata.
@@ -206,6 +209,7 @@ pub fn export(
         )
     });
     let mut tensors: BTreeMap<&str, Written<'_>> = unchanged.collect();
+
     let in_pytorch = |name: &str, tensor: &TensorView<'_>| {
         let axes = published_axes(name, tensor.shape().len());
         (
@@ -214,6 +218,7 @@ pub fn export(
             permuted(tensor, &axes).into(),
         )
     };
+
     for (path, name, shape) in with_body!(architecture, |new| tensors_of(&new(&Device::flex()))) {
         if let Ok(tensor) = trained.tensor(&format!("{BODY}{path}")) {
             let (original, _) = file.find(&name, &shape)?;
@@ -227,6 +232,7 @@ pub fn export(
             tensors.insert(original, in_pytorch(&name, &tensor));
         }
     }
+
     for (path, name) in HEAD.into_iter().zip(head_names(architecture)) {
         let tensor = trained.tensor(path).map_err(|_| SavedError::Missing {
             part: "weights",
@@ -234,6 +240,7 @@ pub fn export(
         })?;
         tensors.insert(name, in_pytorch(name, &tensor));
     }
+
     Ok(write(tensors, tokenizer))
 }
 
@@ -287,7 +294,8 @@ pub fn merge_shards(shards: &[Vec<u8>]) -> Result<Vec<u8>, (usize, String)> {
     Ok(write(tensors, None))
 }
 
-/// A file like a published one, with random weights that keep the size of the values about the same from layer to layer.
+/// A file like a published one, with random weights that keep the size of the values about the same
+/// from layer to layer.
 pub fn random_weights(architecture: &Architecture) -> Vec<u8> {
     const LEVELS: usize = 1 << 16;
     let tensors = with_body!(architecture, |new| tensors_of(&new(&Device::flex())));
@@ -316,7 +324,8 @@ pub fn tokenizer_of(exported: &[u8]) -> Option<String> {
     header.metadata().as_ref()?.get(TOKENIZER).cloned()
 }
 
-/// Equal tensors give equal bytes. The library would write the keys of the metadata in a random order.
+/// Equal tensors give equal bytes. The library would write the keys of the metadata in a random
+/// order.
 fn write(tensors: BTreeMap<&str, Written<'_>>, tokenizer: Option<&str>) -> Vec<u8> {
     // transformers refuses metadata without this.
     let mut metadata = json!({ "format": "pt" });

@@ -1,7 +1,8 @@
-//! ResNet, with the names of timm or of transformers. Its features are the means of the last channels over all pixels.
+//! ResNet, with the names of timm or of transformers. Its features are the means of the last
+//! channels over all pixels.
 //!
-//! The batch normalisation always uses the published statistics. So it can be merged into the convolutions, and results do not depend on
-//! the other images of a batch, which may be very few.
+//! The batch normalisation always uses the published statistics. So it can be merged into the
+//! convolutions, and results do not depend on the other images of a batch, which may be very few.
 //!
 //! Source: He et al. 2015, <https://arxiv.org/abs/1512.03385>.
 
@@ -77,6 +78,7 @@ impl Resnet {
                     .then(|| conv(1, [inputs, outputs], stride)),
             }
         };
+
         let stage = |stage: usize| {
             (0..sizes.blocks[stage])
                 .map(|number| block(stage, number == 0))

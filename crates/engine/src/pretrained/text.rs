@@ -1,7 +1,7 @@
 //! The encoder for texts: embeddings of tokens, the layers, and the pooling over all tokens.
 //!
-//! Sources: Devlin et al. 2018, <https://arxiv.org/abs/1810.04805>; for the pooling, Reimers and Gurevych 2019,
-//! <https://arxiv.org/abs/1908.10084>.
+//! Sources: Devlin et al. 2018, <https://arxiv.org/abs/1810.04805>; for the pooling, Reimers and
+//! Gurevych 2019, <https://arxiv.org/abs/1908.10084>.
 
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::{InputShape, NO_TOKEN};
@@ -18,7 +18,8 @@ use crate::kernels::dropout;
 use crate::networks::net::{Net, NetInput, Pass};
 use crate::numbers::shapes::{check_length, width};
 
-/// On a GPU, texts are padded to a multiple of this length, because each new length may need other kernels.
+/// On a GPU, texts are padded to a multiple of this length, because each new length may need other
+/// kernels.
 const GPU_LENGTH_STEP: usize = 32;
 /// Number of tokens for which features are computed at a time.
 const TOKENS_AT_ONCE: usize = 1_024;
@@ -54,7 +55,8 @@ impl TextEncoder {
         }
     }
 
-    /// The embeddings of the positions and of the first type of tokens, which each text has. All rows may share one.
+    /// The embeddings of the positions and of the first type of tokens, which each text has. All
+    /// rows may share one.
     fn places(&self, tokens: &Tensor<2, Int>) -> Tensor<3> {
         let first_type = (self.types.as_ref()).map(|types| types.weight.val().narrow(0, 0, 1));
         let Some(padding) = self.settings.padding else {
@@ -96,8 +98,14 @@ impl NetInput for Tokens {
         check_length("input", tokens.len(), rows, context)?;
         let texts = tokens.chunks_exact(context);
         let step = if is_cpu(device) { 1 } else { GPU_LENGTH_STEP };
-        let longest = texts.clone().map(length).max().unwrap_or(0);
-        let longest = longest.max(1).next_multiple_of(step).min(context);
+        let longest = texts
+            .clone()
+            .map(length)
+            .max()
+            .unwrap_or(0)
+            .max(1)
+            .next_multiple_of(step)
+            .min(context);
         let tokens: Vec<i32> = texts.flat_map(|text| &text[..longest]).copied().collect();
         Ok(Tokens(Tensor::from_data(
             TensorData::new(tokens, [rows, longest]),

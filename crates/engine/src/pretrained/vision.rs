@@ -1,6 +1,8 @@
-//! The encoder for images: embeddings of patches, and the layers. Its features are the outputs for the class token.
+//! The encoder for images: embeddings of patches, and the layers. Its features are the outputs for
+//! the class token.
 //!
-//! Sources: Dosovitskiy et al. 2020, <https://arxiv.org/abs/2010.11929>; Oquab et al. 2023, <https://arxiv.org/abs/2304.07193>.
+//! Sources: Dosovitskiy et al. 2020, <https://arxiv.org/abs/2010.11929>; Oquab et al. 2023,
+//! <https://arxiv.org/abs/2304.07193>.
 
 use bonfire_spec::BatchInput;
 use bonfire_spec::network::{Encoder, Family, ImageEmbeddings};
@@ -73,7 +75,8 @@ impl ImageEncoder {
     }
 }
 
-/// The matrix of shape `[to, from]` that resizes as PyTorch's `interpolate` does with `bicubic` and without `align_corners`.
+/// The matrix of shape `[to, from]` that resizes as PyTorch's `interpolate` does with `bicubic` and
+/// without `align_corners`.
 ///
 /// Source: Keys 1981, "Cubic convolution interpolation for digital image processing", equation 4.
 fn bicubic(from: usize, to: usize) -> Vec<f32> {

@@ -45,7 +45,8 @@ fn with_strategy(
     })
 }
 
-/// Whether LibTorch computes the gradients. Only if the spec asks for it, because burn is faster with small models (docs/reference/performance.md).
+/// Whether LibTorch computes the gradients. Only if the spec asks for it, because burn is faster
+/// with small models (docs/reference/performance.md).
 #[cfg(feature = "torch")]
 fn uses_torch(spec: &Spec) -> bool {
     // `torch/net.rs` does not have custom models.

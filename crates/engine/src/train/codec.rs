@@ -1,6 +1,8 @@
-//! Encodes weights and optimiser state as safetensors, by parameter path. Equal values give equal bytes.
+//! Encodes weights and optimiser state as safetensors, by parameter path. Equal values give equal
+//! bytes.
 //!
-//! Source: the safetensors format, <https://huggingface.co/docs/safetensors>. No metadata is written, because its order varies.
+//! Source: the safetensors format, <https://huggingface.co/docs/safetensors>. No metadata is
+//! written, because its order varies.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -88,7 +90,8 @@ fn write_file(mut tensors: Vec<EncodedTensor>, sink: &mut dyn Sink) -> io::Resul
         .try_for_each(|tensor| (tensor.write)(sink))
 }
 
-/// A snapshot of parameters, buffers and optimiser state. For each tensor, in the layout's order, it has the blocks with its values.
+/// A snapshot of parameters, buffers and optimiser state. For each tensor, in the layout's order,
+/// it has the blocks with its values.
 pub(crate) fn snapshot(
     layout: Layout,
     parameters: Vec<Vec<SharedValues>>,
@@ -97,8 +100,11 @@ pub(crate) fn snapshot(
 ) -> Snapshot {
     Box::new(move |sink| {
         sink.begin(SavedPart::Weights)?;
-        let entries = layout.parameters.iter().zip(parameters);
-        let entries = entries.chain(layout.buffers.iter().zip(buffers));
+        let entries = layout
+            .parameters
+            .iter()
+            .zip(parameters)
+            .chain(layout.buffers.iter().zip(buffers));
         let tensors = entries.map(|(entry, values)| {
             EncodedTensor::from_blocks(entry.path.clone(), entry.shape.clone(), values)
         });
@@ -108,8 +114,8 @@ pub(crate) fn snapshot(
     })
 }
 
-/// Reads parameters and buffers by path, as little-endian f32 bytes. The file must have exactly the tensors of `layout`, in the right
-/// shapes.
+/// Reads parameters and buffers by path, as little-endian f32 bytes. The file must have exactly the
+/// tensors of `layout`, in the right shapes.
 ///
 /// # Errors
 /// [`SavedError`] with the tensor and the problem.
@@ -124,7 +130,8 @@ pub(crate) fn decode_weights(
     Ok(tensors.map(copy).collect())
 }
 
-/// The bytes of each parameter and then of each buffer, in the layout's order. The file must have exactly these tensors.
+/// The bytes of each parameter and then of each buffer, in the layout's order. The file must have
+/// exactly these tensors.
 ///
 /// # Errors
 /// [`SavedError`] with the tensor and the problem.
@@ -134,13 +141,15 @@ pub(crate) fn find_weights<'a>(
 ) -> Result<Vec<&'a [u8]>, SavedError> {
     let mut file = TensorFileReader::open(WEIGHTS, bytes)?;
     let entries = layout.parameters.iter().chain(&layout.buffers);
-    let tensors = entries.map(|entry| file.take(&entry.path, Dtype::F32, &entry.shape));
-    let tensors = tensors.collect::<Result<_, _>>()?;
+    let tensors = entries
+        .map(|entry| file.take(&entry.path, Dtype::F32, &entry.shape))
+        .collect::<Result<_, _>>()?;
     file.finish()?;
     Ok(tensors)
 }
 
-/// Writes the state of the optimiser: `path.moment_1` and so on for each parameter, and the number of steps taken.
+/// Writes the state of the optimiser: `path.moment_1` and so on for each parameter, and the number
+/// of steps taken.
 ///
 /// # Errors
 /// The sink fails.
@@ -162,7 +171,8 @@ fn write_optimizer(state: SharedState, layout: &Layout, sink: &mut dyn Sink) -> 
     write_file(tensors, sink)
 }
 
-/// Reads the state that [`write_optimizer`] wrote into `optimizer`, whose kind decides which tensors the file must have.
+/// Reads the state that [`write_optimizer`] wrote into `optimizer`, whose kind decides which
+/// tensors the file must have.
 ///
 /// # Errors
 /// [`SavedError`] with the tensor and the problem.
@@ -189,6 +199,7 @@ pub(crate) fn read_optimizer(
     let mut found: BTreeMap<String, &TensorInfo> = header.tensors().into_iter().collect();
     // For each tensor, its position in the file and the memory for its bytes.
     let mut targets = Vec::new();
+
     let mut position_of = |name: String, dtype: Dtype, shape: &[usize]| {
         let Some(info) = found.remove(&name) else {
             return Err(SavedError::Missing { part, name });
@@ -196,6 +207,7 @@ pub(crate) fn read_optimizer(
         check_shape(part, name, (info.dtype, &info.shape), (dtype, shape))?;
         Ok(info.data_offsets.0)
     };
+
     let mut steps_taken = [0; 8];
     let position = position_of(STEPS_TAKEN.to_owned(), Dtype::U64, &[])?;
     targets.push((position, vec![&mut steps_taken[..]]));
@@ -209,19 +221,23 @@ pub(crate) fn read_optimizer(
             targets.push((position, blocks.map(bytemuck::cast_slice_mut).collect()));
         }
     }
+
     if let Some(name) = found.into_keys().next() {
         return Err(SavedError::Unexpected { part, name });
     }
+
     // The library has checked that the tensors follow each other without gaps.
     targets.sort_by_key(|(position, _)| *position);
     for memory in targets.into_iter().flat_map(|(_, memory)| memory) {
         file.read_exact(memory).map_err(unreadable_optimizer)?;
     }
+
     if file.read(&mut [0]).map_err(unreadable_optimizer)? > 0 {
         return Err(unreadable_optimizer(
             "there are bytes after the last tensor",
         ));
     }
+
     optimizer.steps_taken = u64::from_le_bytes(steps_taken);
     Ok(())
 }

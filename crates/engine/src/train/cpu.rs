@@ -1,4 +1,5 @@
-//! Trains a burn model on the CPU: gradients are flat vectors, and this crate's optimiser updates the parameters in place.
+//! Trains a burn model on the CPU: gradients are flat vectors, and this crate's optimiser updates
+//! the parameters in place.
 
 use std::io;
 use std::ops::Range;
@@ -33,12 +34,14 @@ pub(crate) const CLIP_EPSILON: f64 = 1e-6;
 /// A model, its optimiser, and the accumulated part of a step.
 pub(crate) struct CpuTrainer<N> {
     model_step: ModelStep<N>,
-    /// The values of the parameters, in the layout's order. The model's tensors read the same memory.
+    /// The values of the parameters, in the layout's order. The model's tensors read the same
+    /// memory.
     weights: Vec<Block>,
     optimizer: Optimizer,
     /// What was accumulated since the last [`GradientTrainer::take_shard`].
     accumulated: ShardGradient,
-    /// The gradients of the last pass, which are not yet in `accumulated`. They are only copied to a flat vector if one is needed.
+    /// The gradients of the last pass, which are not yet in `accumulated`. They are only copied to
+    /// a flat vector if one is needed.
     last_pass: Option<GradientsParams>,
 }
 

@@ -7,7 +7,8 @@ use burn::tensor::Tensor;
 use crate::device::read::read_floats;
 use crate::error::TrainError;
 
-/// What [`super::trainer::ShardGradient::sum`] and [`super::trainer::ShardGradient::statistics`] are on the CPU.
+/// What [`super::trainer::ShardGradient::sum`] and [`super::trainer::ShardGradient::statistics`]
+/// are on the CPU.
 #[derive(Clone, Debug)]
 pub struct DeviceSums {
     /// `parameters` values, followed by zeros.
@@ -24,7 +25,8 @@ impl DeviceSums {
         self.statistics = both.map(|(left, right)| left + right);
     }
 
-    /// Copies a piece of the values to main memory. The values are the gradient, followed by the statistics.
+    /// Copies a piece of the values to main memory. The values are the gradient, followed by the
+    /// statistics.
     ///
     /// # Errors
     /// The device cannot be read.

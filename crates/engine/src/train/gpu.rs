@@ -1,5 +1,5 @@
-//! Trains a burn model on a GPU. Weights, gradients and optimiser state stay there as flat vectors. Only losses, metrics, checkpoints and
-//! gradients for other workers are copied to main memory.
+//! Trains a burn model on a GPU. Weights, gradients and optimiser state stay there as flat vectors.
+//! Only losses, metrics, checkpoints and gradients for other workers are copied to main memory.
 
 mod flat;
 mod rule;
@@ -38,7 +38,8 @@ pub(crate) struct GpuTrainer<N> {
     device: Device,
     /// All parameters. The tensors of the model are parts of this vector.
     weights: Tensor<1>,
-    /// The running statistics, if the model has any. Those that training updates are given to the model only for predictions.
+    /// The running statistics, if the model has any. Those that training updates are given to the
+    /// model only for predictions.
     buffers: Option<Tensor<1>>,
     /// The first and second state of the optimiser, if it has them.
     states: [Option<Tensor<1>>; 2],
@@ -61,8 +62,11 @@ impl<N: Net> GpuTrainer<N> {
         init: impl FnOnce(&Device) -> N,
     ) -> Result<GpuTrainer<N>, TrainError> {
         let (net, layout) = ModelStep::init_net(config, &Device::flex().autodiff(), init);
-        let buffers = module::read_buffers(&net)?.into_iter().flatten();
-        let buffers: Vec<f32> = buffers.flat_map(|values| values.to_vec()).collect();
+        let buffers: Vec<f32> = module::read_buffers(&net)?
+            .into_iter()
+            .flatten()
+            .flat_map(|values| values.to_vec())
+            .collect();
         let (net, weights) = module::take_parameters(net)?;
         let inner = device.clone().inner();
         let weights = flat::upload_padded(concat(&weights), &inner);
@@ -188,6 +192,7 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
         if report && !reduced.loss.is_finite() {
             return Err(not_finite("loss"));
         }
+
         let sums = self.on_device(reduced);
         end_fusion(&self.device);
         let spec = &self.model_step.spec.optimizer;
@@ -205,11 +210,13 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
                 return Err(not_finite("gradient"));
             }
         }
+
         let mut gradient = sums.gradient.clone().mul_scalar(mean);
         if let Some((norm, max)) = norm.zip(spec.clip_norm) {
             let scale = (norm + CLIP_EPSILON as f32).recip().mul_scalar(max as f32);
             gradient = gradient * scale.clamp(0.0, 1.0);
         }
+
         let lr = self.model_step.learning_rate(step);
         let rule = Rule::new(spec, lr, self.steps_taken + 1);
         let mut weights = rule.step(self.weights.clone(), gradient, &mut self.states);
@@ -217,6 +224,7 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
             // With every optimiser, the change is proportional to the learning rate.
             weights = self.weights.clone() + (weights - self.weights.clone()) * shares.clone();
         }
+
         self.steps_taken += 1;
         if let Some(sums) = sums.statistics.clone()
             && let Some(old) = self.buffers.take()
@@ -224,6 +232,7 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
             let share = STATISTICS_MOMENTUM / reduced.samples as f32;
             self.buffers = Some(old.mul_scalar(1.0 - STATISTICS_MOMENTUM) + sums.mul_scalar(share));
         }
+
         self.set_weights(weights)?;
         Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
     }
@@ -294,10 +303,12 @@ impl<N: Net> Trainer for GpuTrainer<N> {
     }
 }
 
-/// Launches the operations that burn has queued, without waiting for the GPU. They are then not fused with later ones.
+/// Launches the operations that burn has queued, without waiting for the GPU. They are then not
+/// fused with later ones.
 ///
-/// Fusion changes the rounding. So the pass over a shard and the update must be fused in the same way whatever comes before and after them:
-/// other shards, an exchange with other workers, an evaluation or a checkpoint.
+/// Fusion changes the rounding. So the pass over a shard and the update must be fused in the same
+/// way whatever comes before and after them: other shards, an exchange with other workers, an
+/// evaluation or a checkpoint.
 fn end_fusion(device: &Device) {
     // Each pass sets its own seed. Unlike `flush`, this does not wait for earlier work.
     device.seed(0);

@@ -1,5 +1,6 @@
-//! Compresses values to one byte each, for slow networks. The values of a block are multiples of the same power of two. So values that were
-//! rounded once do not change when they are rounded or packed again.
+//! Compresses values to one byte each, for slow networks. The values of a block are multiples of
+//! the same power of two. So values that were rounded once do not change when they are rounded or
+//! packed again.
 
 use std::ops::Range;
 
@@ -9,7 +10,8 @@ use crate::train::trainer::ShardGradient;
 
 /// Number of values that share a power of two.
 const BLOCK: usize = 1_024;
-/// The slice of a member begins at a multiple of this, since four packed blocks fill whole 32-bit words.
+/// The slice of a member begins at a multiple of this, since four packed blocks fill whole 32-bit
+/// words.
 const SLICE_UNIT: usize = 4 * BLOCK;
 /// The smallest exponent of a normal f32.
 const EXPONENT_MIN: i32 = -126;
@@ -68,7 +70,8 @@ pub(crate) fn unpack(bytes: &[u8]) -> Vec<f32> {
 }
 
 impl ShardGradient {
-    /// Like [`ShardGradient::into_sums`], with one byte per parameter. The gradient must come from local updates with `int8`.
+    /// Like [`ShardGradient::into_sums`], with one byte per parameter. The gradient must come from
+    /// local updates with `int8`.
     pub fn into_int8_sums(mut self) -> Sums {
         let mut bytes = pack(&self.sum);
         bytes.resize(bytes.len().next_multiple_of(size_of::<f32>()), 0);
@@ -91,12 +94,15 @@ impl ShardGradient {
     }
 }
 
-/// Sums the changes of local updates over a group; `None` if nobody has any. Each member unpacks and adds one slice of all changes, and
-/// sends the result to the others. So it sends about two bytes for each parameter, however many members there are.
+/// Sums the changes of local updates over a group; `None` if nobody has any. Each member unpacks
+/// and adds one slice of all changes, and sends the result to the others. So it sends about two
+/// bytes for each parameter, however many members there are.
 ///
-/// - `parameters`, `length`: the number of trainable parameters, and of all values including batch statistics.
+/// - `parameters`, `length`: the number of trainable parameters, and of all values including batch
+///   statistics.
 /// - `changes`: this member's shards, each with the result of [`ShardGradient::into_int8_sums`].
-/// - `rounds_sum`: whether the result is rounded, and sent with one byte for each parameter instead of four.
+/// - `rounds_sum`: whether the result is rounded, and sent with one byte for each parameter instead
+///   of four.
 ///
 /// # Errors
 /// The connection to another member has failed.
@@ -113,6 +119,7 @@ pub fn all_reduce_int8(
     let rank = group.rank();
     let units = parameters.div_ceil(SLICE_UNIT);
     let start = |member: usize| parameters.min(units * member / members * SLICE_UNIT);
+
     // The statistics follow the parameters, so they belong to the last member.
     let slices = |words: fn(usize) -> usize| -> Vec<Range<usize>> {
         let statistics = |member| (length - parameters) * usize::from(member == members);
@@ -120,22 +127,26 @@ pub fn all_reduce_int8(
         (0..members).map(|i| first(i)..first(i + 1)).collect()
     };
     let packed = slices(ShardGradient::int8_length);
-    let changes = changes.into_iter();
-    let changes = changes.map(|(shard, sums)| (shard..shard + 1, sums));
+    let changes = changes
+        .into_iter()
+        .map(|(shard, sums)| (shard..shard + 1, sums));
     let mut tree = Tree::new(shards)?;
     for (node, sums) in group.scatter_sums(tag, &packed, changes.collect())? {
         let slice = ShardGradient::from_int8_sums(sums, start(rank + 1) - start(rank));
         tree.add_node(node, slice)?;
     }
+
     let Some(mut slice) = tree.finish()? else {
         return Ok(None);
     };
+
     let (mut sums, slices) = if rounds_sum {
         round(&mut slice.sum);
         (slice.into_int8_sums(), packed)
     } else {
         (slice.into_sums(), slices(|values| values))
     };
+
     let lengths: Vec<usize> = slices.iter().map(Range::len).collect();
     sums.values = group.all_gather_slices(tag, &sums.values, &lengths)?;
     Ok(Some(if rounds_sum {

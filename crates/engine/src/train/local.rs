@@ -1,9 +1,9 @@
-//! Local updates (DiLoCo): each virtual shard trains a copy of the model for a round of several steps, and only then are the changes
-//! summed.
+//! Local updates (DiLoCo): each virtual shard trains a copy of the model for a round of several
+//! steps, and only then are the changes summed.
 //!
-//! Source: Douillard et al. 2023, <https://arxiv.org/abs/2311.08105>. Unlike there, the optimisers of the copies are reset in each round.
-//! So all workers have the same state between two rounds, which fits into one checkpoint, and the weights do not depend on the number of
-//! workers.
+//! Source: Douillard et al. 2023, <https://arxiv.org/abs/2311.08105>. Unlike there, the optimisers
+//! of the copies are reset in each round. So all workers have the same state between two rounds,
+//! which fits into one checkpoint, and the weights do not depend on the number of workers.
 
 use std::borrow::Cow;
 use std::io;
@@ -23,7 +23,8 @@ use crate::train::trainer::{
 };
 use crate::train::{codec, int8};
 
-/// Trains a copy of the model, on any device. The values only pass through main memory at the start and at the end of a round.
+/// Trains a copy of the model, on any device. The values only pass through main memory at the start
+/// and at the end of a round.
 pub(crate) trait InnerTrainer: GradientTrainer {
     /// The learning rate of a step.
     fn learning_rate(&self, step: u64) -> f64;
@@ -34,7 +35,8 @@ pub(crate) trait InnerTrainer: GradientTrainer {
     /// [`TrainError::Backend`] if the device cannot be read.
     fn flat_values(&self) -> Result<Vec<f32>, TrainError>;
 
-    /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new optimiser.
+    /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new
+    /// optimiser.
     ///
     /// # Errors
     /// [`TrainError::Backend`] if the model was lost.
@@ -77,7 +79,8 @@ impl<T: InnerTrainer> LocalTrainer<T> {
         })
     }
 
-    /// The first step of a round, counted in steps of a copy. Rounds end with their epoch, so the last one of an epoch may be shorter.
+    /// The first step of a round, counted in steps of a copy. Rounds end with their epoch, so the
+    /// last one of an epoch may be shorter.
     fn first_step(&self, round: u64) -> u64 {
         let round_steps = u64::from(self.config.inner_steps);
         let rounds = self.steps_per_epoch.div_ceil(round_steps);

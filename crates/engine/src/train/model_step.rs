@@ -53,7 +53,8 @@ struct DeviceBatch<'a, I> {
     weights: &'a [f32],
 }
 
-/// Maximum size of the attention matrices that a head computes at a time for predictions, in values. A text has one of context * context.
+/// Maximum size of the attention matrices that a head computes at a time for predictions, in
+/// values. A text has one of context * context.
 const ATTENTION_VALUES_MAX: usize = 1 << 24;
 
 /// Distinguish the seeds for different purposes.
@@ -65,7 +66,8 @@ fn derive_seed(parts: [u64; 4]) -> u64 {
     hash(&parts.map(u64::to_le_bytes).concat())
 }
 
-/// The tensor library failed or panicked while the model was updated or loaded, so training cannot continue.
+/// The tensor library failed or panicked while the model was updated or loaded, so training cannot
+/// continue.
 fn model_lost() -> TrainError {
     TrainError::Backend("the model was lost when an earlier update or load failed".to_owned())
 }
@@ -156,7 +158,8 @@ impl<N: Net> ModelStep<N> {
         )
     }
 
-    /// The number of values at the start of the flat vector that belong to a pretrained body, and the factor for their learning rate.
+    /// The number of values at the start of the flat vector that belong to a pretrained body, and
+    /// the factor for their learning rate.
     pub fn body(&self) -> Option<(usize, f64)> {
         let share = self.spec.body_lr_share()?;
         let parameters = self.info.layout.parameters.iter();
@@ -231,8 +234,9 @@ impl<N: Net> ModelStep<N> {
         Ok(pass)
     }
 
-    /// Runs a forward and a backward pass over a batch. The loss is multiplied by `factor` before the gradients are computed. If `counts`
-    /// is given, the loss and the counts of the metrics are read and added to it.
+    /// Runs a forward and a backward pass over a batch. The loss is multiplied by `factor` before
+    /// the gradients are computed. If `counts` is given, the loss and the counts of the metrics are
+    /// read and added to it.
     fn pass(
         &self,
         net: &N,
@@ -246,6 +250,7 @@ impl<N: Net> ModelStep<N> {
             batch_target,
             weights,
         } = batch;
+
         let mut pass = Pass::default();
         let output = self.forward(net, input, &mut pass)?;
         let function = &self.info.loss_function;
@@ -256,6 +261,7 @@ impl<N: Net> ModelStep<N> {
             let loss = || function.loss(output.clone(), target, batch_target, weights);
             device::is_cpu(&self.device).then(loss)
         });
+
         if let Some(counts) = counts {
             let output = inner_output.clone();
             let target = inner_target.clone();
@@ -266,16 +272,19 @@ impl<N: Net> ModelStep<N> {
             let predictions = function.read_predictions(output, target)?;
             self.count(counts, value, &predictions, batch_target, weights)?;
         }
+
         let gradients = match loss {
             Some(loss) if factor == 1.0 => loss.backward(),
             Some(loss) => loss.mul_scalar(factor).backward(),
             None => {
                 let gradient = function.gradient(inner_output, inner_target, batch_target);
                 let gradient = weighted(gradient, weights);
-                // `backward` differentiates the sum of these products, which has the same gradient as the loss.
+                // `backward` differentiates the sum of these products, which has the same gradient
+                // as the loss.
                 (output * Tensor::from_inner(gradient.mul_scalar(factor))).backward()
             }
         };
+
         Ok(Backward {
             gradients: GradientsParams::from_grads(gradients, self.net()?),
             statistics: pass.statistics,
@@ -385,7 +394,8 @@ impl<N: Net> ModelStep<N> {
         }
         let device = self.device.clone().inner();
         let input = N::Input::on(&device, input, rows, &self.input).map_err(batch_error(rows))?;
-        // This copy shares the memory of the parameters, so it must be dropped before the next update.
+        // This copy shares the memory of the parameters, so it must be dropped before the next
+        // update.
         let (net, input) = match self.half_format {
             None => (self.net()?.valid(), input),
             Some(format) => (

@@ -9,14 +9,16 @@ use crate::error::TrainError;
 use crate::kernels::can_fuse_shard;
 use crate::train::trainer::{GradientTrainer, ShardGradient, StepReport};
 
-/// Computes step `step`: the gradient of each shard, their sum along the fixed tree over `virtual_shards`, and the update.
+/// Computes step `step`: the gradient of each shard, their sum along the fixed tree over
+/// `virtual_shards`, and the update.
 ///
-/// `shards` has batches with the number of their shard. Batches of the same shard must be consecutive. The order of the shards does not
-/// change the bits of the result, and shards may be missing or have no rows.
+/// `shards` has batches with the number of their shard. Batches of the same shard must be
+/// consecutive. The order of the shards does not change the bits of the result, and shards may be
+/// missing or have no rows.
 ///
 /// # Errors
-/// A [`TrainError`] of the trainer, [`TrainError::Reduce`] if a shard appears twice or is out of range, or [`TrainError::EmptyStep`] if
-/// there were no rows. The parameters are then unchanged.
+/// A [`TrainError`] of the trainer, [`TrainError::Reduce`] if a shard appears twice or is out of
+/// range, or [`TrainError::EmptyStep`] if there were no rows. The parameters are then unchanged.
 pub fn train_step(
     trainer: &mut dyn GradientTrainer,
     step: u64,
@@ -46,7 +48,8 @@ pub fn train_step(
     trainer.apply(step, &reduced, report)
 }
 
-/// Computes the gradients of some shards of a step. Returns their sums over complete subtrees, for a sum with other workers.
+/// Computes the gradients of some shards of a step. Returns their sums over complete subtrees, for
+/// a sum with other workers.
 ///
 /// # Errors
 /// See [`train_step`]; there is no update.
@@ -149,7 +152,8 @@ fn add_separately(
     })
 }
 
-/// Computes the gradient of each shard and calls `add` with it, or with `None` if the shard has no rows.
+/// Computes the gradient of each shard and calls `add` with it, or with `None` if the shard has no
+/// rows.
 ///
 /// # Errors
 /// See [`add_shards`]; also errors of `add`.
@@ -169,7 +173,8 @@ pub fn each_shard(
     })
 }
 
-/// Accumulates the batches. After the last one of each shard, calls `finish` with its number and whether it had rows.
+/// Accumulates the batches. After the last one of each shard, calls `finish` with its number and
+/// whether it had rows.
 fn accumulate_shards(
     trainer: &mut dyn GradientTrainer,
     step: u64,
@@ -285,8 +290,8 @@ mod tests {
         };
         let shards = (0..96).map(|shard| (shard, batch(shard)));
         let mut trainer = RecordingTrainer::default();
-        let sums = add_shards(&mut trainer, 5, shards, 128, false).unwrap();
-        let sums: Vec<_> = sums
+        let sums: Vec<_> = add_shards(&mut trainer, 5, shards, 128, false)
+            .unwrap()
             .into_iter()
             .map(|(node, part)| (node, part.sum))
             .collect();

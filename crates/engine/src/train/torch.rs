@@ -1,4 +1,5 @@
-//! Computes gradients and predictions with LibTorch. Everything else, such as the optimiser and checkpoints, is that of [`CpuTrainer`].
+//! Computes gradients and predictions with LibTorch. Everything else, such as the optimiser and
+//! checkpoints, is that of [`CpuTrainer`].
 
 mod net;
 
@@ -68,6 +69,7 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
         let loss_function = &model_step.info.loss_function;
         let mut counts = ShardGradient::default();
         let loss = loss(loss_function, &output, batch_target);
+
         if want_loss {
             counts.tally = model_step.info.empty_tally();
             let predictions =
@@ -77,6 +79,7 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
                 .count(&mut counts.tally, None, &predictions, batch_target, &[]);
             counts.loss = loss.double_value(&[]);
         }
+
         loss.backward();
         let weight = loss_function.weight(batch_target);
         let marks = batch.marks;
@@ -87,10 +90,12 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
         for (sum, value) in accumulated.statistics.iter_mut().zip(statistics) {
             *sum += value * rows as f32;
         }
+
         accumulated.tally.resize(counts.tally.len(), 0.0);
         for (sum, count) in accumulated.tally.iter_mut().zip(counts.tally) {
             *sum += count;
         }
+
         accumulated.loss += counts.loss;
         accumulated.weight += weight;
         accumulated.samples += rows as u64;

@@ -1,4 +1,5 @@
-//! The interface between the executor and a trainer, which computes with burn or LibTorch, or grows trees.
+//! The interface between the executor and a trainer, which computes with burn or LibTorch, or grows
+//! trees.
 
 use std::any::Any;
 use std::io;
@@ -56,7 +57,8 @@ impl DerefMut for AnyTrainer {
     }
 }
 
-/// A model in training, which can be evaluated, saved and loaded. [`GradientTrainer`] and [`RoundTrainer`] take the steps.
+/// A model in training, which can be evaluated, saved and loaded. [`GradientTrainer`] and
+/// [`RoundTrainer`] take the steps.
 pub trait Trainer: Send {
     /// The layout of the model's tensors, and its loss function.
     fn info(&self) -> &ModelInfo;
@@ -66,8 +68,8 @@ pub trait Trainer: Send {
         self.info().layout.parameter_count()
     }
 
-    /// Number of running statistics that training updates. The batch statistics, which are summed together with the gradient, are as
-    /// many.
+    /// Number of running statistics that training updates. The batch statistics, which are summed
+    /// together with the gradient, are as many.
     fn statistics(&self) -> usize {
         self.info().statistics
     }
@@ -77,16 +79,19 @@ pub trait Trainer: Send {
         self.info().loss_function.predictions_per_row()
     }
 
-    /// Computes what the metrics need from a batch, and takes its input. The result can be put into [`Batch::predictions`], so that
-    /// [`Trainer::evaluate`] on another worker does not compute it again.
+    /// Computes what the metrics need from a batch, and takes its input. The result can be put into
+    /// [`Batch::predictions`], so that [`Trainer::evaluate`] on another worker does not compute it
+    /// again.
     ///
     /// # Errors
     /// See [`Trainer::evaluate`].
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError>;
 
-    /// The metrics over the batches that `next` writes into its argument until it returns `false`, in a fixed order.
+    /// The metrics over the batches that `next` writes into its argument until it returns `false`,
+    /// in a fixed order.
     ///
-    /// The loss is computed without label smoothing and class weights, so that trials can be compared.
+    /// The loss is computed without label smoothing and class weights, so that trials can be
+    /// compared.
     ///
     /// # Errors
     /// [`TrainError::Batch`], or [`TrainError::EmptyStep`] if there were no samples.
@@ -95,13 +100,15 @@ pub trait Trainer: Send {
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError>;
 
-    /// The metrics, without the loss, of a tally that was summed over several steps. Empty for an empty tally.
+    /// The metrics, without the loss, of a tally that was summed over several steps. Empty for an
+    /// empty tally.
     fn metrics_of(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
         self.info().metrics_of(tally)
     }
 
-    /// Takes a snapshot of weights and optimiser state, which can be encoded later on any thread while training continues. On the CPU
-    /// nothing is copied: if the next steps change values that are not encoded yet, the new ones are written to other memory.
+    /// Takes a snapshot of weights and optimiser state, which can be encoded later on any thread
+    /// while training continues. On the CPU nothing is copied: if the next steps change values that
+    /// are not encoded yet, the new ones are written to other memory.
     ///
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read, now or while encoding.
@@ -130,7 +137,8 @@ pub trait Trainer: Send {
     /// [`TrainError::Saved`] if a tensor is missing, unexpected, or has another shape.
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError>;
 
-    /// Like [`Trainer::load`], in less memory: the optimiser's state may be read straight into its place.
+    /// Like [`Trainer::load`], in less memory: the optimiser's state may be read straight into its
+    /// place.
     ///
     /// # Errors
     /// As [`Trainer::load`]; also if reading fails. The trainer must not be used afterwards.
@@ -142,13 +150,15 @@ pub trait Trainer: Send {
     }
 }
 
-/// Trains a network. A step consists of [`GradientTrainer::accumulate`] and [`GradientTrainer::take_shard`] for each virtual shard, their
-/// sum along the fixed tree, and [`GradientTrainer::apply`]. [`super::step::train_step`] does all of it.
+/// Trains a network. A step consists of [`GradientTrainer::accumulate`] and
+/// [`GradientTrainer::take_shard`] for each virtual shard, their sum along the fixed tree, and
+/// [`GradientTrainer::apply`]. [`super::step::train_step`] does all of it.
 pub trait GradientTrainer: Trainer {
     /// A checksum of the parameters.
     fn checksum(&self) -> u64;
 
-    /// Adds a micro-batch of one virtual shard: the gradient of the sum of its weighted losses, and the sum of weights.
+    /// Adds a micro-batch of one virtual shard: the gradient of the sum of its weighted losses, and
+    /// the sum of weights.
     ///
     /// Random numbers (dropout) depend on (seed, `step`, `shard`).
     ///
@@ -175,7 +185,8 @@ pub trait GradientTrainer: Trainer {
     /// [`TrainError::Backend`] if the device cannot be read.
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError>;
 
-    /// Like [`GradientTrainer::take_shard`], but adds to the sum of the shard before. This may need no memory.
+    /// Like [`GradientTrainer::take_shard`], but adds to the sum of the shard before. This may need
+    /// no memory.
     ///
     /// # Errors
     /// See there.
@@ -185,7 +196,8 @@ pub trait GradientTrainer: Trainer {
         Ok(left.absorb(part)?)
     }
 
-    /// [`GradientTrainer::take_shard`] and [`GradientTrainer::apply`] for a step with a single shard. This may need no flat gradient.
+    /// [`GradientTrainer::take_shard`] and [`GradientTrainer::apply`] for a step with a single
+    /// shard. This may need no flat gradient.
     ///
     /// # Errors
     /// See there.
@@ -195,13 +207,15 @@ pub trait GradientTrainer: Trainer {
         self.apply(step, &sum, report)
     }
 
-    /// Divides the sum of a step by its weight, clips it by the global norm, and takes a step with the optimiser.
+    /// Divides the sum of a step by its weight, clips it by the global norm, and takes a step with
+    /// the optimiser.
     ///
     /// - `reduced`: the sum over all virtual shards.
     /// - `report`: whether loss and metrics are requested.
     ///
     /// # Errors
-    /// [`TrainError::NonFinite`], or [`TrainError::EmptyStep`] if the sum of weights is zero. The parameters are then unchanged.
+    /// [`TrainError::NonFinite`], or [`TrainError::EmptyStep`] if the sum of weights is zero. The
+    /// parameters are then unchanged.
     fn apply(
         &mut self,
         step: u64,
@@ -241,7 +255,8 @@ pub trait FusedPass {
 #[derive(Clone)]
 pub struct BinnedRows(pub(crate) Arc<dyn Any + Send + Sync>);
 
-/// Trains a model that reads all rows at once, on one worker. Each step is a round over all of them.
+/// Trains a model that reads all rows at once, on one worker. Each step is a round over all of
+/// them.
 pub trait RoundTrainer: Trainer {
     /// Reads all training rows, and sorts them into bins.
     ///
@@ -258,7 +273,8 @@ pub trait RoundTrainer: Trainer {
 
     /// Sets the training rows. Must be called before the first round, and after [`Trainer::load`].
     ///
-    /// - `rows`: from this trainer, or from another one with the same prepared rows and the same [`Spec::tree_method`].
+    /// - `rows`: from this trainer, or from another one with the same prepared rows and the same
+    ///   [`Spec::tree_method`].
     ///
     /// # Errors
     /// [`TrainError::Saved`] if the loaded trees were grown on other rows.
@@ -284,7 +300,8 @@ pub struct ShardGradient {
     pub samples: u64,
     /// Sum of the samples' marks ([`Batch::marks`]).
     pub marks: u64,
-    /// Batch statistics of the normalisation layers, multiplied by `samples`: mean, then variance of each, in the model's order.
+    /// Batch statistics of the normalisation layers, multiplied by `samples`: mean, then variance
+    /// of each, in the model's order.
     pub statistics: Vec<f32>,
     /// The counts from which metrics are computed. Empty if the loss was not requested.
     pub tally: Vec<f64>,
@@ -336,8 +353,9 @@ impl ShardGradient {
         }
     }
 
-    /// Converts this gradient for a sum over a group of workers. [`ShardGradient::from_sums`] converts the result back. Values that are on
-    /// a GPU are left out: [`DeviceSums::read`] reads them.
+    /// Converts this gradient for a sum over a group of workers. [`ShardGradient::from_sums`]
+    /// converts the result back. Values that are on a GPU are left out: [`DeviceSums::read`] reads
+    /// them.
     pub fn into_sums(mut self) -> Sums {
         self.sum.append(&mut self.statistics);
         let counts = [self.samples as f64, self.marks as f64];
@@ -408,14 +426,16 @@ pub struct StepReport {
     pub samples: u64,
     /// Sum of the samples' marks ([`Batch::marks`]).
     pub marks: u64,
-    /// The other metrics of the step's batch, with the model as it was before the step, if requested.
+    /// The other metrics of the step's batch, with the model as it was before the step, if
+    /// requested.
     pub metrics: Vec<(MetricName, f64)>,
     /// The counts behind those metrics, which can be added up over steps.
     pub tally: Vec<f64>,
 }
 
-/// Encodes the state at the time of the snapshot and writes it to a sink, each part once. Memory is released as soon as its values are
-/// encoded. Errors are those of the sink, or of the device as [`std::io::ErrorKind::Other`].
+/// Encodes the state at the time of the snapshot and writes it to a sink, each part once. Memory is
+/// released as soon as its values are encoded. Errors are those of the sink, or of the device as
+/// [`std::io::ErrorKind::Other`].
 pub type Snapshot = Box<dyn FnOnce(&mut dyn Sink) -> io::Result<()> + Send>;
 
 /// Receives the bytes of a snapshot.
@@ -441,9 +461,11 @@ pub enum SavedPart {
 /// A model between two steps, as two safetensors files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// All float tensors of the model by path, such as `layers.0.dense.weight`, including the running statistics of normalisation layers.
+    /// All float tensors of the model by path, such as `layers.0.dense.weight`, including the
+    /// running statistics of normalisation layers.
     pub weights: Vec<u8>,
-    /// `path.moment_1`, `path.moment_2` or `path.velocity` of each parameter, and `time`, a u64: the number of steps taken.
+    /// `path.moment_1`, `path.moment_2` or `path.velocity` of each parameter, and `time`, a u64:
+    /// the number of steps taken.
     pub optimizer: Vec<u8>,
 }
 

@@ -2,7 +2,8 @@
 
 /// Bins for values. Bin 0 comes in addition, and has the missing values or the other categories.
 pub(super) const BINS_MAX: usize = 255;
-/// If there are more values than bins, this many bins end at the widest gaps, such as that below a placeholder, or those in a long tail.
+/// If there are more values than bins, this many bins end at the widest gaps, such as that below a
+/// placeholder, or those in a long tail.
 const GAPS: usize = 15;
 /// The other bins then have at least this many rows on average. Each bin costs time in each node.
 const BIN_ROWS_MIN: usize = 8;
@@ -30,7 +31,8 @@ impl Bins {
     }
 }
 
-/// The bins of some numbers, and the bin of each. `None` if all are in the same bin. NaN is a missing value.
+/// The bins of some numbers, and the bin of each. `None` if all are in the same bin. NaN is a
+/// missing value.
 pub(super) fn of_numbers(values: &[f32]) -> Option<(Bins, Vec<u8>)> {
     let present = values.iter().filter(|x| !x.is_nan());
     let mut sorted: Vec<i32> = present.map(|x| flip((x + 0.0).to_bits() as i32)).collect();
@@ -80,7 +82,8 @@ fn starts(distinct: &[(f32, usize)], rows: usize) -> Vec<usize> {
     widest.select_nth_unstable_by(GAPS, |a, b| gap(b).total_cmp(&gap(a)).then(a.cmp(b)));
     let mut starts = widest[..GAPS].to_vec();
 
-    // A frequent value, such as 0, gets a bin of its own. The other rows share the other bins equally.
+    // A frequent value, such as 0, gets a bin of its own. The other rows share the other bins
+    // equally.
     let bins = bins - GAPS;
     let is_frequent = |count: usize| count * bins >= 2 * rows;
     let counts = || distinct.iter().map(|(_, count)| *count);

@@ -1,7 +1,8 @@
-//! What trees can ask about a categorical column: whether a row has one of some frequent categories, and the code of its category.
+//! What trees can ask about a categorical column: whether a row has one of some frequent
+//! categories, and the code of its category.
 //!
-//! The code estimates how much the mean target of a category differs from that of all rows. A training row gets the code from the rows of
-//! the other folds, so that its own label is not in it.
+//! The code estimates how much the mean target of a category differs from that of all rows. A
+//! training row gets the code from the rows of the other folds, so that its own label is not in it.
 //!
 //! Source of the code: Micci-Barreca 2001, <https://doi.org/10.1145/507533.507538>.
 
@@ -11,13 +12,15 @@ use bonfire_spec::spec::FEW_CATEGORIES;
 
 use super::bins::{BINS_MAX, Bins};
 
-/// Each of [`FEW_CATEGORIES`] has a bin, and they have no codes. Of more, those with this many rows have a bin, up to a limit.
+/// Each of [`FEW_CATEGORIES`] has a bin, and they have no codes. Of more, those with this many rows
+/// have a bin, up to a limit.
 pub(super) const CATEGORY_ROWS_MIN: usize = 10;
 /// With `train.small_categories`, this many rows are enough.
 const SMALL_CATEGORY_ROWS_MIN: usize = 3;
 const BINNED_CATEGORIES_MAX: usize = 8 * BINS_MAX;
 const FOLDS: usize = 5;
-/// Categories count as different if they differ by this many standard deviations more than they would by chance.
+/// Categories count as different if they differ by this many standard deviations more than they
+/// would by chance.
 pub(super) const DEVIATIONS_MIN: f64 = 3.0;
 
 /// The category of each training row.
@@ -77,7 +80,8 @@ impl Categories {
         frequent.chunks(BINS_MAX).map(of_group).collect()
     }
 
-    /// The code of each category, and that of each training row. `None` if there are few categories, or they do not differ.
+    /// The code of each category, and that of each training row. `None` if there are few
+    /// categories, or they do not differ.
     ///
     /// - `target`: gets the index of a row.
     pub fn codes(&self, target: impl Fn(usize) -> f64) -> Option<(Vec<f32>, Vec<f32>)> {
@@ -85,6 +89,7 @@ impl Categories {
         if self.count() <= FEW_CATEGORIES {
             return None;
         }
+
         let mean = (0..all_rows).map(&target).sum::<f64>() / all_rows as f64;
         // The sum of the deviations, and the number of rows.
         let mut sums = vec![[(0.0, 0.0); FOLDS]; self.rows.len()];
@@ -96,6 +101,7 @@ impl Categories {
             *rows += 1.0;
             squares += deviation * deviation;
         }
+
         let add = |folds: &[(f64, f64); FOLDS], without: usize| {
             let others = folds
                 .iter()
@@ -105,13 +111,16 @@ impl Categories {
         };
         let totals: Vec<(f64, f64)> = sums.iter().map(|folds| add(folds, FOLDS)).collect();
         let (within, between) = variances(&totals, squares, all_rows as f64)?;
+
         // A code is as if its category had this many further rows with the overall mean.
         let smoothing = (within / between).max(1e-3);
-        // Smaller differences between training rows would mostly tell their folds apart, and so hint at their own labels.
+        // Smaller differences between training rows would mostly tell their folds apart, and so
+        // hint at their own labels.
         let step = (within * self.count() as f64 / all_rows as f64)
             .sqrt()
             .max(1e-12);
         let code = |(sum, rows): (f64, f64)| sum / (rows + smoothing);
+
         let of_row = |(row, category): (usize, &u32)| {
             let folds = sums[..self.count()].get(*category as usize);
             folds.map_or(0.0, |folds| {
@@ -127,15 +136,18 @@ impl Categories {
     }
 }
 
-/// Mixes the bits of the row's index, because the categories of a sorted table may repeat with any period.
+/// Mixes the bits of the row's index, because the categories of a sorted table may repeat with any
+/// period.
 fn fold(row: usize) -> usize {
     let bits = (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((bits ^ (bits >> 32)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as usize % FOLDS
 }
 
-/// The variance of the target within the categories and between them, from a one-way analysis of variance. `None` if chance explains the differences.
+/// The variance of the target within the categories and between them, from a one-way analysis of
+/// variance. `None` if chance explains the differences.
 ///
-/// - `totals`: for each category, the sum of its rows' deviations from the overall mean, and their number.
+/// - `totals`: for each category, the sum of its rows' deviations from the overall mean, and their
+///   number.
 /// - `squares`: the sum of all squared deviations.
 fn variances(totals: &[(f64, f64)], squares: f64, rows: f64) -> Option<(f64, f64)> {
     let seen = || totals.iter().filter(|(_, rows)| *rows > 0.0);

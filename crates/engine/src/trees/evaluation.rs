@@ -16,7 +16,8 @@ use crate::numbers::threads::{self, threads};
 /// For each thread, batches with about so many inputs are read ahead.
 const VALUES_AHEAD: usize = 1 << 14;
 
-/// The scores of each evaluated batch, by the digest of its input. The next evaluation only adds the newer trees.
+/// The scores of each evaluated batch, by the digest of its input. The next evaluation only adds
+/// the newer trees.
 #[derive(Default)]
 pub(super) struct ScoreCache(HashMap<blake3::Hash, Scores>);
 

@@ -12,7 +12,8 @@ use crate::train::codec::{TensorFileReader, WEIGHTS, floats};
 /// Rows that go through one tree before the next tree is read.
 const CHUNK_ROWS: usize = 64;
 
-/// The outputs of a row are `base` plus one leaf of each tree. The features of a row are its inputs, followed by one value for each code.
+/// The outputs of a row are `base` plus one leaf of each tree. The features of a row are its
+/// inputs, followed by one value for each code.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Forest {
     pub inputs: usize,
@@ -58,7 +59,8 @@ impl Forest {
         }
     }
 
-    /// A safetensors file. The nodes of all trees follow each other, and so do the values of all codes.
+    /// A safetensors file. The nodes of all trees follow each other, and so do the values of all
+    /// codes.
     pub fn encode(&self) -> io::Result<Vec<u8>> {
         fn bytes(words: impl Iterator<Item = u32>) -> Vec<u8> {
             let mut bytes = Vec::new();
@@ -114,11 +116,13 @@ impl Forest {
                 nodes().map(|node| node.missing_goes_left.into()).collect(),
             ),
         ];
+
         // Earlier versions do not know these, and refuse a file that has them.
         if codes().any(|code| !code.is_one_hot) {
             let one_hot = codes().map(|code| code.is_one_hot.into());
             vectors.push(("codes.is_one_hot", Dtype::BOOL, one_hot.collect()));
         }
+
         if trees().any(|tree| !tree.categories.is_empty()) {
             let counts = nodes().map(|node| node.category_count);
             vectors.push(("nodes.category_count", Dtype::U8, counts.collect()));
@@ -129,6 +133,7 @@ impl Forest {
                 bytes(categories.map(|x| x.to_bits())),
             ));
         }
+
         file(&vectors)
     }
 
@@ -149,12 +154,14 @@ impl Forest {
         let code_values = floats(file.take("codes.values", Dtype::F32, &[value_count])?);
         let values = floats(file.take("nodes.value", Dtype::F32, &[node_count])?);
         let missing = file.take("nodes.missing_goes_left", Dtype::BOOL, &[node_count])?;
+
         let mut one_hot = vec![1; code_count];
         if file.length("codes.is_one_hot") > 0 {
             one_hot = file
                 .take("codes.is_one_hot", Dtype::BOOL, &[code_count])?
                 .to_vec();
         }
+
         let mut counts = vec![0; node_count];
         let mut categories = Vec::new();
         if file.length("nodes.category_count") > 0 {
@@ -164,6 +171,7 @@ impl Forest {
             let all = counts.iter().copied().map(usize::from).sum();
             categories = floats(file.take("nodes.categories", Dtype::F32, &[all])?);
         }
+
         let mut words = |name: &str, count: usize| -> Result<Vec<u32>, SavedError> {
             let words = file.take(name, Dtype::U32, &[count])?.as_chunks().0.iter();
             Ok(words.map(|bytes| u32::from_le_bytes(*bytes)).collect())
@@ -180,6 +188,7 @@ impl Forest {
                 category_count: counts[i],
             })
             .collect();
+
         let codes = words("codes.first_input", code_count)?.into_iter();
         let codes = codes.zip(divide(&code_values, &words("codes.length", code_count)?)?);
         let trees = words("trees.output", tree_count)?.into_iter();
@@ -191,6 +200,7 @@ impl Forest {
             values: values.to_vec(),
         };
         let mut rest = &categories[..];
+
         let tree = |(output, nodes): (u32, &[Node])| {
             let mut count = 0;
             let place = |node: &Node| {
@@ -208,6 +218,7 @@ impl Forest {
                 categories: rest.split_off(..count).unwrap_or_default().into(),
             }
         };
+
         let forest = Forest {
             inputs,
             base,
@@ -236,10 +247,10 @@ impl Forest {
 
 /// Divides `all` into parts of these lengths.
 fn divide<'a, T>(mut all: &'a [T], lengths: &[u32]) -> Result<Vec<&'a [T]>, SavedError> {
-    let parts = lengths
+    let parts: Option<Vec<_>> = lengths
         .iter()
-        .map(|length| all.split_off(..*length as usize));
-    let parts: Option<Vec<_>> = parts.collect();
+        .map(|length| all.split_off(..*length as usize))
+        .collect();
     parts.filter(|_| all.is_empty()).ok_or(SavedError::Trees)
 }
 

@@ -1,4 +1,5 @@
-//! Bins and grows the trees of `train.trees_version: 1`, so that stored sweeps continue as they began. The only use of `forust-ml`.
+//! Bins and grows the trees of `train.trees_version: 1`, so that stored sweeps continue as they
+//! began. The only use of `forust-ml`.
 
 use std::ops::Range;
 
@@ -19,9 +20,11 @@ use crate::metrics::loss_function::LossFunction;
 use crate::numbers::shapes::feature_ranges;
 use crate::numbers::threads::threads;
 
-/// A column with more categories becomes a [`Code`] for each output, unless that would give more features.
+/// A column with more categories becomes a [`Code`] for each output, unless that would give more
+/// features.
 const ONE_HOT_MAX: usize = 16;
-/// The code of a category is its mean target, as if it had this many further rows with the overall mean.
+/// The code of a category is its mean target, as if it had this many further rows with the overall
+/// mean.
 const CODE_SMOOTHING_ROWS: f64 = 10.0;
 /// With fewer values (rows times features), a tree grows on one thread. The result is the same.
 const PARALLEL_VALUES_MIN: usize = 1 << 17;
@@ -82,9 +85,11 @@ impl ColumnCollector {
             thresholds: Vec::new(),
             tiles: None,
         };
+
         for (input, values) in self.numbers {
             rows.add_feature(input, values.into_iter())?;
         }
+
         let mut codes = Vec::new();
         for (range, categories) in self.categories {
             for output in outputs.clone() {
@@ -101,6 +106,7 @@ impl ColumnCollector {
                 });
             }
         }
+
         let bins = Matrix::new(&rows.bins, rows.count, rows.features());
         rows.tiles = Some(TiledBins::new(&bins, &rows.cuts, false));
         Ok((rows, codes))
@@ -133,7 +139,8 @@ pub(super) struct ForustRows {
     /// Shape `[columns, count]`. 0 is a missing value; bin b + 1 begins at cut b.
     bins: Vec<u16>,
     cuts: JaggedMatrix<f64>,
-    /// For each column, a threshold for each cut: halfway between the cut and the next smaller value in these rows.
+    /// For each column, a threshold for each cut: halfway between the cut and the next smaller
+    /// value in these rows.
     thresholds: Vec<Vec<f32>>,
     tiles: Option<TiledBins>,
 }
@@ -153,8 +160,8 @@ impl ForustRows {
         // For few rows, the search for splits takes most of the time, and it tries each bin.
         let bins = (self.count / 8).clamp(32, 255) as u16;
         let column = Matrix::new(&values, self.count, 1);
-        let binned = bin_matrix(&column, &vec![1.0; self.count], bins, f64::NAN, false);
-        let binned = binned.map_err(|error| TrainError::Backend(error.to_string()))?;
+        let binned = bin_matrix(&column, &vec![1.0; self.count], bins, f64::NAN, false)
+            .map_err(|error| TrainError::Backend(error.to_string()))?;
         let cuts = binned.cuts.data;
         let mut largest = vec![f64::MIN; cuts.len()];
         for (bin, value) in binned.binned_data.iter().zip(&values) {
@@ -200,6 +207,7 @@ impl ForustRows {
             allow_missing_splits: true,
             constraints_map: ConstraintMap::new(),
         };
+
         let is_large = sample.rows.len() * sample.features.len() >= PARALLEL_VALUES_MIN;
         let mut grown = forust_ml::tree::Tree::new();
         let leaves = grown.fit_with_tiles(
@@ -220,6 +228,7 @@ impl ForustRows {
             &GrowPolicy::DepthWise,
             self.tiles.as_ref(),
         );
+
         let nodes = grown.nodes.iter().map(|node| {
             if node.is_leaf {
                 Node {
@@ -238,11 +247,13 @@ impl ForustRows {
                 }
             }
         });
+
         let tree = Tree {
             output,
             nodes: nodes.collect(),
             categories: [].into(),
         };
+
         match leaves {
             // The library knows the leaf of each row that it has used.
             Some(leaves) => {
@@ -254,6 +265,7 @@ impl ForustRows {
             }
             None => self.add_tree(&tree, sample.rows.iter().copied(), scores),
         }
+
         self.add_tree(&tree, sample.other_rows.iter().copied(), scores);
         tree
     }

@@ -1,7 +1,9 @@
-//! Grows one tree from the derivatives of the loss. See docs/contributing/decisions/0034-trees-have-their-own-grower.md.
+//! Grows one tree from the derivatives of the loss. See
+//! docs/contributing/decisions/0034-trees-have-their-own-grower.md.
 //!
-//! The derivatives are rounded so that all their sums are exact in f64. So the order of additions does not matter, nor the number of threads,
-//! and the histogram of a node is exactly that of its parent minus that of its sibling.
+//! The derivatives are rounded so that all their sums are exact in f64. So the order of additions
+//! does not matter, nor the number of threads, and the histogram of a node is exactly that of its
+//! parent minus that of its sibling.
 
 use std::collections::VecDeque;
 
@@ -61,6 +63,7 @@ pub(super) fn grow(
     };
     let columns: Vec<_> = (0..table.columns.len()).filter(is_used).collect();
     let (derivatives, noise) = exact(gradients, hessians);
+
     let grower = Grower {
         table,
         settings,
@@ -72,11 +75,13 @@ pub(super) fn grow(
         layout: HistogramLayout::new(table, &columns),
         derivatives,
     };
+
     let [mut rows, mut other_rows] = [sample.rows, sample.other_rows]
         .map(|rows| rows.iter().map(|row| *row as u32).collect::<Vec<_>>());
     let derivatives = rows.iter().map(|row| grower.derivatives[*row as usize]);
     let sums = derivatives.fold(Sums::default(), |sums, row| sums + row);
     let histogram = grower.layout.histogram(&rows, &grower.derivatives);
+
     let root = Reached {
         rows: &mut rows,
         other_rows: &mut other_rows,
@@ -86,7 +91,8 @@ pub(super) fn grow(
     grower.finish(grower.grow(root, histogram), output)
 }
 
-/// Rounds the derivatives to multiples of 2^-50 of the sum of their sizes. Also returns [`SplitRules::noise`].
+/// Rounds the derivatives to multiples of 2^-50 of the sum of their sizes. Also returns
+/// [`SplitRules::noise`].
 fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
     let rows = || {
         gradients
@@ -102,7 +108,8 @@ fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
         weights += hessian;
         squares += gradient * gradient;
     }
-    // Adding a larger number drops the low bits. All results must have its exponent, so it is 1.5 times a power of two.
+    // Adding a larger number drops the low bits. All results must have its exponent, so it is 1.5
+    // times a power of two.
     let larger = |sum: f64| 6.0 * f64::from_bits(sum.to_bits() & f64::INFINITY.to_bits());
     let for_gradient = larger(sizes);
     let for_hessian = larger(weights);
@@ -221,6 +228,7 @@ impl Grower<'_> {
             }
             nodes.push(node);
         }
+
         let tree = Tree {
             output,
             nodes: nodes.into(),

@@ -117,7 +117,8 @@ impl BinTile<'_> {
 
     /// - `bins`: begins with those of this tile, and has [`PADDING`] after them.
     fn fill_lanes<const N: usize>(&self, rows: &[u32], derivatives: &[Sums], bins: &mut [Sums]) {
-        // With a bin for each value of a byte, the inner loop needs no check of bounds. These windows overlap, so they are cells.
+        // With a bin for each value of a byte, the inner loop needs no check of bounds. These
+        // windows overlap, so they are cells.
         let bins = Cell::from_mut(bins).as_slice_of_cells();
         let lanes: [(usize, &[Cell<Sums>]); N] = std::array::from_fn(|i| {
             let (lane, first) = self.lanes[i];
@@ -126,7 +127,8 @@ impl BinTile<'_> {
         });
         let mut block = [[0; LANES]; BLOCK_ROWS];
         for (rows, derivatives) in rows.chunks(BLOCK_ROWS).zip(derivatives.chunks(BLOCK_ROWS)) {
-            // Most of these rows are not in the cache. In a loop that does nothing else, the processor fetches many at the same time.
+            // Most of these rows are not in the cache. In a loop that does nothing else, the
+            // processor fetches many at the same time.
             for (copy, row) in block.iter_mut().zip(rows) {
                 *copy = self.rows[*row as usize];
             }

@@ -18,7 +18,8 @@ pub(super) fn learned_outputs(loss: &LossFunction) -> std::ops::Range<usize> {
     }
 }
 
-/// The outputs before the first tree: the logarithms of the classes' shares, or the mean of a standardised value.
+/// The outputs before the first tree: the logarithms of the classes' shares, or the mean of a
+/// standardised value.
 ///
 /// - `of_rows`: the sample weights, whose mean is 1.
 pub(super) fn base_scores(loss: &LossFunction, target: &BatchTarget, of_rows: &[f32]) -> Vec<f32> {
@@ -47,7 +48,8 @@ pub(super) fn base_scores(loss: &LossFunction, target: &BatchTarget, of_rows: &[
     sums.iter().map(|sum| libm::log(sum / all) as f32).collect()
 }
 
-/// The first and second derivative of each row's loss with respect to one output, without sample weights.
+/// The first and second derivative of each row's loss with respect to one output, without sample
+/// weights.
 ///
 /// - `predicted`: probabilities or values, shape `[rows, outputs]`.
 pub(super) fn derivatives(
@@ -68,7 +70,8 @@ pub(super) fn derivatives(
         ) => {
             let own = 1.0 - *smoothing as f32;
             let share = *smoothing as f32 / *classes as f32;
-            // If each class gets a tree, their steps add up. Friedman 2001, algorithm 6, <https://doi.org/10.1214/aos/1013203451>.
+            // If each class gets a tree, their steps add up. Friedman 2001, algorithm 6,
+            // <https://doi.org/10.1214/aos/1013203451>.
             let factor = match *classes {
                 ..=2 => 1.0,
                 classes => classes as f32 / (classes - 1) as f32,
@@ -109,8 +112,8 @@ pub(super) fn wanted(target: &BatchTarget, row: usize, output: usize) -> f64 {
     }
 }
 
-/// Converts outputs into the form of [`LossFunction::read_predictions`], and into probabilities or values. Rows without a label get a log
-/// probability of 0.
+/// Converts outputs into the form of [`LossFunction::read_predictions`], and into probabilities or
+/// values. Rows without a label get a log probability of 0.
 pub(super) fn predictions(
     scores: &[f32],
     target: &BatchTarget,

@@ -19,8 +19,8 @@ use crate::numbers::random::Random;
 use crate::numbers::shapes::{check_length, feature_ranges};
 use crate::numbers::threads::threads;
 
-/// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the way to grow trees, so trials with other
-/// settings of the model or the loss can share them.
+/// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the
+/// way to grow trees, so trials with other settings of the model or the loss can share them.
 pub(super) struct AllRows {
     pub(super) count: usize,
     /// See [`Batch::marks`].
@@ -76,6 +76,7 @@ impl AllRows {
                 }
             }
         })?;
+
         let wanted = |row, output| loss::wanted(&target, row, output);
         let (bins, codes) = if let Some(reader) = for_forust {
             let (rows, codes) = reader.finish(count, &learned, wanted)?;
@@ -86,6 +87,7 @@ impl AllRows {
             let table = features.into_table(count, method == TreeMethod::SmallCategories);
             (Binned::Own(table), codes)
         };
+
         Ok(AllRows {
             count,
             marks,
@@ -126,7 +128,8 @@ impl Rows {
         Ok(Rows { binned, scores })
     }
 
-    /// Grows a tree for each output that gets one, and adds them to the scores. Also returns the sum of the squared first derivatives.
+    /// Grows a tree for each output that gets one, and adds them to the scores. Also returns the
+    /// sum of the squared first derivatives.
     ///
     /// - `predicted`: probabilities or values, shape `[count, outputs]`.
     /// - `seed`: a seed of this round for each number.
@@ -145,6 +148,7 @@ impl Rows {
                 .0
         };
         let learned = loss::learned_outputs(loss);
+
         let derivatives = |output: usize| {
             let (mut first, mut second) = loss::derivatives(loss, predicted, output, &all.target);
             for ((first, second), weight) in first.iter_mut().zip(&mut second).zip(&all.weights) {
@@ -153,6 +157,7 @@ impl Rows {
             }
             (first, second)
         };
+
         let mut trees = Vec::new();
         let mut squares = 0.0;
         match &all.bins {
@@ -205,6 +210,7 @@ impl Rows {
                 }
             }
         }
+
         (trees, squares)
     }
 }
@@ -249,6 +255,7 @@ fn read_all(
             (all, first) => *all = Some(first),
         }
     }
+
     if u32::try_from(count).is_err() {
         let problem = format!("trees can read at most {} rows", u32::MAX);
         return Err(TrainError::Batch {
@@ -256,6 +263,7 @@ fn read_all(
             problem,
         });
     }
+
     let target = target.filter(|_| count > 0);
     Ok(Batch {
         target: target.ok_or(TrainError::EmptyStep { step: 0 })?,

@@ -12,12 +12,15 @@ use super::table::Column;
 const SMOOTHING_ROWS: f64 = 10.0;
 /// A split by a set of categories leaves about this many rows on each side.
 const SET_ROWS_MIN: f64 = 60.0;
-/// What the best division of categories gains by chance for each of them, in units of [`SplitRules::noise`]: 2 / pi.
+/// What the best division of categories gains by chance for each of them, in units of
+/// [`SplitRules::noise`]: 2 / pi.
 const CHANCE_GAIN: f64 = std::f64::consts::FRAC_2_PI;
-/// That is subtracted for the categories beyond this number. The best threshold of a number gains by chance too.
+/// That is subtracted for the categories beyond this number. The best threshold of a number gains
+/// by chance too.
 const FREE_CATEGORIES: usize = 32;
 
-/// The sums of the gradients and hessians of some rows. They are exact, and the hessian is only 0 without rows.
+/// The sums of the gradients and hessians of some rows. They are exact, and the hessian is only 0
+/// without rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[repr(align(16))]
 pub(super) struct Sums {
@@ -106,7 +109,8 @@ impl<'a> Search<'a> {
         let missing = histogram[0];
         let bins = &histogram[1..];
         let has_missing = missing.hessian > 0.0;
-        // The first scan leaves the missing values on the right, with at least one bin. The second one begins with them.
+        // The first scan leaves the missing values on the right, with at least one bin. The second
+        // one begins with them.
         for first in (usize::from(!has_missing)..2).rev() {
             let end = if first == 1 && has_missing {
                 last_with_rows(histogram)
@@ -117,6 +121,7 @@ impl<'a> Search<'a> {
             else {
                 continue;
             };
+
             // The threshold is in the middle of the bins that have no rows here.
             let last = first + count - 1;
             let empty = bins[last..]
@@ -129,6 +134,7 @@ impl<'a> Search<'a> {
                 // If the node has seen no missing value, one is treated like the median.
                 _ => (last + empty / 2, median_bin <= last + empty / 2),
             };
+
             self.best = Some(Split {
                 column,
                 left,
@@ -140,8 +146,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Tries each category alone, unless there are many and only frequent ones count. Then sorts the categories by their mean gradient,
-    /// and divides that list.
+    /// Tries each category alone, unless there are many and only frequent ones count. Then sorts
+    /// the categories by their mean gradient, and divides that list.
     ///
     /// Source: Fisher 1958, <https://doi.org/10.1080/01621459.1958.10501479>.
     fn try_categories(&mut self, index: usize, column: &Column, histogram: &[Sums]) {
@@ -151,6 +157,7 @@ impl<'a> Search<'a> {
         let row = self.all.hessian / self.rows as f64;
         let mean = self.all.gradient / self.all.hessian;
         let noise = self.rules.noise;
+
         let mut try_list = |list: &[(f64, u8)], penalty: f64, weight_min: f64| {
             let mut weight = 0.0;
             let sums = list.iter().map(|(_, bin)| histogram[usize::from(*bin)]);
@@ -167,13 +174,16 @@ impl<'a> Search<'a> {
                 });
             }
         };
+
         let with_rows = || bins().filter(|(sums, _)| sums.hessian > 0.0);
         let has_small = column.many_categories > 0;
         if has_small || bins().len() <= FEW_CATEGORIES {
-            // The best of n categories gains up to 2 ln n by chance. Nothing is subtracted for a few.
+            // The best of n categories gains up to 2 ln n by chance. Nothing is subtracted for a
+            // few.
             let penalty = 2.0 * libm::log(column.many_categories.max(1) as f64) * noise;
             with_rows().for_each(|(_, bin)| try_list(&[(0.0, bin)], penalty, 0.0));
         }
+
         let mut try_both_ends = |mut sorted: Vec<(f64, u8)>, penalty: f64, weight_min: f64| {
             try_list(&sorted, penalty, weight_min);
             sorted.reverse();
@@ -187,12 +197,15 @@ impl<'a> Search<'a> {
         let listed = with_rows().filter(|(_, bin)| has_small || is_frequent(*bin));
         let mut sorted: Vec<(f64, u8)> = listed.map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
+
         let frequent: Vec<_> = sorted
             .iter()
             .copied()
             .filter(|(_, bin)| is_frequent(*bin))
             .collect();
-        // That some categories differ does not show that all of them do. With small categories, the next test finds large differences.
+
+        // That some categories differ does not show that all of them do. With small categories, the
+        // next test finds large differences.
         let doubtful = if column.has_target_encoding && !has_small {
             0
         } else {
@@ -200,16 +213,18 @@ impl<'a> Search<'a> {
         };
         let penalty = CHANCE_GAIN * noise * doubtful as f64;
         try_both_ends(frequent, penalty, SET_ROWS_MIN * row);
+
         if has_small {
-            // Small categories fit any noise, so a set with them must gain clearly more than by chance. That gain has a standard deviation
-            // of about the square root of their number.
+            // Small categories fit any noise, so a set with them must gain clearly more than by
+            // chance. That gain has a standard deviation of about the square root of their number.
             let count = sorted.len() as f64;
             let by_chance = CHANCE_GAIN * count + DEVIATIONS_MIN * count.sqrt();
             try_both_ends(sorted, by_chance * noise, 0.0);
         }
     }
 
-    /// Moves one bin after the other to the left. If that improves the score, returns the best number of bins and their sums.
+    /// Moves one bin after the other to the left. If that improves the score, returns the best
+    /// number of bins and their sums.
     fn scan(
         &mut self,
         bins: impl Iterator<Item = Sums>,

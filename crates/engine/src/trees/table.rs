@@ -7,7 +7,8 @@ use super::bins::{self, Bins};
 use super::categories::Categories;
 use super::tree::{Code, Node, Tree};
 
-/// The bins of this many columns are stored together. Their histograms fit into the first-level cache.
+/// The bins of this many columns are stored together. Their histograms fit into the first-level
+/// cache.
 pub(super) const LANES: usize = 8;
 
 /// An input of the model, with its value in each training row.
@@ -38,7 +39,8 @@ pub(super) struct Column {
     pub output: Option<usize>,
     /// Whether its source has a target encoding (a code), which shows that its categories differ.
     pub has_target_encoding: bool,
-    /// The number of categories with a bin in all columns of its source, if they are many and may be small. Otherwise 0.
+    /// The number of categories with a bin in all columns of its source, if they are many and may
+    /// be small. Otherwise 0.
     pub many_categories: usize,
     pub bins: Bins,
 }
@@ -54,7 +56,8 @@ pub(super) struct Features {
 }
 
 impl Table {
-    /// Adds a tree to `scores`, which have the shape `[rows, outputs]`. `None` if it was not grown from these bins.
+    /// Adds a tree to `scores`, which have the shape `[rows, outputs]`. `None` if it was not grown
+    /// from these bins.
     pub fn add_tree(&self, tree: &Tree, outputs: usize, scores: &mut [f32]) -> Option<()> {
         let test = |node: &Node| match node.left {
             0 => Some((0, [false; 256])),
@@ -73,7 +76,8 @@ impl Table {
         Some(())
     }
 
-    /// The column that a branch asks about, and whether each of its bins goes left. `None` if the branch would divide a bin.
+    /// The column that a branch asks about, and whether each of its bins goes left. `None` if the
+    /// branch would divide a bin.
     fn test_of(&self, node: &Node, categories: &[f32]) -> Option<(usize, [bool; 256])> {
         let start = |feature: usize| self.columns.partition_point(|one| one.feature < feature);
         let feature = node.feature as usize;
@@ -162,15 +166,18 @@ impl Features {
             };
             found.into_iter().map(column).collect::<Vec<_>>()
         };
+
         let features = self.values.into_par_iter().enumerate();
         let (mut columns, of_rows): (Vec<Column>, Vec<Vec<u8>>) =
             features.flat_map_iter(of_feature).unzip();
         let mut sources: Vec<_> = columns.iter().map(|column| column.source).collect();
         sources.sort_unstable();
         sources.dedup();
+
         for column in &mut columns {
             column.source = sources.partition_point(|source| *source < column.source);
         }
+
         let tile = |columns: &[Vec<u8>]| {
             let mut tile = vec![[0; LANES]; rows];
             for (lane, column) in columns.iter().enumerate() {
@@ -180,6 +187,7 @@ impl Features {
             }
             tile
         };
+
         Table {
             rows,
             sources: sources.len(),

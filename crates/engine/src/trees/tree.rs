@@ -8,7 +8,8 @@ pub(crate) struct Tree {
     pub output: usize,
     /// The root is first, and children come after their parent.
     pub nodes: Arc<[Node]>,
-    /// The categories that go left, for one node after the other. Those of a node are in ascending order.
+    /// The categories that go left, for one node after the other. Those of a node are in ascending
+    /// order.
     pub categories: Arc<[f32]>,
 }
 

@@ -1,4 +1,5 @@
-//! A narrow network of each family, with a batch whose sums are as long as in real training. `pytorch.py` has the same networks.
+//! A narrow network of each family, with a batch whose sums are as long as in real training.
+//! `pytorch.py` has the same networks.
 
 use bonfire_engine::{GradientTrainer, TrainerConfig, build_network};
 use bonfire_spec::dataset::{BlobRef, InputShape, NO_TOKEN, OutputShape, PAD};
@@ -157,6 +158,7 @@ fn resnet() -> Case {
         }
     };
     add("conv1".to_owned(), "bn1".to_owned(), 7, 3, 64);
+
     for stage in 1..=4 {
         let name = |part: &str| format!("layer{stage}.0.{part}");
         add(name("conv1"), name("bn1"), 1, 64, INNER);
@@ -166,14 +168,17 @@ fn resnet() -> Case {
             add(name("downsample.0"), name("downsample.1"), 1, 64, 64);
         }
     }
+
     let model = pretrained(Architecture::Resnet(Resnet {
         blocks: [1; 4],
         channels: [INNER as u32; 4],
         bottleneck: true,
         preprocessing: ImagePreprocessing::plain(SIDE),
     }));
-    // These weights keep the inputs of ReLU away from zero. Otherwise the few of them whose sign changes by rounding would cause most of
-    // the error, here and in PyTorch, and hide that of the sums.
+
+    // These weights keep the inputs of ReLU away from zero. Otherwise the few of them whose sign
+    // changes by rounding would cause most of the error, here and in PyTorch, and hide that of the
+    // sums.
     Case::new("resnet", model, InputShape::Image([3, SIDE, SIDE]), 16)
         .with_weights(&shapes, [0.2, 2.0])
 }
@@ -194,6 +199,7 @@ fn bert(text: InputShape) -> Case {
     for layer in attention {
         add(&format!("encoder.layer.0.attention.{layer}"), &[WIDTH; 2]);
     }
+
     add("encoder.layer.0.attention.output.LayerNorm", &[WIDTH]);
     add("encoder.layer.0.intermediate.dense", &[WIDTH; 2]);
     add("encoder.layer.0.output.dense", &[WIDTH; 2]);
@@ -233,6 +239,7 @@ fn dinov2() -> Case {
         "embeddings.patch_embeddings.projection",
         &[WIDTH, 3, PATCH, PATCH],
     );
+
     for layer in [
         "attention.query",
         "attention.key",
@@ -241,6 +248,7 @@ fn dinov2() -> Case {
     ] {
         add(&format!("encoder.layer.0.attention.{layer}"), &[WIDTH; 2]);
     }
+
     add("encoder.layer.0.mlp.fc1", &[WIDTH; 2]);
     add("encoder.layer.0.mlp.fc2", &[WIDTH; 2]);
     for norm in [
@@ -250,6 +258,7 @@ fn dinov2() -> Case {
     ] {
         add(norm, &[WIDTH]);
     }
+
     let model = pretrained(Architecture::Encoder(Encoder {
         family: Family::Dinov2,
         layers: 1,
@@ -265,6 +274,7 @@ fn dinov2() -> Case {
             preprocessing: ImagePreprocessing::plain(SIDE),
         }),
     }));
+
     Case::new("dinov2", model, InputShape::Image([3, SIDE, SIDE]), 64)
         .with_weights(&shapes, [1.0, 0.0])
 }
@@ -276,6 +286,7 @@ pub fn cases() -> Vec<Case> {
         dropout: 0.0,
         norm,
     };
+
     let cnn = |activation, norm| ModelSpec::Cnn {
         channels: vec![16, 16],
         kernel: 3,
@@ -284,12 +295,14 @@ pub fn cases() -> Vec<Case> {
         dropout: 0.0,
         norm,
     };
+
     let transformer = || ModelSpec::Transformer {
         layers: 1,
         heads: 2,
         width: WIDTH as u32,
         dropout: 0.0,
     };
+
     let table = |name, model| Case::new(name, model, InputShape::Features(64), 4_096);
     let images = |name, model| Case::new(name, model, InputShape::Image([3, 32, 32]), 64);
     let text = || InputShape::Bytes {

@@ -1,7 +1,8 @@
-//! Compares gradients in 16 bits with those in f32, and their errors with those of PyTorch's autocast.
+//! Compares gradients in 16 bits with those in f32, and their errors with those of PyTorch's
+//! autocast.
 //!
-//! `pytorch.json` has PyTorch's results. After a change of the cases, run the test in `half.rs` with `UPDATE_GOLDEN=1`, and with
-//! `BONFIRE_TORCH` set to what `scripts/pytorch.sh` prints.
+//! `pytorch.json` has PyTorch's results. After a change of the cases, run the test in `half.rs`
+//! with `UPDATE_GOLDEN=1`, and with `BONFIRE_TORCH` set to what `scripts/pytorch.sh` prints.
 #![allow(dead_code, clippy::unwrap_used, clippy::print_stdout)]
 
 pub mod cases;
@@ -19,7 +20,8 @@ use serde_json::json;
 use self::cases::cases;
 use crate::support::gradients;
 
-/// What PyTorch has computed for a parameter: the norm of its gradient in f32, and the norms of the errors in bf16 and f16.
+/// What PyTorch has computed for a parameter: the norm of its gradient in f32, and the norms of the
+/// errors in bf16 and f16.
 #[derive(Deserialize)]
 struct Norms(f64, f64, f64);
 
@@ -32,7 +34,8 @@ fn norm(values: impl Iterator<Item = f32>) -> f64 {
     values.map(|x| f64::from(x).powi(2)).sum::<f64>().sqrt()
 }
 
-/// Checks that no parameter's gradient has more than twice the error that it has in PyTorch. Prints all errors.
+/// Checks that no parameter's gradient has more than twice the error that it has in PyTorch. Prints
+/// all errors.
 pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
     let recorded = fs::read(beside_this_file("pytorch.json")).unwrap();
     let recorded: BTreeMap<String, BTreeMap<String, Norms>> =
@@ -46,7 +49,9 @@ pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
             &case.batch,
         );
         assert!(exact.keys().eq(pytorch.keys()), "{name}");
-        // Some gradients are zero except for rounding, such as that of a bias before a batch normalisation.
+
+        // Some gradients are zero except for rounding, such as that of a bias before a batch
+        // normalisation.
         let rounding = 1e-5 * norm(exact.values().flatten().copied());
         for (path, exact) in &exact {
             let found = norm(exact.iter().copied());
@@ -56,6 +61,7 @@ pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
                 "{name} {path}: the norm is {found}, but PyTorch's is {expected}; has the case changed?"
             );
         }
+
         for precision in precisions {
             let mut trainer = case.build(device.clone(), *precision);
             for (path, found) in gradients(&mut *trainer, &case.batch) {
@@ -76,6 +82,7 @@ pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 

@@ -1,4 +1,5 @@
-//! Convolutions of many shapes, as a custom model whose gradients show the results of all three passes.
+//! Convolutions of many shapes, as a custom model whose gradients show the results of all three
+//! passes.
 
 use bonfire_engine::burn::module::{Initializer, Module, Param};
 use bonfire_engine::burn::nn::PaddingConfig2d;
@@ -10,7 +11,8 @@ use bonfire_spec::spec::ModelSpec;
 
 use crate::support::{Toy, toy};
 
-/// Number of images; their channels, height and width; channels out; kernel; stride; padding at the top, left, bottom and right.
+/// Number of images; their channels, height and width; channels out; kernel; stride; padding at the
+/// top, left, bottom and right.
 type Shapes = (usize, [usize; 3], usize, [usize; 2], [usize; 2], [usize; 4]);
 
 const SHAPES: [Shapes; 12] = [

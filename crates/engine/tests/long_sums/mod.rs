@@ -1,4 +1,5 @@
-//! Models whose sums are so long that a GPU splits them. Some lengths are primes, which have no equal parts.
+//! Models whose sums are so long that a GPU splits them. Some lengths are primes, which have no
+//! equal parts.
 
 use bonfire_engine::burn::module::Module;
 use bonfire_engine::burn::nn::conv::{Conv2d, Conv2dConfig};
@@ -12,7 +13,8 @@ use crate::support::{Toy, classes, toy};
 
 const WIDE: usize = 523;
 
-/// Has what no built-in model uses: groups, a dilation, a dense layer without a bias, and the gradient of `log_softmax`.
+/// Has what no built-in model uses: groups, a dilation, a dense layer without a bias, and the
+/// gradient of `log_softmax`.
 #[derive(Module, Debug)]
 struct Unusual {
     conv: Conv2d,
@@ -45,12 +47,14 @@ pub fn toys() -> [Toy; 6] {
         name: "unusual".to_owned(),
         options: [].into(),
     };
+
     let mlp = |width, norm| ModelSpec::Mlp {
         hidden: vec![width],
         activation: Activation::Tanh,
         dropout: 0.0,
         norm,
     };
+
     let cnn = |norm| ModelSpec::Cnn {
         channels: vec![5],
         kernel: 3,
@@ -59,12 +63,14 @@ pub fn toys() -> [Toy; 6] {
         dropout: 0.0,
         norm,
     };
+
     let transformer = ModelSpec::Transformer {
         layers: 1,
         heads: 2,
         width: 6,
         dropout: 0.0,
     };
+
     let value = || OutputShape::Value {
         mean: 0.0,
         std: 1.0,

@@ -12,7 +12,8 @@ use bonfire_spec::spec::*;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use safetensors::SafeTensors;
 
-/// Must be held while a test trains: burn has one random generator per process, and tests may be threads of one process.
+/// Must be held while a test trains: burn has one random generator per process, and tests may be
+/// threads of one process.
 pub fn lock_training() -> MutexGuard<'static, ()> {
     static TRAINING: Mutex<()> = Mutex::new(());
     TRAINING.lock().unwrap_or_else(PoisonError::into_inner)
@@ -78,11 +79,13 @@ impl Toy {
             InputShape::Bytes { .. } => BatchInput::Tokens(values.clone().map(token).collect()),
             _ => BatchInput::Values(values.clone().collect()),
         };
+
         let rows: Vec<Vec<f32>> = values
             .collect::<Vec<_>>()
             .chunks(width)
             .map(<[f32]>::to_vec)
             .collect();
+
         let target = match &self.output {
             OutputShape::Classes { names, .. } => {
                 let class = |row: &Vec<f32>| ((row[0] + 1.0) * 0.5 * names.len() as f32) as i32;
@@ -95,6 +98,7 @@ impl Toy {
                 BatchTarget::Tokens(rows.iter().flatten().map(|v| token(-*v)).collect())
             }
         };
+
         Batch {
             rows: to - from,
             input,
@@ -177,6 +181,7 @@ pub fn every_model() -> Vec<Toy> {
         dropout: 0.1,
         norm: Norm::Layer,
     };
+
     let cnn = |norm, dropout| ModelSpec::Cnn {
         channels: vec![4, 6],
         kernel: 3,
@@ -185,12 +190,14 @@ pub fn every_model() -> Vec<Toy> {
         dropout,
         norm,
     };
+
     let transformer = ModelSpec::Transformer {
         layers: 2,
         heads: 2,
         width: 8,
         dropout: 0.1,
     };
+
     let image = InputShape::Image([2, 7, 6]);
     let text = InputShape::Bytes { context: 6 };
     vec![
@@ -238,7 +245,8 @@ pub fn saved(trainer: &mut dyn GradientTrainer) -> Saved {
     trainer.save().unwrap()
 }
 
-/// The gradient of each parameter of a new trainer from [`Toy::keeping_gradients`]. After the first step, it is the velocity of SGD.
+/// The gradient of each parameter of a new trainer from [`Toy::keeping_gradients`]. After the first
+/// step, it is the velocity of SGD.
 pub fn gradients(trainer: &mut dyn GradientTrainer, batch: &Batch) -> BTreeMap<String, Vec<f32>> {
     train_step(trainer, 0, std::iter::once((0, batch.clone())), 1, false).unwrap();
     let saved = saved(trainer);

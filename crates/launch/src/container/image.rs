@@ -1,4 +1,5 @@
-//! Downloads or converts an image for the runtime of this machine, and finds its digest. All slots of a worker share the result.
+//! Downloads or converts an image for the runtime of this machine, and finds its digest. All slots
+//! of a worker share the result.
 
 mod archive;
 mod hidden;
@@ -62,7 +63,8 @@ struct Note {
 }
 
 impl Note {
-    /// Returns the noted answer if it is for the same question. Otherwise calls `find`, and notes the result.
+    /// Returns the noted answer if it is for the same question. Otherwise calls `find`, and notes
+    /// the result.
     fn answer(
         &self,
         question: &str,
@@ -227,7 +229,8 @@ impl Images<'_> {
         Some(path.display().to_string())
     }
 
-    /// Makes the file for Apptainer and returns its digest. `archive`: the file that is put at the path `source`.
+    /// Makes the file for Apptainer and returns its digest. `archive`: the file that is put at the
+    /// path `source`.
     fn build(
         &self,
         name: &str,
@@ -240,8 +243,8 @@ impl Images<'_> {
         made.map_err(cannot("make a folder for it"))?;
         let source = match archive {
             Some(path) => {
-                let format = unpack(path, &scratch.join(source));
-                let format = format.inspect_err(|_| drop(remove(&scratch)));
+                let format =
+                    unpack(path, &scratch.join(source)).inspect_err(|_| drop(remove(&scratch)));
                 format!("{}:{source}", format.map_err(cannot("read it"))?)
             }
             None => source.to_owned(),

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
 
-/// Identifies a worker in the names and labels of its containers. It is derived from the data folder, so it survives a restart.
+/// Identifies a worker in the names and labels of its containers. It is derived from the data
+/// folder, so it survives a restart.
 pub struct Owner(String);
 
 impl Owner {

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::spec::Program;
 
-/// Folders with the programs and settings of an image. Paths in them refer to the image, so they get neither a mount nor a warning.
+/// Folders with the programs and settings of an image. Paths in them refer to the image, so they
+/// get neither a mount nor a warning.
 const OF_IMAGE: [&str; 9] = [
     "/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr",
 ];
-/// Paths in these are not mounted either. But the user may mean the machine's, so they can get a warning.
+/// Paths in these are not mounted either. But the user may mean the machine's, so they can get a
+/// warning.
 const OF_BOTH: [&str; 3] = ["/opt", "/run", "/var"];
 /// The most paths that a warning names.
 const NAMED_MAX: usize = 5;
@@ -30,7 +32,8 @@ pub fn named_paths<'a>(values: impl Iterator<Item = &'a String>) -> Vec<PathBuf>
     paths
 }
 
-/// A warning if the variables of the spec or its command name paths that the container does not get.
+/// A warning if the variables of the spec or its command name paths that the container does not
+/// get.
 ///
 /// - `exists`: whether this machine has a path.
 pub fn warn_of_unmounted(
@@ -45,6 +48,7 @@ pub fn warn_of_unmounted(
         path.is_absolute() && path.parent().is_some() && !is_mounted && !is_below(path, &OF_IMAGE)
     };
     let mut lost = BTreeSet::new();
+
     for (name, value) in variables {
         let path = Path::new(value);
         let is_named = program.env.contains_key(name) || program.env_names.contains(name);
@@ -53,7 +57,8 @@ pub fn warn_of_unmounted(
         } else if is_named && is_lost(path) && !value.contains(':') {
             lost.insert(format!("{value} ({name})"));
         }
-        // A list, as in `PYTHONPATH`, is not mounted. Its paths may refer to the image, unless this machine has them.
+        // A list, as in `PYTHONPATH`, is not mounted. Its paths may refer to the image, unless this
+        // machine has them.
         if is_named && value.contains(':') && !program.secrets.contains(name) {
             let paths = value
                 .split(':')
@@ -61,8 +66,9 @@ pub fn warn_of_unmounted(
             lost.extend(paths.map(|path| format!("{path} ({name})")));
         }
     }
-    // Most paths in a command refer to the image, such as /app/train.py. So one only gets a warning if this machine has it or a folder
-    // above it. Folders that every machine has do not count.
+
+    // Most paths in a command refer to the image, such as /app/train.py. So one only gets a warning
+    // if this machine has it or a folder above it. Folders that every machine has do not count.
     let is_here = |path: &Path| {
         let is_common = |folder: &Path| {
             let is_home = folder == Path::new("/home") || folder == Path::new("/root");
@@ -70,9 +76,12 @@ pub fn warn_of_unmounted(
         };
         path.ancestors().any(|it| !is_common(it) && exists(it))
     };
+
     let is_separator = |letter: char| letter.is_whitespace() || "=<>;,'\"".contains(letter);
-    let words = command.iter().flat_map(|word| word.split(is_separator));
-    let words = words.filter(|word| is_lost(Path::new(word)) && is_here(Path::new(word)));
+    let words = command
+        .iter()
+        .flat_map(|word| word.split(is_separator))
+        .filter(|word| is_lost(Path::new(word)) && is_here(Path::new(word)));
     lost.extend(words.map(|word| format!("{word} (command)")));
     let lost: Vec<String> = lost.into_iter().take(NAMED_MAX).collect();
     (!lost.is_empty()).then(|| {

@@ -1,4 +1,5 @@
-//! The programs that run containers. The agent chooses one and checks that it answers, and the executor uses it.
+//! The programs that run containers. The agent chooses one and checks that it answers, and the
+//! executor uses it.
 
 mod nested;
 
@@ -83,7 +84,8 @@ impl Runtime {
         }
     }
 
-    /// The runtime gets the worker's environment, which has its settings and the passwords of registries.
+    /// The runtime gets the worker's environment, which has its settings and the passwords of
+    /// registries.
     pub fn command(self) -> Command {
         let mut command = Command::new(self.program());
         command.env_remove("BONFIRE_TOKEN").stdin(Stdio::null());
@@ -115,14 +117,16 @@ impl Runtime {
 
     /// Removes a container at once, also one that runs or is paused.
     pub fn remove(self, name: &str) -> Result<Answer, String> {
-        // Podman's `rm --force` would wait for the stop timeout. `kill` fails for a container that is not running, which does no harm.
+        // Podman's `rm --force` would wait for the stop timeout. `kill` fails for a container that
+        // is not running, which does no harm.
         let _ = self.ask(&["kill", name])?;
         self.ask(&["rm", "--force", "--volumes", name])
     }
 }
 
 impl Engine {
-    /// Chooses the runtime, checks that it answers, and reads its setup. Blocks until the timeout if it hangs.
+    /// Chooses the runtime, checks that it answers, and reads its setup. Blocks until the timeout
+    /// if it hangs.
     ///
     /// # Errors
     /// Why no container can run here.
@@ -190,6 +194,7 @@ pub fn run(mut command: Command, may_wait: &dyn Fn() -> bool) -> io::Result<Answ
     let mut errors = file()?;
     command.stdout(printed.try_clone()?);
     command.stderr(errors.try_clone()?).process_group(0);
+
     // SAFETY: the closure only makes a system call. It kills the command when this thread ends.
     unsafe { command.pre_exec(|| Ok(set_pdeathsig(Signal::SIGKILL)?)) };
     let mut child = command.spawn()?;
@@ -204,15 +209,18 @@ pub fn run(mut command: Command, may_wait: &dyn Fn() -> bool) -> io::Result<Answ
         }
         std::thread::sleep(CHECK_INTERVAL);
     };
+
     let read = |file: &mut File| {
         let mut bytes = Vec::new();
         file.rewind()?;
         file.read_to_end(&mut bytes)?;
         io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
+
     if status.success() {
         return read(&mut printed).map(Ok);
     }
+
     let errors = read(&mut errors)?;
     let words: Vec<&str> = errors.split_whitespace().collect();
     Ok(Err(if words.is_empty() {

@@ -19,7 +19,8 @@ use crate::python::python_dir;
 use crate::variables::{Variables, worker_variables};
 
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// For each kind of GPU: its name for [`Container::gpu`], a file of its driver, and the variable that selects among them.
+/// For each kind of GPU: its name for [`Container::gpu`], a file of its driver, and the variable
+/// that selects among them.
 const GPUS: [(&str, &str, &str); 2] = [
     ("cuda:0", "/dev/nvidiactl", "CUDA_VISIBLE_DEVICES"),
     ("rocm:0", "/dev/kfd", "ROCR_VISIBLE_DEVICES"),
@@ -38,7 +39,8 @@ struct ServingContainer {
 }
 
 impl Runtime {
-    /// Gets the image of `program`, with the digest that it had in training. Returns a function that makes the command for it.
+    /// Gets the image of `program`, with the digest that it had in training. Returns a function
+    /// that makes the command for it.
     ///
     /// - `uploaded`: the file of the image, if it was uploaded.
     /// - `folder`: mounted. It contains `work`, and `home` with the Python module.
@@ -62,6 +64,7 @@ impl Runtime {
                 digest: None,
             },
         };
+
         let images = Images {
             runtime: engine.runtime,
             folder: folder.join("images"),
@@ -74,12 +77,14 @@ impl Runtime {
         };
         let found = images.ensure(&source, program.image_digest.as_deref());
         let image = found.map_err(|error| format!("image {name}: {error}"))?;
+
         let own = worker_variables();
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
         let variables = Variables::new(program, &own, threads);
         let Variables(mut variables) =
             variables.map_err(|name| format!("the variable {name} is not set"))?;
         let mut gpu = None;
+
         for (kind, driver, selector) in GPUS {
             let selected = own.get(selector);
             variables.extend(selected.map(|value| (selector.to_owned(), value.clone())));
@@ -88,6 +93,7 @@ impl Runtime {
                 gpu.get_or_insert(kind);
             }
         }
+
         let mut paths = named_paths(program.env.values());
         paths.retain(|path| !path.starts_with(folder));
         paths.push(folder.to_owned());
@@ -103,6 +109,7 @@ impl Runtime {
             gpu,
             user: (owner.uid(), owner.gid()),
         };
+
         let command = program.serve.clone();
         Ok(Box::new(move || container.command(&command)))
     }

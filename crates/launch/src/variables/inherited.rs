@@ -1,4 +1,5 @@
-//! Which variables of a worker reach its programs. Add names here, and no prefixes: `HF_` would also match `HF_TOKEN`.
+//! Which variables of a worker reach its programs. Add names here, and no prefixes: `HF_` would
+//! also match `HF_TOKEN`.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,12 @@ const SETTINGS: &[&str] = &[
 ];
 /// The same, in lower or upper case.
 const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
-/// Prefixes of those that describe the machine's network, which containers share: for NCCL, libfabric, UCX and Gloo.
+/// Prefixes of those that describe the machine's network, which containers share: for NCCL,
+/// libfabric, UCX and Gloo.
 const OF_NETWORK: [&str; 4] = ["NCCL_", "FI_", "UCX_", "GLOO_SOCKET_IFNAME"];
 
-/// These describe the folders of the machine and what is installed there, so programs in a container do not inherit them.
+/// These describe the folders of the machine and what is installed there, so programs in a
+/// container do not inherit them.
 #[rustfmt::skip]
 const OF_MACHINE: &[&str] = &[
     "PATH", "HOME", "SHELL", "LANG", "TMPDIR", "LD_LIBRARY_PATH", "PYTHONPATH", "VIRTUAL_ENV", "CONDA_PREFIX", "REQUESTS_CA_BUNDLE",
@@ -33,21 +36,23 @@ const CACHES: &[&str] = &[
     "TRITON_CACHE_DIR", "TRITON_HOME", "JAX_COMPILATION_CACHE_DIR", "KERAS_HOME", "TFDS_DATA_DIR", "NLTK_DATA", "TIKTOKEN_CACHE_DIR",
     "NUMBA_CACHE_DIR", "CUPY_CACHE_DIR", "MIOPEN_USER_DB_PATH", "MIOPEN_CUSTOM_CACHE_DIR", "WANDB_CACHE_DIR", "MPLCONFIGDIR",
 ];
-/// Further such variables, with which environment modules select packages, compilers and libraries. `LOADEDMODULES` is left out, because a
-/// program's own `module load` would then do nothing.
+/// Further such variables, with which environment modules select packages, compilers and libraries.
+/// `LOADEDMODULES` is left out, because a program's own `module load` would then do nothing.
 #[rustfmt::skip]
 const OF_MODULES: &[&str] = &[
     "PYTHONNOUSERSITE", "PYTHONUSERBASE", "EBPYTHONPREFIXES", "MODULEPATH", "MODULESHOME", "CPATH", "C_INCLUDE_PATH",
     "CPLUS_INCLUDE_PATH", "LIBRARY_PATH", "PKG_CONFIG_PATH", "CMAKE_PREFIX_PATH", "CC", "CXX", "FC", "CUDNN_PATH", "ROCM_PATH",
     "ROCM_HOME", "HIP_PATH", "MKLROOT", "MPI_HOME", "JAVA_HOME",
 ];
-/// Prefixes of further such variables. Existing specs rely on them, for example on the password in `PIP_INDEX_URL`.
+/// Prefixes of further such variables. Existing specs rely on them, for example on the password in
+/// `PIP_INDEX_URL`.
 #[rustfmt::skip]
 const PREFIXES_OF_MACHINE: &[&str] = &[
     "LC_", "CUDA_", "NVIDIA_", "ROCR_", "SSL_CERT_", "PIP_", "UV_", "XDG_",
 ];
 
-/// Prefixes of the inherited variables that decide what `setup` installs or downloads. Others, such as `TERM`, differ between shells.
+/// Prefixes of the inherited variables that decide what `setup` installs or downloads. Others, such
+/// as `TERM`, differ between shells.
 #[rustfmt::skip]
 const OF_SETUP: &[&str] = &[
     "PATH", "HOME", "PYTHONPATH", "LD_LIBRARY_PATH", "VIRTUAL_ENV", "CONDA_", "PIP_", "UV_", "HF_", "TORCH_HOME",
@@ -78,8 +83,10 @@ pub(super) fn inherited(
             is_portable || is_named || is_of_machine
         }
     });
+
     for (name, value) in &mut variables {
-        // A program has another working directory. Libraries expand `~` and `$HOME` themselves, and some take URLs.
+        // A program has another working directory. Libraries expand `~` and `$HOME` themselves, and
+        // some take URLs.
         let is_relative = !value.starts_with(['/', '~', '$']) && !value.contains("://");
         if CACHES.contains(&name.as_str())
             && is_relative
@@ -88,6 +95,7 @@ pub(super) fn inherited(
             *value = path.display().to_string();
         }
     }
+
     variables
 }
 
@@ -103,7 +111,8 @@ fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether a value is an absolute path, or a list or an option with one. The `//` of a URL is no path.
+/// Whether a value is an absolute path, or a list or an option with one. The `//` of a URL is no
+/// path.
 fn has_path(value: &str) -> bool {
     let mut parts = value.split([':', ',', '=', ' ']);
     parts.any(|part| part.starts_with('/') && !part.starts_with("//"))
@@ -123,8 +132,7 @@ fn secrets_stay_behind_and_containers_get_no_paths() {
         ("SITE_KEY", "x", [false, false]),
         ("BONFIRE_TOKEN", "x", [false, false]),
     ] {
-        let worker = [(name, value), (MORE, "BONFIRE_TOKEN, SITE")];
-        let worker = worker
+        let worker = [(name, value), (MORE, "BONFIRE_TOKEN, SITE")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
         let found =

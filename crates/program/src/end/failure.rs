@@ -3,8 +3,8 @@
 use std::io;
 use std::process::ExitStatus;
 
-use bonfire_domain::fault::{AttemptEnd, BEFORE_TRAINING, Failure, failed};
 use bonfire_domain::glob;
+use bonfire_domain::model::fault::{AttemptEnd, BEFORE_TRAINING, Failure, failed};
 use bonfire_runtime::protocol::spool::note_checkpoint;
 
 use crate::report::advice;
@@ -12,7 +12,8 @@ use crate::report::hook::PythonHook;
 use crate::start::running::RunningProgram;
 use crate::start::{child, group};
 
-/// How the attempt ends if the program was not told to end. `misses_worker`: another worker of the attempt is gone.
+/// How the attempt ends if the program was not told to end. `misses_worker`: another worker of the
+/// attempt is gone.
 pub fn decide_end(
     running: &RunningProgram<'_>,
     status: &io::Result<ExitStatus>,
@@ -42,17 +43,20 @@ pub fn decide_end(
     running.reports.fail_if_without_objective(end)
 }
 
-/// Adds a hint to the failure's `detail` if a script with `checkpoint.files` has failed to continue from a checkpoint.
+/// Adds a hint to the failure's `detail` if a script with `checkpoint.files` has failed to continue
+/// from a checkpoint.
 fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[String]) {
     let is_watched = !running.program.checkpoint_files.is_empty();
     let Some(restored) = running.restored_path().filter(|_| is_watched) else {
         return;
     };
+
     let work = &running.folder.work;
     let missing = advice::missing_file(output).map(|path| work.join(path));
     // A file that the checkpoint itself lacks needs no further pattern.
     let missing = missing.filter(|path| !path.starts_with(restored));
     let canonical_work = work.canonicalize().unwrap_or_else(|_| work.clone());
+
     if let Some(path) = missing {
         if let Ok(name) = path
             .strip_prefix(work)
@@ -69,12 +73,14 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
         }
         return;
     }
+
     let has_trained = running.saver.checkpoint_count() > 0
         || running.reports.has_metrics()
         || running
             .saver
             .hook()
             .is_some_and(PythonHook::has_stepped_or_written);
+
     // Only the first member sees values, and these errors already name the cause.
     let has_other_cause = ["out of memory", "ModuleNotFoundError"]
         .iter()
@@ -86,7 +92,8 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
     }
 }
 
-/// The failure of a program that saves into the working directory of an earlier start, which is not watched.
+/// The failure of a program that saves into the working directory of an earlier start, which is not
+/// watched.
 pub fn check_folder(running: &mut RunningProgram<'_>) -> Option<AttemptEnd> {
     let (is_checkpoint, path) = running.saver.hook()?.stray()?;
     let text = format!(
@@ -99,7 +106,8 @@ pub fn check_folder(running: &mut RunningProgram<'_>) -> Option<AttemptEnd> {
     is_checkpoint.then(|| failed(Failure::Unusable, text))
 }
 
-/// A pattern for a path, with the wildcards of the folders that the path shares with the checkpoints. Such a folder may have a date.
+/// A pattern for a path, with the wildcards of the folders that the path shares with the
+/// checkpoints. Such a folder may have a date.
 fn pattern_beside(checkpoints: &str, path: &str) -> String {
     let mut names: Vec<&str> = path.split('/').collect();
     let folders = names.len() - 1;

@@ -7,8 +7,8 @@ use crate::save::lag::{CheckpointLag, ValueToSave};
 /// Time for a program to end before it is killed, without and with saving a checkpoint.
 const STOP_GRACE: Duration = Duration::from_secs(4);
 const SAVE_GRACE: Duration = Duration::from_secs(50);
-/// If SIGTERM has come from outside, the program has probably had the signal, too. A second SIGTERM may interrupt a save, so the
-/// second signal is delayed by this time.
+/// If SIGTERM has come from outside, the program has probably had the signal, too. A second SIGTERM
+/// may interrupt a save, so the second signal is delayed by this time.
 const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
 /// How long a checkpoint of `checkpoint.files` may take to count, after its last write.
 const PENDING_MAX: Duration = Duration::from_secs(15);
@@ -17,7 +17,8 @@ const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// This long after the order to stop, the program's writes no longer delay the signals.
 const WRITING_MAX: Duration = Duration::from_secs(1_800);
 
-/// A snapshot of the program's training and saving, from which [`ProgramShutdown`] decides the next action.
+/// A snapshot of the program's training and saving, from which [`ProgramShutdown`] decides the next
+/// action.
 #[derive(Clone, Copy, Debug)]
 pub struct ProgramObservation {
     pub now: Instant,
@@ -43,7 +44,8 @@ pub enum ShutdownAction {
     Kill { after: Duration },
 }
 
-/// The state of a program's shutdown, from the order to stop through the wait for a checkpoint to SIGTERM and SIGKILL.
+/// The state of a program's shutdown, from the order to stop through the wait for a checkpoint to
+/// SIGTERM and SIGKILL.
 #[derive(Debug)]
 pub struct ProgramShutdown {
     /// Whether the program may save first.
@@ -54,9 +56,11 @@ pub struct ProgramShutdown {
     /// See [`Shells::have_ended_well`](crate::shells::SuspendedShells::have_ended_well).
     pub have_commands_ended_well: bool,
     ordered_at: Instant,
-    /// The grace period counts from here: from the order, or from the end of the wait for a checkpoint.
+    /// The grace period counts from here: from the order, or from the end of the wait for a
+    /// checkpoint.
     grace_from: Instant,
-    /// The value whose checkpoint should follow, and the number of checkpoints at the time of the order.
+    /// The value whose checkpoint should follow, and the number of checkpoints at the time of the
+    /// order.
     awaited: Option<ValueToSave>,
     saves_before: u64,
     /// The time between two values, once the wait has moved on to a later value.
@@ -86,8 +90,9 @@ impl ProgramShutdown {
         self.saves_before = saves.checkpoint_count();
     }
 
-    /// For a program without checkpoints, whose weights are only kept as files. The program writes the weights just before or just after
-    /// a value, so SIGTERM at the next value could truncate the files.
+    /// For a program without checkpoints, whose weights are only kept as files. The program writes
+    /// the weights just before or just after a value, so SIGTERM at the next value could truncate
+    /// the files.
     /// The wait moves on, once, to the middle of the following epoch.
     pub fn await_middle_of_epoch(&mut self, saves: &CheckpointLag) {
         let (Some(awaited), Some(last), Some(at)) =
@@ -102,7 +107,8 @@ impl ProgramShutdown {
         }
     }
 
-    /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than the awaited one is not enough.
+    /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than
+    /// the awaited one is not enough.
     pub fn has_checkpoint(&self, saves: &CheckpointLag) -> bool {
         saves.checkpoint_count() > self.saves_before
             && saves.saved_step() >= self.awaited.map(|value| value.step)
@@ -138,7 +144,8 @@ impl ProgramShutdown {
         }
     }
 
-    /// Whether the grace period is over. A program that is still writing may finish the write, but not train another epoch.
+    /// Whether the grace period is over. A program that is still writing may finish the write, but
+    /// not train another epoch.
     pub fn expire(&mut self, facts: &ProgramObservation, may_save: bool) -> bool {
         let grace = if may_save { SAVE_GRACE } else { STOP_GRACE };
         if facts.now - self.grace_from >= grace {
@@ -178,7 +185,8 @@ mod tests {
 
     /// The seconds after the order at which a program that never ends gets SIGTERM and is killed.
     ///
-    /// - `awaits`: whether the value of epoch 1 is not saved yet, and the program has 30 s to begin the save.
+    /// - `awaits`: whether the value of epoch 1 is not saved yet, and the program has 30 s to begin
+    ///   the save.
     /// - `program`: changes the facts of each second.
     fn signals(
         save: bool,

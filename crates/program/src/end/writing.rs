@@ -8,17 +8,20 @@ use bonfire_runtime::machine::process::details::open_files;
 use bonfire_runtime::machine::process::tree::descendants;
 use bonfire_runtime::machine::written;
 
-/// Minimum time between two scans. With many files, the pause is `PAUSE_FACTOR` times as long as a scan.
+/// Minimum time between two scans. With many files, the pause is `PAUSE_FACTOR` times as long as a
+/// scan.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
 /// The smallest change of size that counts as a write. Logs grow by less within `CHANGE_TIME`.
 const CHANGE_BYTES_MIN: u64 = 1 << 20;
 const CHANGE_TIME: Duration = Duration::from_secs(4);
 
-/// Detects large writes of a program by comparing the total size of the program's files between scans.
+/// Detects large writes of a program by comparing the total size of the program's files between
+/// scans.
 pub(super) struct LargeWriteDetector {
     folders: Vec<PathBuf>,
-    /// Whether the program's open files count, too. A user's folder is not scanned: it may be huge, and other programs write there.
+    /// Whether the program's open files count, too. A user's folder is not scanned: it may be huge,
+    /// and other programs write there.
     pub follows_open_files: bool,
     /// The total size of the files and the time, for each recent scan.
     scans: VecDeque<(u64, Instant)>,
@@ -39,7 +42,8 @@ impl LargeWriteDetector {
         }
     }
 
-    /// When the size of the files was last seen to change. Until the scans can tell, the program is assumed to be writing now.
+    /// When the size of the files was last seen to change. Until the scans can tell, the program is
+    /// assumed to be writing now.
     pub fn last_write(&mut self) -> Option<Instant> {
         let now = Instant::now();
         if self.next_scan.is_none_or(|next| now >= next) {

@@ -7,7 +7,8 @@ use bonfire_domain::spec::nearest;
 use super::exception::reason_line;
 use super::tensorboard::is_event_file;
 
-/// Number of lines at the end of the output that are searched for a traceback. Launchers print a report after the traceback.
+/// Number of lines at the end of the output that are searched for a traceback. Launchers print a
+/// report after the traceback.
 const TRACEBACK_LINES: usize = 200;
 /// What shells and scripts say about a missing variable, in lower case.
 const MISSING_VARIABLE_PHRASES: [&str; 3] = ["unbound variable", "not set", "environment variable"];
@@ -38,12 +39,13 @@ pub fn missing_variable(
         .iter()
         .any(|t| last.to_lowercase().contains(t));
     let words = last.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let names = words.filter(|word| {
-        let is_capitals = word.starts_with(|c: char| c.is_ascii_uppercase())
-            && !word.contains(|c: char| c.is_ascii_lowercase());
-        is_capitals && word.len() > 2 && !LOG_LEVELS.contains(word) && !is_passed(word)
-    });
-    let names = names.filter(|name| says_so || (name.contains('_') && is_on_worker(name)));
+    let names = words
+        .filter(|word| {
+            let is_capitals = word.starts_with(|c: char| c.is_ascii_uppercase())
+                && !word.contains(|c: char| c.is_ascii_lowercase());
+            is_capitals && word.len() > 2 && !LOG_LEVELS.contains(word) && !is_passed(word)
+        })
+        .filter(|name| says_so || (name.contains('_') && is_on_worker(name)));
     names.max_by_key(|name| name.contains('_'))
 }
 
@@ -96,12 +98,14 @@ pub fn similar_metric<'a>(objective: &str, reported: &[&'a str]) -> Option<&'a s
     abbreviated.or_else(|| nearest(objective, reported.iter().copied()))
 }
 
-/// The words of a metric's name in lower case. Libraries call the validation rows `val`, `valid` or `eval`.
+/// The words of a metric's name in lower case. Libraries call the validation rows `val`, `valid` or
+/// `eval`.
 fn words(name: &str) -> Vec<String> {
     let name = name.to_lowercase();
-    let words = name.split(|c: char| !c.is_alphanumeric());
-    let words = words.filter(|word| !word.is_empty());
-    let words = words.map(|word| if word == "eval" { "val" } else { word });
+    let words = name
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .map(|word| if word == "eval" { "val" } else { word });
     words.map(str::to_owned).collect()
 }
 

@@ -1,7 +1,8 @@
 //! Reads the objective from progress bars, as tqdm draws them. No I/O.
 //!
-//! Usually only the last state of a line counts. But with nested bars, the outer bar keeps a value into the next epoch, and the line only
-//! ends when the next inner bar opens. So the outer bar is read whenever the value changes.
+//! Usually only the last state of a line counts. But with nested bars, the outer bar keeps a value
+//! into the next epoch, and the line only ends when the next inner bar opens. So the outer bar is
+//! read whenever the value changes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,7 +50,8 @@ fn parse(text: &str) -> Option<ProgressBar<'_>> {
     })
 }
 
-/// Identifies a bar. The total alone identifies the outer bar, since scripts rename that bar. But an inner bar may have the same total.
+/// Identifies a bar. The total alone identifies the outer bar, since scripts rename that bar. But
+/// an inner bar may have the same total.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct BarKey {
     total: String,
@@ -75,14 +77,16 @@ pub struct BarStateScanner {
 }
 
 impl BarStateScanner {
-    /// Takes a piece of a line. Returns the new states, and the moves of the cursor, each ending with a carriage return.
+    /// Takes a piece of a line. Returns the new states, and the moves of the cursor, each ending
+    /// with a carriage return.
     pub fn add(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut found = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\r') {
             let free_bytes = STATE_BYTES_MAX - self.text.len();
             self.text.extend(piece.iter().take(free_bytes));
             let text = String::from_utf8_lossy(&self.text);
-            // tqdm writes the carriage return before a state, so a state cannot wait for the next carriage return.
+            // tqdm writes the carriage return before a state, so a state cannot wait for the next
+            // carriage return.
             if let Some(bar) = parse(&text).filter(|_| !self.has_returned_state) {
                 found.push(format!("{}\r", &text[..bar.end]));
                 self.has_returned_state = true;
@@ -100,7 +104,8 @@ pub fn is_bar(text: &str) -> bool {
     parse(text).is_some()
 }
 
-/// The text of a line before `offset`, without the speed of a bar. The unit changes on a slower machine: `1.1it/s` becomes `1.2s/it`.
+/// The text of a line before `offset`, without the speed of a bar. The unit changes on a slower
+/// machine: `1.1it/s` becomes `1.2s/it`.
 pub fn without_speed(line: &str, offset: usize) -> String {
     let before = &line[..offset];
     let speed = parse(line).and_then(|bar| line[bar.start..bar.end - 1].split(", ").nth(1));
@@ -125,7 +130,8 @@ struct ShownBarValue {
     since: Option<u64>,
 }
 
-/// Tells outer bars from inner bars, and decides which states of a bar count as values of the objective.
+/// Tells outer bars from inner bars, and decides which states of a bar count as values of the
+/// objective.
 #[derive(Default)]
 pub struct ProgressBarTracker {
     /// The bar of the last state.
@@ -142,15 +148,17 @@ pub struct ProgressBarTracker {
     old_value: Option<String>,
     /// Whether two different values were stale.
     pub shows_old_values: bool,
-    /// The program's progress at the last state with a value, and when the bar first showed that value. `None` after the line ends.
+    /// The program's progress at the last state with a value, and when the bar first showed that
+    /// value. `None` after the line ends.
     counts: Option<(HookCounts, HookCounts)>,
     /// Whether the outer bar has optimiser steps instead of an inner bar.
     has_steps: bool,
 }
 
 impl ProgressBarTracker {
-    /// Must be called before `add_state` if the hook has seen the state. A bar counts epochs if the program makes several steps and saves
-    /// between the first two values. That only shows at the second value, so this returns the state with the first value.
+    /// Must be called before `add_state` if the hook has seen the state. A bar counts epochs if the
+    /// program makes several steps and saves between the first two values. That only shows at the
+    /// second value, so this returns the state with the first value.
     pub fn add_counts(&mut self, text: &str, value: &str, counts: HookCounts) -> Option<String> {
         let earlier = self.counts.replace((counts, counts));
         let (last, first) = earlier?;
@@ -176,7 +184,8 @@ impl ProgressBarTracker {
     /// Returns the state whose metrics count now, if any. `value`: the objective's value in `text`.
     pub fn add_state(&mut self, text: &str, value: Option<&str>) -> Option<String> {
         let Some(bar) = parse(text) else {
-            // The cursor has gone up. So the last bar is an inner bar, opened below the bar that ended the previous line.
+            // The cursor has gone up. So the last bar is an inner bar, opened below the bar that
+            // ended the previous line.
             let inner = self.last.take();
             inner.into_iter().for_each(|key| self.exclude(key));
             let ended = self.ended.take().filter(|key| !self.excluded.contains(key));
@@ -186,11 +195,13 @@ impl ProgressBarTracker {
         };
         self.last = Some(bar.key());
         let value = value?;
+
         let before = self
             .shown
             .take()
             .filter(|shown| shown.total == bar.total || shown.value == value);
-        // The outer bar may get another total and keep its value, as after Lightning has continued within an epoch.
+        // The outer bar may get another total and keep its value, as after Lightning has continued
+        // within an epoch.
         if before
             .as_ref()
             .zip(self.outer.as_ref())
@@ -199,6 +210,7 @@ impl ProgressBarTracker {
         {
             self.outer = Some(bar.key());
         }
+
         let same = before.as_ref().filter(|shown| shown.value == value);
         let is_same = same.is_some();
         let since = same.and_then(|shown| shown.since);
@@ -209,24 +221,30 @@ impl ProgressBarTracker {
             value: value.to_owned(),
             since: since.or(bar.count.parse().ok()),
         });
+
         // A value that changes without an inner bar is a running mean.
         if before.is_some() && !is_same && !self.has_inner {
             self.exclude(bar.key());
         }
+
         if !self.is_outer(&bar) || !self.has_inner {
             return None;
         }
+
         let taken = match before.filter(|_| is_same) {
             None => text.to_owned(),
-            // Two epochs may have the same value. That is only certain when the bar advances and keeps the value.
+            // Two epochs may have the same value. That is only certain when the bar advances and
+            // keeps the value.
             Some(before) if before.count != bar.count => before.text,
             Some(_) => return None,
         };
+
         self.has_inner = false;
         Some(taken)
     }
 
-    /// Returns the part of a line whose metrics count. If the line has an outer bar with a value, only the text after the bar counts.
+    /// Returns the part of a line whose metrics count. If the line has an outer bar with a value,
+    /// only the text after the bar counts.
     pub fn add_line<'a>(&mut self, text: &'a str, value: Option<Range<usize>>) -> &'a str {
         self.ended = self.last.take().or(self.ended.take());
         let since = self.shown.as_ref().and_then(|shown| shown.since);
@@ -240,8 +258,8 @@ impl ProgressBarTracker {
             return &text[bar.end..];
         }
         self.counts = None;
-        // A value is stale if a finished bar has shown the value since the first half, or if a message ends the line of a bar that
-        // has advanced with the same value.
+        // A value is stale if a finished bar has shown the value since the first half, or if a
+        // message ends the line of a bar that has advanced with the same value.
         let is_old =
             |(since, count)| 2 * since < count || (since < count && bar.count != bar.total);
         if since.zip(bar.count.parse().ok()).is_some_and(is_old) {

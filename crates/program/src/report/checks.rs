@@ -1,4 +1,5 @@
-//! Warns the user if the results of a search cannot be right. A correct program must get no warning.
+//! Warns the user if the results of a search cannot be right. A correct program must get no
+//! warning.
 
 pub mod parameters;
 mod restart;
@@ -8,8 +9,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bonfire_domain::cluster::UNTRAINED_EPOCH;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{FirstEpoch, StartOrder};
+use bonfire_domain::messages::order::{FirstEpoch, StartOrder};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::SEVERAL_MODELS;
@@ -42,7 +43,8 @@ pub struct SanityChecks {
     /// Set if the program continues from a checkpoint.
     restart: Option<RestartDetector>,
     trainings: TrainingDetector,
-    /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
+    /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old
+    /// learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
     value_count: u64,
@@ -173,19 +175,23 @@ impl ReportReader<'_> {
         if *end != AttemptEnd::Reached || !self.trial.is_reporter() {
             return;
         }
+
         self.check_rate();
         if self.is_at_rung {
             return;
         }
+
         self.check_parameters(true);
         // A program that continues from its final checkpoint has nothing left to train.
         if self.trial.begin.order.from.is_none() {
             self.check_settings();
         }
+
         self.check_epochs();
         self.check_unit();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
+
         // The mean of several folds comes only once.
         if self.checks.value_count == 1 && has_several_models {
             let text = format!(
@@ -202,6 +208,7 @@ impl ReportReader<'_> {
             );
             self.warn("single-value", &text);
         }
+
         if let Some(line) = self.checks.summary.take()
             && !self.checks.trainings.spans_trainings(objective)
         {
@@ -211,8 +218,9 @@ impl ReportReader<'_> {
             );
             self.warn("summary-value", &text);
         }
+
         // With an objective, the trial has failed and the failure's reason has this advice.
-        if self.trial.spec.objective.metric.is_empty()
+        if !self.trial.spec.has_objective()
             && self.reported.last_values.is_empty()
             && let Some(advice) = self.advice_on_metrics()
         {
@@ -308,7 +316,8 @@ impl ReportReader<'_> {
         }
     }
 
-    /// Warns if a fork may still use the old learning rate. Covers the programs that `bonfire_observe.py` cannot judge.
+    /// Warns if a fork may still use the old learning rate. Covers the programs that
+    /// `bonfire_observe.py` cannot judge.
     fn check_rate(&mut self) {
         let is_confirmed = |rate: f64| {
             let mut reported = self.reported.last_values.iter();
@@ -354,8 +363,8 @@ impl ReportReader<'_> {
             );
             return self.warn(UNTRAINED_EPOCH, &text);
         }
-        // Without `{epochs}`, a program may train longer than planned. A program with fewer values may have stopped early, unless
-        // the last step is the last epoch.
+        // Without `{epochs}`, a program may train longer than planned. A program with fewer values
+        // may have stopped early, unless the last step is the last epoch.
         let mut arguments = self.program.command.iter();
         let has_more = epochs > planned + 1 && arguments.any(|text| text.contains("{epochs}"));
         let last_steps = planned.saturating_sub(1)..=planned;

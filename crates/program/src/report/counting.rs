@@ -1,9 +1,9 @@
 //! Turns the epochs of a program, which may begin with 0, into numbers of completed epochs. No I/O.
 
-use bonfire_domain::order::FirstEpoch;
+use bonfire_domain::messages::order::FirstEpoch;
 
-/// Part of a metric's name that identifies the Trainer of transformers. The Trainer reports how many epochs are done,
-/// which is 0 before the first.
+/// Part of a metric's name that identifies the Trainer of transformers. The Trainer reports how
+/// many epochs are done, which is 0 before the first.
 pub const TRAINER_METRIC: &str = "samples_per_second";
 
 /// Detects whether a program numbers epochs from 0 or from 1, and converts epochs to count from 1.

@@ -1,8 +1,11 @@
-//! Decides which of a program's values of the objective count, and when to report each value. No I/O.
+//! Decides which of a program's values of the objective count, and when to report each value. No
+//! I/O.
 //!
-//! Within an epoch or step the last value counts, since many scripts print a running mean. Schedulers act on the first reported value,
-//! so a value is held back while another value may follow. A value that follows later all the same replaces the reported value.
-//! If the program is interrupted before an epoch has as many values as the previous epoch, no value of the interrupted epoch counts.
+//! Within an epoch or step the last value counts, since many scripts print a running mean.
+//! Schedulers act on the first reported value, so a value is held back while another value may
+//! follow. A value that follows later all the same replaces the reported value.
+//! If the program is interrupted before an epoch has as many values as the previous epoch, no value
+//! of the interrupted epoch counts.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -27,7 +30,8 @@ pub struct ObjectiveEvaluation {
 /// The epoch and the step of a line, as given by the program.
 type LinePosition = (Option<f64>, Option<u64>);
 
-/// Holds back values of the objective until no further value is expected for the same epoch or step.
+/// Holds back values of the objective until no further value is expected for the same epoch or
+/// step.
 #[derive(Debug, Default)]
 pub struct EvaluationBuffer {
     /// The step of the checkpoint from which the program continues.
@@ -35,7 +39,8 @@ pub struct EvaluationBuffer {
     /// Whether the values of earlier attempts after that step must still be removed.
     must_discard: bool,
     wait: Duration,
-    /// The position of the last value while further values may follow there, and the step at which a value was reported for that position.
+    /// The position of the last value while further values may follow there, and the step at which
+    /// a value was reported for that position.
     open: Option<(LinePosition, Option<u64>)>,
     held: Option<(ObjectiveEvaluation, Instant)>,
     /// The highest step that was reported.
@@ -48,7 +53,8 @@ pub struct EvaluationBuffer {
     count: u32,
     usual_count: Option<u32>,
     is_interrupted: bool,
-    /// The first and the last step of the values at the open position, and the same for a validation that was cut short.
+    /// The first and the last step of the values at the open position, and the same for a
+    /// validation that was cut short.
     steps: Option<RangeInclusive<u64>>,
     cut_steps: Option<RangeInclusive<u64>>,
     /// A reported value of such a validation.
@@ -70,7 +76,8 @@ impl EvaluationBuffer {
         }
     }
 
-    /// Must be called first for each line. An empty line, or a line at another position, shows that the last value was final.
+    /// Must be called first for each line. An empty line, or a line at another position, shows that
+    /// the last value was final.
     pub fn begin_line(&mut self, line: &MetricsLine) {
         let has_left = |((epoch, step), _): (LinePosition, _)| match (step, line.step) {
             (Some(_), Some(_)) => step != line.step,
@@ -81,7 +88,8 @@ impl EvaluationBuffer {
         }
     }
 
-    /// Adds the objective of a line. `None`: the value is not finite, so an earlier value at this position does not count either.
+    /// Adds the objective of a line. `None`: the value is not finite, so an earlier value at this
+    /// position does not count either.
     pub fn add(
         &mut self,
         line: &MetricsLine,
@@ -126,7 +134,8 @@ impl EvaluationBuffer {
         self.is_interrupted && self.usual_count.is_some_and(|usual| self.count < usual)
     }
 
-    /// Nothing says how long the first validation is, and the program has not shown that the validation is over.
+    /// Nothing says how long the first validation is, and the program has not shown that the
+    /// validation is over.
     fn is_first_interrupted(&self) -> bool {
         self.is_interrupted && self.usual_count.is_none() && self.count > 1
     }
@@ -167,8 +176,8 @@ impl EvaluationBuffer {
         self.note("of the last epoch does not count, because its validation was cut short");
     }
 
-    /// Reports the held value, unless the value is later than the checkpoint at `step`. A later value at the same position still
-    /// replaces the reported value.
+    /// Reports the held value, unless the value is later than the checkpoint at `step`. A later
+    /// value at the same position still replaces the reported value.
     pub fn release_up_to(&mut self, step: u64) {
         let is_due = |(held, _): &(ObjectiveEvaluation, _)| held.at.step <= step;
         if self.held.as_ref().is_some_and(is_due) && !self.is_incomplete() {
@@ -217,7 +226,8 @@ impl EvaluationBuffer {
         self.withdrawn.take()
     }
 
-    /// New notes for the log, each returned once. In the log, a note follows the name of the objective.
+    /// New notes for the log, each returned once. In the log, a note follows the name of the
+    /// objective.
     pub fn take_notes(&mut self) -> &[&'static str] {
         let logged = std::mem::replace(&mut self.logged_notes, self.notes.len());
         &self.notes[logged..]
@@ -235,8 +245,9 @@ mod tests {
     use super::super::position::ReportedPosition;
     use super::*;
 
-    /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `signal`, `next` for a printed epoch, and `wait` for a pause. Returns
-    /// the reports as `STEP:VALUE`, with the steps that they replace, and a `|` after each pause.
+    /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `signal`, `next` for a printed
+    /// epoch, and `wait` for a pause. Returns the reports as `STEP:VALUE`, with the steps that they
+    /// replace, and a `|` after each pause.
     fn run(mut evaluations: EvaluationBuffer, script: &str) -> String {
         let mut position = ReportedPosition::default();
         let mut now = Instant::now();
@@ -273,13 +284,16 @@ mod tests {
                     evaluations.add(&line, value.is_finite().then_some(evaluation), now);
                 }
             }
+
             for report in evaluations.take(now, u64::MAX) {
-                let replaces = report.replaces.map(|steps| format!("({steps:?})"));
-                let replaces = replaces
+                let replaces = report
+                    .replaces
+                    .map(|steps| format!("({steps:?})"))
                     .unwrap_or_default()
                     .replace(&u64::MAX.to_string(), "");
                 found.push(format!("{}:{}{replaces}", report.at.step, report.value));
             }
+
             found.extend(
                 evaluations
                     .take_withdrawn()
@@ -287,6 +301,7 @@ mod tests {
             );
             found.extend((word == "wait").then(|| "|".to_owned()));
         }
+
         found.join(" ")
     }
 

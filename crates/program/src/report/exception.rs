@@ -1,8 +1,10 @@
-//! Finds the Python exception or Rust panic with which a program has failed. Launchers and libraries print more afterwards. No I/O.
+//! Finds the Python exception or Rust panic with which a program has failed. Launchers and
+//! libraries print more afterwards. No I/O.
 
 /// Number of lines at the end of the output that are searched.
 const SEARCHED_LINES: usize = 400;
-/// If more lines follow before the end or a launcher's report, the program has handled the exception.
+/// If more lines follow before the end or a launcher's report, the program has handled the
+/// exception.
 const LATER_LINES_MAX: usize = 30;
 const TRACEBACK: &str = "Traceback (most recent call last):";
 /// Parts of the exceptions with which torchrun and accelerate report that a process has failed.
@@ -12,7 +14,8 @@ const PEER_ERRORS: [&str; 2] = ["closed by peer", "reset by peer"];
 /// Hydra prints this after each error.
 const HYDRA_HINT: &str = "Set the environment variable HYDRA_FULL_ERROR=1";
 
-/// A line as a terminal shows it, without colours and without the frames of Rich. `None` if nothing is left.
+/// A line as a terminal shows it, without colours and without the frames of Rich. `None` if nothing
+/// is left.
 pub fn as_shown(line: &str) -> Option<String> {
     let plain = super::printed::without_colours(line);
     let last = plain.rsplit('\r').find(|state| !state.trim().is_empty())?;
@@ -25,7 +28,8 @@ pub fn as_shown(line: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// The index of the line that says best why a program has failed: the program's own exception or panic, or else the last line.
+/// The index of the line that says best why a program has failed: the program's own exception or
+/// panic, or else the last line.
 pub fn reason_line(output: &[String]) -> Option<usize> {
     let last = output.iter().rposition(|line| !line.contains(HYDRA_HINT))?;
     let mut end = output.len();
@@ -34,6 +38,7 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
         let Some(prefix) = output[start].strip_suffix(TRACEBACK) else {
             continue;
         };
+
         // Frames are indented. With several processes, each line begins with the same rank.
         let is_exception = |line: &String| {
             let text = line.strip_prefix(prefix);
@@ -41,9 +46,11 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
                 text.starts_with(|c: char| c.is_alphabetic() || c == '_') && text != TRACEBACK
             })
         };
+
         let Some(offset) = output[start..].iter().position(is_exception) else {
             continue;
         };
+
         let at = start + offset;
         let has = |parts: &[&str]| parts.iter().any(|part| output[at].contains(part));
         // Python prints ignored exceptions at exit.
@@ -54,16 +61,20 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
         if !is_launcher && end.saturating_sub(at) > LATER_LINES_MAX {
             break;
         }
+
         if !(is_launcher || is_ignored || has(&PEER_ERRORS)) {
             return Some(at);
         }
+
         second_choice = second_choice.or(Some(at).filter(|_| !is_ignored));
         end = start;
     }
+
     second_choice.or_else(|| panic_line(output)).or(Some(last))
 }
 
-/// The message of the first of the final panics. When a thread panics, the waiting threads often panic too.
+/// The message of the first of the final panics. When a thread panics, the waiting threads often
+/// panic too.
 fn panic_line(output: &[String]) -> Option<usize> {
     let mut found = None;
     let mut later_lines = 0;

@@ -1,6 +1,7 @@
 //! Reads what `bonfire_hook.py` reports from all Python processes of a program on this worker.
 //!
-//! The pipe defines the order of the records. Times are adjusted to increase strictly, so a time also names a position in that order.
+//! The pipe defines the order of the records. Times are adjusted to increase strictly, so a time
+//! also names a position in that order.
 
 mod lines;
 mod record;
@@ -29,7 +30,8 @@ const SWITCH_VARIABLE: &str = "BONFIRE_HOOK";
 const TICK: Duration = Duration::from_nanos(1);
 /// How often the reading thread checks whether the attempt has ended.
 const POLL_MS: u16 = 100;
-/// How long the reading thread sleeps while the script trains. Waking a waiting reader would cost each step more than writing the record.
+/// How long the reading thread sleeps while the script trains. Waking a waiting reader would cost
+/// each step more than writing the record.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 const GROWTHS_MAX: usize = 100_000;
 
@@ -67,7 +69,8 @@ struct HookPipeReader {
     process_starts: BTreeMap<u32, ProcessStart>,
     growths: VecDeque<MetricsFileGrowth>,
     lines: PrintedLineMatcher,
-    /// A path in an earlier working directory that the program has written, and whether the path matches `checkpoint.files`.
+    /// A path in an earlier working directory that the program has written, and whether the path
+    /// matches `checkpoint.files`.
     stray: Option<(bool, String)>,
 }
 
@@ -78,7 +81,8 @@ struct ProcessStart {
     time: Duration,
 }
 
-/// A size of the metrics file, with the times of the two records between which the file has reached that size.
+/// A size of the metrics file, with the times of the two records between which the file has reached
+/// that size.
 struct MetricsFileGrowth {
     bytes: u64,
     after: Duration,
@@ -105,6 +109,7 @@ impl PythonHook {
             .filter(|path| !work.contains(path))
             .cloned()
             .collect();
+
         let join = |paths: &[PathBuf]| {
             paths
                 .iter()
@@ -112,6 +117,7 @@ impl PythonHook {
                 .collect::<Vec<_>>()
                 .join("\0")
         };
+
         fs::write(
             folder.join("plan"),
             [
@@ -122,13 +128,16 @@ impl PythonHook {
             .join("\n"),
         )?;
         nix::unistd::mkfifo(&folder.join("records"), Mode::S_IRUSR | Mode::S_IWUSR)?;
-        // As a writer, this process keeps the pipe from ending between two processes of the program.
+
+        // As a writer, this process keeps the pipe from ending between two processes of the
+        // program.
         let pipe = File::options()
             .read(true)
             .write(true)
             .custom_flags(libc::O_NONBLOCK)
             .open(folder.join("records"))?;
         let metrics = PrintedMetrics::new(&program.metrics).map_err(io::Error::other)?;
+
         let hook = PythonHook(Arc::new(Mutex::new(HookPipeReader {
             folder,
             pipe: pipe.try_clone()?,
@@ -143,6 +152,7 @@ impl PythonHook {
             stray: None,
         })));
         let reader = Arc::downgrade(&hook.0);
+
         std::thread::Builder::new()
             .name("hook".to_owned())
             .spawn(move || {
@@ -156,6 +166,7 @@ impl PythonHook {
                     let _ = poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], POLL_MS);
                 }
             })?;
+
         Ok(hook)
     }
 
@@ -174,7 +185,8 @@ impl PythonHook {
         self.reader().lines.counts_at(state)
     }
 
-    /// The time of the line that ends at this offset of the metrics file. `None` if no process has the hook.
+    /// The time of the line that ends at this offset of the metrics file. `None` if no process has
+    /// the hook.
     pub fn time_of_offset(&self, offset: u64, estimate: Duration) -> Option<Duration> {
         let mut reader = self.reader();
         if reader.last_time.is_zero() {
@@ -216,7 +228,8 @@ impl PythonHook {
 }
 
 impl HookPipeReader {
-    /// Moves `last_time` forward to at least `time`. Leaves a gap, so that another timestamp fits between two records.
+    /// Moves `last_time` forward to at least `time`. Leaves a gap, so that another timestamp fits
+    /// between two records.
     fn advance(&mut self, time: Duration) -> Duration {
         self.last_time = time.max(self.last_time + 2 * TICK);
         self.last_time
@@ -235,6 +248,7 @@ impl HookPipeReader {
         let time = self.advance(Duration::from_nanos(number()?));
         let bytes = number()?;
         let text = fields.next()?;
+
         if kind == "start" {
             // Only a forked child begins with steps, inherited from the parent.
             let parent = self
@@ -252,6 +266,7 @@ impl HookPipeReader {
                 },
             );
         }
+
         let start = self.process_starts.get(&pid).copied().unwrap_or_default();
         let author = RecordAuthor {
             process: (0, pid),
@@ -264,6 +279,7 @@ impl HookPipeReader {
             },
         };
         let emit = |fact| (self.on_record)(HookRecord { author, time, fact });
+
         if bytes > self.growths.back().map_or(0, |last| last.bytes) {
             self.growths
                 .drain(..self.growths.len().saturating_sub(GROWTHS_MAX));
@@ -277,6 +293,7 @@ impl HookPipeReader {
                 emit(HookEvent::Report);
             }
         }
+
         self.is_training = kind == "step";
         match kind {
             "step" => {
@@ -300,6 +317,7 @@ impl HookPipeReader {
                 emit(fact);
             }
         }
+
         Some(())
     }
 }

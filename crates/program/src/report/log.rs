@@ -1,4 +1,5 @@
-//! Writes a program's output to the trial's log, without secrets. Also returns the last lines, for the description of a failure.
+//! Writes a program's output to the trial's log, without secrets. Also returns the last lines, for
+//! the description of a failure.
 
 mod budget;
 
@@ -39,8 +40,9 @@ pub struct OutputLogger {
 }
 
 impl OutputLogger {
-    /// Logs the output of a pipe until all writers have closed the pipe. Calls `on_output` whenever output arrives. Calls `on_line` with
-    /// each line and with the [`BarStateScanner`] of progress bars.
+    /// Logs the output of a pipe until all writers have closed the pipe. Calls `on_output` whenever
+    /// output arrives. Calls `on_line` with each line and with the [`BarStateScanner`] of progress
+    /// bars.
     ///
     /// # Errors
     /// No thread can be started.
@@ -110,7 +112,8 @@ fn print(line: &str) {
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
-/// What a terminal shows of an unfinished line. Removes secrets, and any suffix that may be the start of a secret.
+/// What a terminal shows of an unfinished line. Removes secrets, and any suffix that may be the
+/// start of a secret.
 fn unfinished(line: &[u8], secrets: &[String]) -> String {
     let text = redact(&String::from_utf8_lossy(line), secrets);
     let text = last_shown(&text);
@@ -123,7 +126,8 @@ fn unfinished(line: &[u8], secrets: &[String]) -> String {
     cut.unwrap_or(text).trim_end().to_owned()
 }
 
-/// What a terminal shows of a line in the end. Progress bars overwrite earlier output, and the log cuts long lines.
+/// What a terminal shows of a line in the end. Progress bars overwrite earlier output, and the log
+/// cuts long lines.
 fn last_shown(line: &str) -> &str {
     let start = line.trim_end().rfind('\r').map_or(0, |at| at + 1);
     &line[start..]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bonfire_domain::json::{NON_FINITE, quote_non_finite};
-use bonfire_domain::metric::METRIC_NAME_BYTES_MAX;
+use bonfire_domain::model::metric::METRIC_NAME_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -39,14 +39,16 @@ pub struct MetricsLine {
     pub offset: u64,
     /// Instead of `time`, for the lines of the Python module.
     pub logged: Option<Duration>,
-    /// For scalars of event files: whether the step may have another unit than the objective's step.
+    /// For scalars of event files: whether the step may have another unit than the objective's
+    /// step.
     /// Such a line must not move the position.
     pub is_beside: bool,
     /// Whether `epoch` is only the number of the objective's values.
     pub is_epoch_counted: bool,
 }
 
-/// What bonfire itself has seen of the program. In the file, a note is `{"bonfire": {"from_zero": true}}` and so on.
+/// What bonfire itself has seen of the program. In the file, a note is
+/// `{"bonfire": {"from_zero": true}}` and so on.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProgramNote {
@@ -54,7 +56,8 @@ pub enum ProgramNote {
     FromZero(bool),
     /// The program has opened this event file.
     EventFile(PathBuf),
-    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching. `bonfire-burn` sends this note, too.
+    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching. `bonfire-burn`
+    /// sends this note, too.
     Optimizer(bool),
     /// The last printed line with the objective, if that line looks like a summary.
     Summary(Option<String>),
@@ -64,7 +67,8 @@ pub enum ProgramNote {
     Printed(Duration),
     /// The program follows this setting of the spec, through the crate `bonfire-trial`.
     Follows(String),
-    /// Why a parameter fits none of the calls of `configure` in `bonfire-trial` so far. A later call may still take the parameter.
+    /// Why a parameter fits none of the calls of `configure` in `bonfire-trial` so far. A later
+    /// call may still take the parameter.
     Unconfigured(Option<String>),
     /// A topic and a text.
     Warning(String, String),
@@ -80,7 +84,8 @@ impl From<ProgramNote> for MetricsLine {
 }
 
 impl MetricsLine {
-    /// Whether the line has at most a time. Such a line says that the program has printed a new epoch or step.
+    /// Whether the line has at most a time. Such a line says that the program has printed a new
+    /// epoch or step.
     pub fn is_empty(&self) -> bool {
         let empty = MetricsLine {
             time: self.time,
@@ -145,7 +150,8 @@ impl MetricsFile {
         }
     }
 
-    /// The new lines, and errors for invalid lines. Consecutive lines with different metrics of the same epoch and step are joined.
+    /// The new lines, and errors for invalid lines. Consecutive lines with different metrics of the
+    /// same epoch and step are joined.
     ///
     /// - `has_ended`: the program has ended, so the last line is complete without a line break.
     pub fn read(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
@@ -153,14 +159,17 @@ impl MetricsFile {
         let Ok(mut file) = File::open(&self.path) else {
             return found; // programs can delete the file
         };
+
         if file.metadata().is_ok_and(|m| m.len() < self.offset) {
             self.offset = 0;
             self.line_count = 0; // the program has started a new file
             self.partial.clear();
         }
+
         if file.seek(SeekFrom::Start(self.offset)).is_err() {
             return found;
         }
+
         loop {
             let mut bytes = Vec::new();
             let read = file.by_ref().take(CHUNK_BYTES).read_to_end(&mut bytes);
@@ -177,9 +186,11 @@ impl MetricsFile {
                 break;
             }
         }
+
         if has_ended && !self.partial.is_empty() {
             self.finish_line(&mut found);
         }
+
         found
     }
 
@@ -189,12 +200,14 @@ impl MetricsFile {
         if line.trim_ascii().is_empty() {
             return;
         }
+
         let mut parsed = if line.len() > LINE_BYTES_MAX {
             Err(format!("longer than {LINE_BYTES_MAX} bytes"))
         } else {
             parse(&String::from_utf8_lossy(&line))
         };
         let time = self.next_time.take();
+
         if let Ok(line) = &mut parsed {
             if let Some(ProgramNote::Time(next_time) | ProgramNote::Printed(next_time)) = line.note
             {
@@ -205,6 +218,7 @@ impl MetricsFile {
             line.may_be_late = time.is_some_and(|(_, may_be_late)| may_be_late);
             line.offset = self.offset;
         }
+
         if let (Ok(line), Some(Ok(last))) = (&mut parsed, found.last_mut())
             && last.continues_with(line)
         {
@@ -219,11 +233,13 @@ impl MetricsFile {
             last.not_numbers.append(&mut line.not_numbers);
             return;
         }
+
         found.push(parsed.map_err(|problem| format!("line {}: {problem}", self.line_count)));
     }
 }
 
-/// Parses a line. `epoch`, `step`, `checkpoint` and `shard` have a special meaning; all other numbers are metrics.
+/// Parses a line. `epoch`, `step`, `checkpoint` and `shard` have a special meaning; all other
+/// numbers are metrics.
 fn parse(line: &str) -> Result<MetricsLine, String> {
     let quoted = quote_non_finite(line.as_bytes());
     let values: Map<String, Value> =
@@ -231,6 +247,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
     if let Some(Ok(note)) = values.get("bonfire").map(ProgramNote::deserialize) {
         return Ok(note.into());
     }
+
     let mut parsed = MetricsLine::default();
     for (name, value) in values {
         match (name.as_str(), value) {
@@ -270,6 +287,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
             (_, _) => parsed.not_numbers.push(name),
         }
     }
+
     Ok(parsed)
 }
 

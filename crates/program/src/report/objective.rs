@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Program;
 use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::protocol::frames::ExecutorMessage;
@@ -22,7 +22,8 @@ pub struct ReportedValue {
     pub is_saved: bool,
 }
 
-/// Creates the [`EvaluationBuffer`] of a new attempt. Logged values are meant as results, so only printed values wait.
+/// Creates the [`EvaluationBuffer`] of a new attempt. Logged values are meant as results, so only
+/// printed values wait.
 pub fn evaluations(trial: &Trial<'_>, program: &Program) -> EvaluationBuffer {
     let wait = if program.metrics.is_empty() {
         Duration::ZERO
@@ -34,7 +35,8 @@ pub fn evaluations(trial: &Trial<'_>, program: &Program) -> EvaluationBuffer {
 }
 
 impl ReportReader<'_> {
-    /// Handles a line's value of the objective, if any. The position must already have moved to the line.
+    /// Handles a line's value of the objective, if any. The position must already have moved to the
+    /// line.
     pub(super) fn add_objective(&mut self, line: &MetricsLine) -> Option<ReportedValue> {
         let metric = &self.trial.spec.objective.metric;
         let at = self.current_position();
@@ -78,7 +80,8 @@ impl ReportReader<'_> {
         }
     }
 
-    /// Notes a checkpoint that the program has handed in, and returns the checkpoint's value if that is already known.
+    /// Notes a checkpoint that the program has handed in, and returns the checkpoint's value if
+    /// that is already known.
     ///
     /// `epoch`: see [`ObjectiveValues::save`](super::objective_values::ObjectiveValues::save).
     pub fn add_checkpoint(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
@@ -106,7 +109,8 @@ impl ReportReader<'_> {
         self.evaluations.release_up_to(step);
     }
 
-    /// Reports the values that are due. Values after `last_counted_step` wait, because no checkpoint may ever have their weights.
+    /// Reports the values that are due. Values after `last_counted_step` wait, because no
+    /// checkpoint may ever have their weights.
     pub fn report_values(&mut self, last_counted_step: u64) {
         let due = self.evaluations.take(Instant::now(), last_counted_step);
         for note in self.evaluations.take_notes() {
@@ -134,7 +138,7 @@ impl ReportReader<'_> {
     }
 
     pub(super) fn lacks_objective(&self) -> bool {
-        let needs_value = self.trial.is_reporter() && !self.trial.spec.objective.metric.is_empty();
+        let needs_value = self.trial.is_reporter() && self.trial.spec.has_objective();
         // A resumed program may have reported the last value in an earlier attempt.
         let order = &self.trial.begin.order;
         let had_value = order.from.is_some() && !order.lacks_value;
@@ -153,7 +157,8 @@ impl ReportReader<'_> {
         }
     }
 
-    /// Fails a trial whose training has ended in NaN: the earlier values do not describe the final model.
+    /// Fails a trial whose training has ended in NaN: the earlier values do not describe the final
+    /// model.
     pub fn fail_if_diverged(&self, end: AttemptEnd) -> AttemptEnd {
         let is_over = matches!(end, AttemptEnd::Reached | AttemptEnd::Stopped);
         match self.objective_values.diverged_at {

@@ -1,10 +1,12 @@
-//! Finds the value of the objective for each checkpoint of a program. The program may report the value before or after saving.
+//! Finds the value of the objective for each checkpoint of a program. The program may report the
+//! value before or after saving.
 
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::model::checkpoint::Checkpoint;
 
 /// Pairs reported values of the objective with checkpoints.
 ///
-/// Steps come from [`super::position::ReportedPosition`]. An epoch is `None` if the program has reported no epoch.
+/// Steps come from [`super::position::ReportedPosition`]. An epoch is `None` if the program has
+/// reported no epoch.
 #[derive(Debug, Default)]
 pub struct ObjectiveValues {
     last_report: Option<ObjectiveReport>,
@@ -39,7 +41,8 @@ impl ObjectiveValues {
         self.last_report.is_none()
     }
 
-    /// Adds a reported value. If the value belongs to an earlier checkpoint, returns the step of that checkpoint.
+    /// Adds a reported value. If the value belongs to an earlier checkpoint, returns the step of
+    /// that checkpoint.
     pub fn report(&mut self, step: u64, epoch: Option<f64>, value: f64) -> Option<u64> {
         self.last_report = Some(ObjectiveReport { step, epoch, value });
         self.diverged_at = None;
@@ -51,13 +54,15 @@ impl ObjectiveValues {
         is_same.then_some(saved_step)
     }
 
-    /// The value of a new checkpoint, if already reported. `epoch`: `None` if the program has reported the step.
+    /// The value of a new checkpoint, if already reported. `epoch`: `None` if the program has
+    /// reported the step.
     pub fn save(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
         let value = self
             .last_report
             .filter(|_| self.diverged_at.is_none())
             .and_then(|report| {
-                // A checkpoint without a step gets the last reported step, which may belong to an earlier epoch.
+                // A checkpoint without a step gets the last reported step, which may belong to an
+                // earlier epoch.
                 let epochs = epoch.zip(report.epoch);
                 let is_later = epochs.is_some_and(|(saved, reported)| saved >= reported + 1.0);
                 (report.step == step && !is_later).then_some(report.value)

@@ -1,17 +1,21 @@
-//! Aligns the epochs in a program's own lines, as from `bonfire.save`, with the epochs in the output or in event files. No I/O.
+//! Aligns the epochs in a program's own lines, as from `bonfire.save`, with the epochs in the
+//! output or in event files. No I/O.
 //!
-//! A script that prints `epoch` from 0 usually passes the same number to `save`, but may also pass `epoch + 1`.
+//! A script that prints `epoch` from 0 usually passes the same number to `save`, but may also pass
+//! `epoch + 1`.
 
-use bonfire_domain::order::FirstEpoch;
+use bonfire_domain::messages::order::FirstEpoch;
 
 use super::metrics::{MetricsLine, ProgramNote};
 
 /// A line of the metrics file, or the reason why the line is invalid.
 type LineResult = Result<MetricsLine, String>;
 
-/// Shifts the epochs in a program's own lines, so that checkpoints have the same epochs as printed values and scalars.
+/// Shifts the epochs in a program's own lines, so that checkpoints have the same epochs as printed
+/// values and scalars.
 pub struct OwnEpochAligner {
-    /// Whether the epochs in the output or in event files count from 0. `None` before the first such epoch.
+    /// Whether the epochs in the output or in event files count from 0. `None` before the first
+    /// such epoch.
     from_zero: Option<bool>,
     /// Whether the program's own lines count from 0. `None` before the first such line.
     is_shifted: Option<bool>,
@@ -77,7 +81,8 @@ impl OwnEpochAligner {
         }
         // Metrics with a step may be from MLflow's client, whose epochs are counted already.
         if self.from_zero == Some(true) && (line.checkpoint.is_some() || line.step.is_none()) {
-            // Counted from 0, this number would belong to the second epoch of this start, which the program has not reported.
+            // Counted from 0, this number would belong to the second epoch of this start, which the
+            // program has not reported.
             let is_completed = epoch == self.from_epoch + 1.0 && self.epoch <= epoch;
             if *self.is_shifted.get_or_insert(!is_completed) {
                 line.epoch = Some(epoch + 1.0);
@@ -96,7 +101,8 @@ mod tests {
     #[test]
     fn checkpoints_have_the_epochs_of_the_printed_values() {
         use FirstEpoch::{Unknown, Zero};
-        // `p` is a printed epoch, counted from 1, and `s` a save. `zero` and `one` say how the program prints.
+        // `p` is a printed epoch, counted from 1, and `s` a save. `zero` and `one` say how the
+        // program prints.
         for (first, from, script, expected) in [
             (Unknown, 0, "zero p1 s0 p2 s1", [1.0, 2.0]),
             (Unknown, 0, "s0 zero p1 s1 p2", [1.0, 2.0]),

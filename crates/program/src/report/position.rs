@@ -1,8 +1,9 @@
-//! The position of a program in the training, from the lines of the metrics file. Lines need neither a step nor an epoch.
+//! The position of a program in the training, from the lines of the metrics file. Lines need
+//! neither a step nor an epoch.
 
 use std::collections::BTreeSet;
 
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::model::checkpoint::Checkpoint;
 
 use super::metrics::MetricsLine;
 
@@ -12,7 +13,8 @@ pub struct ReportedPosition {
     /// The last reported step. If the program reports none, steps are counted.
     pub step: u64,
     pub epoch: f64,
-    /// Whether the first step of the objective may be 0. Each epoch's step is then the epoch's number minus 1.
+    /// Whether the first step of the objective may be 0. Each epoch's step is then the epoch's
+    /// number minus 1.
     pub has_step_zero: bool,
     /// Whether any line had a step.
     has_steps: bool,
@@ -24,7 +26,8 @@ pub struct ReportedPosition {
     step_offset: u64,
     /// The step and the epoch of the last value of the objective.
     last_evaluation: Option<(u64, f64)>,
-    /// The step of a checkpoint without a value. The value of the next epoch needs a later step, for that epoch's checkpoint.
+    /// The step of a checkpoint without a value. The value of the next epoch needs a later step,
+    /// for that epoch's checkpoint.
     pub reserved_step: Option<u64>,
 }
 
@@ -40,7 +43,8 @@ impl ReportedPosition {
         }
     }
 
-    /// Makes the steps of the objective grow, if the program restarts the step count in each epoch. Must be called before `advance`.
+    /// Makes the steps of the objective grow, if the program restarts the step count in each epoch.
+    /// Must be called before `advance`.
     pub fn continue_steps(&mut self, line: &mut MetricsLine, objective: &str) {
         let Some(step) = &mut line.step else {
             return;
@@ -73,6 +77,7 @@ impl ReportedPosition {
         let mut names = line.metrics.iter().map(|(name, _)| name);
         let has_value = names.clone().any(|name| name == objective);
         let reports_again = names.any(|name| self.reported_names.contains(name));
+
         // If several processes save a checkpoint together, there is a line for each.
         let is_checkpoint = line.checkpoint.is_some() && line.shard.is_none();
         let saves_again = is_checkpoint && self.saved_step == Some(self.step);
@@ -84,7 +89,8 @@ impl ReportedPosition {
             }
             (None, Some(epoch)) => {
                 if epoch > self.epoch && self.has_step_zero && line.checkpoint.is_some() {
-                    // This checkpoint precedes its value, which has at least the next step. The next checkpoint may follow its value.
+                    // This checkpoint precedes its value, which has at least the next step. The
+                    // next checkpoint may follow its value.
                     let used = self.saved_step.max(self.has_steps.then_some(self.step));
                     self.step = used.map_or(0, |used| used + 1);
                 } else if epoch > self.epoch {
@@ -102,7 +108,9 @@ impl ReportedPosition {
             (None, None) if saves_again => self.step += 1,
             (None, None) => {}
         }
-        // The coordinator also keeps only the first value of a metric. After the objective, the step must stay for the checkpoint.
+
+        // The coordinator also keeps only the first value of a metric. After the objective, the
+        // step must stay for the checkpoint.
         let may_advance = has_value || !self.reported_names.contains(objective);
         if reports_again && may_advance && line.step.is_none() && self.step == earlier_step {
             self.step += 1;
@@ -110,6 +118,7 @@ impl ReportedPosition {
         if self.step != earlier_step {
             self.reported_names.clear();
         }
+
         let names = line.metrics.iter().map(|(name, _)| name.clone());
         self.reported_names.extend(names);
         if line.checkpoint.is_some() {
@@ -123,7 +132,8 @@ mod tests {
     use super::super::metrics::CheckpointShard;
     use super::*;
 
-    /// Checks the steps of some lines, each given by its step, its epoch and its metric. A line without a metric has a checkpoint.
+    /// Checks the steps of some lines, each given by its step, its epoch and its metric. A line
+    /// without a metric has a checkpoint.
     #[track_caller]
     fn check(objective: &str, lines: &[(Option<u64>, Option<f64>, &str)], expected: &[u64]) {
         let mut position = ReportedPosition::default();

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::order::FirstEpoch;
+use bonfire_domain::messages::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
@@ -18,13 +18,15 @@ use super::summary::SummaryDetector;
 const POSITION_METRICS: [&str; 2] = ["epoch", "step"];
 /// Maximum number of different lines with epoch 0 that are remembered.
 const HEADINGS_MAX: usize = 16;
-/// Lines that arrive within this interval get the same timestamp, because the program may have buffered the lines.
+/// Lines that arrive within this interval get the same timestamp, because the program may have
+/// buffered the lines.
 const SAME_TIME_WINDOW: Duration = Duration::from_millis(10);
 
 const BAR_WARNING: &str = "a progress bar goes on showing a value of the objective while it advances. If that is the value of the epoch \
 before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
 
-/// Finds metrics in a program's output with the spec's patterns, and appends the matches to the metrics file.
+/// Finds metrics in a program's output with the spec's patterns, and appends the matches to the
+/// metrics file.
 pub struct PrintedMetricsRecorder {
     pub hook: Option<PythonHook>,
     metrics: PrintedMetrics,
@@ -34,10 +36,12 @@ pub struct PrintedMetricsRecorder {
     objective: String,
     summary: SummaryDetector,
     bars: ProgressBarTracker,
-    /// Whether a state of a progress bar has shown epoch 0. The bar's line may only end in a later epoch.
+    /// Whether a state of a progress bar has shown epoch 0. The bar's line may only end in a later
+    /// epoch.
     has_bar_of_zero: bool,
     counting: EpochNumbering,
-    /// While the program has only printed epoch 0, and no metric in that epoch: the letters before that number in each line.
+    /// While the program has only printed epoch 0, and no metric in that epoch: the letters before
+    /// that number in each line.
     headings: Option<Vec<String>>,
     /// The time of the last recorded line, counted from 1970.
     time: Duration,
@@ -65,8 +69,8 @@ impl PrintedMetricsRecorder {
 
     /// Appends the metrics in a line of the output to the metrics file.
     ///
-    /// `needs_times`: whether to record the line's time. The file's reader may be busy for a whole epoch, and also recognises printed
-    /// lines by the time.
+    /// `needs_times`: whether to record the line's time. The file's reader may be busy for a whole
+    /// epoch, and also recognises printed lines by the time.
     pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
         for (text, mut lines) in self.parse_line(line) {
             if needs_times {
@@ -82,7 +86,8 @@ impl PrintedMetricsRecorder {
         Ok(())
     }
 
-    /// Reads the file system's clock. A network file system has a separate clock, which dates the checkpoints if there is no hook.
+    /// Reads the file system's clock. A network file system has a separate clock, which dates the
+    /// checkpoints if there is no hook.
     fn file_system_time(&mut self, file: &mut File) -> io::Result<Duration> {
         file.write_all(b"\n")?;
         let time = file.metadata()?.modified()?;
@@ -95,16 +100,20 @@ impl PrintedMetricsRecorder {
         Ok(self.time)
     }
 
-    /// Takes a line of the output. Returns each printed text that now counts, paired with its JSON lines for the metrics file.
+    /// Takes a line of the output. Returns each printed text that now counts, paired with its JSON
+    /// lines for the metrics file.
     /// Such a text has metrics or a new position.
     fn parse_line(&mut self, line: &str) -> Vec<(String, String)> {
         if self.metrics.is_empty() {
             return Vec::new();
         }
+
         let text = without_colours(line);
-        let value = is_bar(&text).then(|| self.range_of(&self.objective, &text));
-        let value = value.flatten();
+        let value = is_bar(&text)
+            .then(|| self.range_of(&self.objective, &text))
+            .flatten();
         let was_old = self.bars.shows_old_values;
+
         let texts = if is_state(line) {
             self.has_bar_of_zero |= self
                 .range_of("epoch", &text)
@@ -120,6 +129,7 @@ impl PrintedMetricsRecorder {
         } else {
             [None, Some(self.bars.add_line(&text, value).to_owned())]
         };
+
         let warning = if self.bars.shows_old_values && !was_old {
             format!(
                 "{}\n",
@@ -128,6 +138,7 @@ impl PrintedMetricsRecorder {
         } else {
             String::new()
         };
+
         let read = |text: String| {
             Some((
                 text.trim_end().to_owned(),
@@ -162,9 +173,11 @@ impl PrintedMetricsRecorder {
                 values.insert(name.to_owned(), value_of(text));
             }
         }
+
         for name in self.not_finite(line) {
             values.insert(name, "NaN".into());
         }
+
         let mut lines = String::new();
         if let Some(epoch) = epoch {
             self.count_epoch(line, epoch);
@@ -172,6 +185,7 @@ impl PrintedMetricsRecorder {
                 lines += &format!("{}\n", json!({ "bonfire": { "from_zero": from_zero } }));
             }
         }
+
         if let Some(objective) = objective {
             let number = |name| self.position.get(name).and_then(Value::as_f64);
             let before = without_speed(line, objective.start);
@@ -181,15 +195,19 @@ impl PrintedMetricsRecorder {
                 lines += &format!("{}\n", json!({ "bonfire": { "summary": found } }));
             }
         }
+
         if !values.is_empty() {
             self.headings.take_if(|headings| !headings.is_empty());
         } else if position == self.position {
             return (!lines.is_empty()).then_some(lines);
         }
-        // An empty object says that the values of the objective are final. The position stays, since their checkpoint may still come.
+
+        // An empty object says that the values of the objective are final. The position stays,
+        // since their checkpoint may still come.
         if !values.is_empty() || self.objective.is_empty() {
             values.extend(self.position.clone());
         }
+
         Some(format!("{lines}{}\n", Value::Object(values)))
     }
 
@@ -222,15 +240,19 @@ impl PrintedMetricsRecorder {
         self.position.insert("epoch".to_owned(), epoch.into());
     }
 
-    /// The metrics whose value in a line is a word such as `nan`. Patterns for numbers do not match such words, so the words are replaced
-    /// by two different numbers in turn: a metric is not finite if the two results differ.
+    /// The metrics whose value in a line is a word such as `nan`. Patterns for numbers do not match
+    /// such words, so the words are replaced by two different numbers in turn: a metric is not
+    /// finite if the two results differ.
     fn not_finite(&self, line: &str) -> Vec<String> {
         let [one, other] = ["1.5", "2.5"].map(|number| with_number(line, number));
         if one == other {
             return Vec::new();
         }
-        let found = self.metrics.find(&one).zip(self.metrics.find(&other));
-        let found = found.filter(|(one, other)| one.0 == other.0 && one.1 != other.1);
+        let found = self
+            .metrics
+            .find(&one)
+            .zip(self.metrics.find(&other))
+            .filter(|(one, other)| one.0 == other.0 && one.1 != other.1);
         let names = found
             .map(|((name, _), _)| name)
             .filter(|name| !POSITION_METRICS.contains(name));

@@ -1,9 +1,10 @@
-//! Reads the lines that a running program reports, follows the program's position, and passes metrics on to the agent.
+//! Reads the lines that a running program reports, follows the program's position, and passes
+//! metrics on to the agent.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bonfire_domain::metric::Point;
+use bonfire_domain::model::metric::Point;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::machine::clock;
@@ -20,7 +21,8 @@ use super::sources::ReportSources;
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
 
-/// Owns all that is known from a program's reports. `objective.rs` has the methods for the objective, and `checks.rs` the warnings.
+/// Owns all that is known from a program's reports. `objective.rs` has the methods for the
+/// objective, and `checks.rs` the warnings.
 pub struct ReportReader<'a> {
     pub(super) trial: &'a Trial<'a>,
     pub(super) program: &'a Program,
@@ -62,7 +64,8 @@ impl<'a> ReportReader<'a> {
         }
     }
 
-    /// The new lines, or what is wrong with each. A member that does not report only gets the lines about its parts of checkpoints.
+    /// The new lines, or what is wrong with each. A member that does not report only gets the lines
+    /// about its parts of checkpoints.
     pub fn read_lines(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
         let mut lines = self.sources.read(has_ended);
         if !self.trial.is_reporter() {
@@ -83,7 +86,8 @@ impl<'a> ReportReader<'a> {
         }
     }
 
-    /// Moves the position to a line, and reports the line's metrics. Returns the objective, if the line has a finite value.
+    /// Moves the position to a line, and reports the line's metrics. Returns the objective, if the
+    /// line has a finite value.
     ///
     /// Corrects the step of the line if the program has begun to count again.
     pub fn add_line(&mut self, line: &mut MetricsLine) -> Option<ReportedValue> {
@@ -115,7 +119,8 @@ impl<'a> ReportReader<'a> {
         }
     }
 
-    /// Must be called after the lines that were read together. `last_counted_step`: see [`ReportReader::report_values`].
+    /// Must be called after the lines that were read together. `last_counted_step`: see
+    /// [`ReportReader::report_values`].
     pub fn finish_read(&mut self, has_lines: bool, has_ended: bool, last_counted_step: u64) {
         self.check_lines();
         self.report_packages(has_ended);
@@ -161,7 +166,8 @@ impl<'a> ReportReader<'a> {
         self.position.has_step_zero
     }
 
-    /// Gives a step to a checkpoint without a value, so that no later value gets that step. Advances the position to at least `step`.
+    /// Gives a step to a checkpoint without a value, so that no later value gets that step.
+    /// Advances the position to at least `step`.
     pub fn reserve_step(&mut self, step: u64) {
         self.position.step = self.position.step.max(step);
         self.position.reserved_step = Some(step);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 
 use super::advice::similar_metric;
 use super::metrics::MetricsLine;
@@ -13,7 +13,8 @@ const NAMES_MAX: usize = 50;
 /// The metrics that a program has reported so far. Explains a missing objective to the user.
 #[derive(Debug, Default)]
 pub struct ReportedMetrics {
-    /// The last value of each metric. Metrics that requirements or further objectives use may be reported before the objective.
+    /// The last value of each metric. Metrics that requirements or further objectives use may be
+    /// reported before the objective.
     pub last_values: BTreeMap<String, f64>,
     /// The metrics with a value that was left out, each with the reason.
     left_out: BTreeMap<String, &'static str>,
@@ -38,7 +39,8 @@ impl ReportedMetrics {
         messages
     }
 
-    /// Warns at most once if the objective's name seems wrong. The objective may still be reported, so the program keeps running.
+    /// Warns at most once if the objective's name seems wrong. The objective may still be reported,
+    /// so the program keeps running.
     pub fn warning(&mut self, objective: &str, epoch: f64) -> Option<String> {
         let is_known =
             self.last_values.contains_key(objective) || self.left_out.contains_key(objective);
@@ -55,7 +57,8 @@ impl ReportedMetrics {
         self.has_warned.then(text)
     }
 
-    /// The failure of a program that has reported no value of the objective. `advice` is used if the program has reported nothing.
+    /// The failure of a program that has reported no value of the objective. `advice` is used if
+    /// the program has reported nothing.
     pub fn end_without(&self, objective: &str, advice: Option<String>) -> AttemptEnd {
         let is_empty = self.last_values.is_empty() && self.left_out.is_empty();
         let text = match advice.filter(|_| is_empty) {
@@ -84,11 +87,18 @@ impl ReportedMetrics {
     }
 
     fn describe(&self, objective: &str) -> String {
-        let left_out = self.left_out.iter();
-        let left_out = left_out.filter(|(name, _)| !self.last_values.contains_key(*name));
-        let left_out = left_out.map(|(name, what)| format!("{name} ({what})"));
-        let names = self.last_values.keys().cloned().chain(left_out);
-        let mut names: Vec<String> = names.take(NAMES_MAX + 1).collect();
+        let left_out = self
+            .left_out
+            .iter()
+            .filter(|(name, _)| !self.last_values.contains_key(*name))
+            .map(|(name, what)| format!("{name} ({what})"));
+        let mut names: Vec<String> = self
+            .last_values
+            .keys()
+            .cloned()
+            .chain(left_out)
+            .take(NAMES_MAX + 1)
+            .collect();
         if let Some(more) = names.get_mut(NAMES_MAX) {
             "and more".clone_into(more);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::order::FirstEpoch;
+use bonfire_domain::messages::order::FirstEpoch;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::executor::trial::Trial;
 
@@ -30,7 +30,8 @@ pub struct ReportSources {
 }
 
 impl ReportSources {
-    /// Must be called when all files are in place, before the program starts. `sweep`: the spec with the search.
+    /// Must be called when all files are in place, before the program starts. `sweep`: the spec
+    /// with the search.
     pub(crate) fn prepare(
         trial: &Trial<'_>,
         program: &Program,
@@ -47,19 +48,19 @@ impl ReportSources {
             FirstEpoch::One => "wandb-one",
             FirstEpoch::Unknown => "wandb-unknown",
         };
-        let observed = [
+        let observed: Vec<&str> = [
             ("events", reads_events),
             ("rate", has_new_rate),
             ("saves", super::hook::is_wanted(program)),
             (wandb, is_reporter && program.wandb),
-        ];
-        let observed: Vec<&str> = observed
-            .into_iter()
-            .filter_map(|(name, is_wanted)| is_wanted.then_some(name))
-            .collect();
+        ]
+        .into_iter()
+        .filter_map(|(name, is_wanted)| is_wanted.then_some(name))
+        .collect();
         if !observed.is_empty() {
             variables.insert(OBSERVE_VARIABLE.to_owned(), observed.join(","));
         }
+
         let unread = || {
             let names = only_in_plan(program, sweep, &order.parameters, &folder.work);
             UnreadParameters::watch(names, &folder.params)
@@ -72,6 +73,7 @@ impl ReportSources {
         let from_epoch = order.from.as_ref().map_or(0, |from| from.epoch);
         let mut file = MetricsFile::new(folder.metrics.clone());
         file.objective.clone_from(&trial.spec.objective.metric);
+
         ReportSources {
             own_epochs: OwnEpochAligner::new(first_epoch, from_epoch),
             file,
@@ -87,7 +89,8 @@ impl ReportSources {
         self.own_epochs.count(lines, has_ended)
     }
 
-    /// The time up to which all values have been returned, after a call of `read` that began at `began`.
+    /// The time up to which all values have been returned, after a call of `read` that began at
+    /// `began`.
     pub fn read_until(&self, began: Duration) -> Duration {
         self.events
             .as_ref()
@@ -107,8 +110,10 @@ impl ReportSources {
             }
         }
         // A checkpoint without a position belongs to the preceding value, so scalars do not wait.
-        let scalars = events.read(has_ended, has_checkpoint);
-        let mut scalars = scalars.into_iter().peekable();
+        let mut scalars = events
+            .read(has_ended, has_checkpoint)
+            .into_iter()
+            .peekable();
         let mut all = Vec::new();
         for line in lines {
             if let Some(saved) = line.as_ref().ok().filter(|line| line.checkpoint.is_some()) {
@@ -123,8 +128,8 @@ impl ReportSources {
     }
 }
 
-/// How a program numbers printed epochs. If the objective is reported in another way, the printed epochs must agree with those
-/// reports, and stay unchanged.
+/// How a program numbers printed epochs. If the objective is reported in another way, the printed
+/// epochs must agree with those reports, and stay unchanged.
 pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
     let objective = &trial.spec.objective.metric;
     let is_printed = |name: &str| program.metrics.contains_key(name);
@@ -136,7 +141,8 @@ pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
     }
 }
 
-/// Whether a value of the objective is later than a checkpoint. A busy worker reads the values of several epochs at once.
+/// Whether a value of the objective is later than a checkpoint. A busy worker reads the values of
+/// several epochs at once.
 fn is_after(scalar: &MetricsLine, saved: &MetricsLine) -> bool {
     let saved_at = || {
         let copy = fs::metadata(saved.checkpoint.as_ref()?).ok()?;

@@ -1,4 +1,5 @@
-//! Notices if the last printed value of the objective is from a summary, and not from an epoch. No I/O.
+//! Notices if the last printed value of the objective is from a summary, and not from an epoch. No
+//! I/O.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub struct SummaryDetector {
 }
 
 impl SummaryDetector {
-    /// Takes a line with the objective, and the text before the value. Returns the verdict if the verdict has changed.
+    /// Takes a line with the objective, and the text before the value. Returns the verdict if the
+    /// verdict has changed.
     pub fn add(
         &mut self,
         line: &str,
@@ -47,6 +49,7 @@ impl SummaryDetector {
         if has_capacity {
             self.wordings.insert(wording, seen + 1);
         }
+
         let has_moved = position > self.position;
         if has_moved {
             let count = std::mem::take(&mut self.count);
@@ -55,10 +58,14 @@ impl SummaryDetector {
             self.count_range = (count > 0).then(|| (fewest.min(count), most.max(count)));
             self.position = position;
         }
+
         self.count += 1;
-        // The wording has only occurred in the last lines. A wording that becomes as frequent as any other is a second training phase.
+        // The wording has only occurred in the last lines. A wording that becomes as frequent as
+        // any other is a second training phase.
         let is_new = has_capacity && seen <= self.unusual_count && seen + 1 < most;
-        // All epochs had equally many values, and this epoch has more, as after a last call of `evaluate`.
+
+        // All epochs had equally many values, and this epoch has more, as after a last call of
+        // `evaluate`.
         let is_extra = self
             .count_range
             .is_some_and(|(fewest, most)| fewest == most && self.count > most);
@@ -68,6 +75,7 @@ impl SummaryDetector {
             self.unusual_count = 0;
             self.usual_value = value;
         }
+
         // A summary that repeats the value of the last epoch does no harm.
         let found =
             (value != self.usual_value).then(|| line.chars().take(QUOTED_CHARS_MAX).collect());

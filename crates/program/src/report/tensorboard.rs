@@ -1,4 +1,5 @@
-//! Finds the event files that a program writes for TensorBoard, and reads scalars while the files grow.
+//! Finds the event files that a program writes for TensorBoard, and reads scalars while the files
+//! grow.
 
 mod event;
 mod lines;
@@ -19,7 +20,8 @@ use super::metrics::{MetricsLine, ProgramNote};
 
 /// Maximum number of files that are read.
 const FILES_MAX: usize = 1_000;
-/// Minimum time between two searches for new files. In a large folder, the pause is `PAUSE_FACTOR` times as long as a search.
+/// Minimum time between two searches for new files. In a large folder, the pause is `PAUSE_FACTOR`
+/// times as long as a search.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 20;
 /// Folders with many files, but no event files.
@@ -41,7 +43,8 @@ pub fn is_event_file(path: &Path) -> bool {
 pub struct EventFiles {
     /// The working directory, without links.
     work: PathBuf,
-    /// The folder to scan. A user's folder has event files of other runs, so there only the files that the program announces count.
+    /// The folder to scan. A user's folder has event files of other runs, so there only the files
+    /// that the program announces count.
     search_root: PathBuf,
     /// The sizes of the files that were uploaded or restored.
     initial_sizes: BTreeMap<PathBuf, u64>,
@@ -126,13 +129,17 @@ impl EventFiles {
             let pause = (since.elapsed() * PAUSE_FACTOR).max(SEARCH_INTERVAL);
             self.next_search = Instant::now() + pause;
         }
+
         let mut scalars = Vec::new();
         let mut delay = Duration::ZERO;
         for (path, file) in self.files.iter_mut().filter(|(_, file)| !file.is_damaged) {
             let count = scalars.len();
             let last_read = file.last_read.replace(now());
-            let folder = path.strip_prefix(&self.work).unwrap_or(path).parent();
-            let folder = folder.unwrap_or(Path::new(""));
+            let folder = path
+                .strip_prefix(&self.work)
+                .unwrap_or(path)
+                .parent()
+                .unwrap_or(Path::new(""));
             // Other errors may be temporary, and programs may delete their files.
             if let Err(error) = file.read(path, folder, self.started, &mut scalars)
                 && error.kind() == io::ErrorKind::InvalidData
@@ -146,11 +153,13 @@ impl EventFiles {
                 delay = delay.max(last_read.saturating_sub(first.time));
             }
         }
+
         scalars.sort_by_key(|scalar| scalar.time);
         let now = Instant::now();
         for scalar in scalars {
             self.lines.add(scalar, now);
         }
+
         let mut lines = self.lines.take(now, has_ended || is_urgent);
         if self.needs_times && delay > DELAY_MAX {
             let text = format!(
@@ -159,6 +168,7 @@ impl EventFiles {
             );
             lines.push(ProgramNote::Warning("late-events".to_owned(), text).into());
         }
+
         lines
     }
 }
@@ -178,9 +188,11 @@ impl EventFile {
             self.offset = 0;
             self.began = None; // the program has started a new file
         }
+
         if bytes == self.offset || !metadata.is_file() {
             return Ok(());
         }
+
         let mut reader = BufReader::new(File::open(path)?);
         reader.seek(SeekFrom::Start(self.offset))?;
         while let Some((record, length)) = read_record(&mut reader, bytes - self.offset)? {
@@ -189,8 +201,9 @@ impl EventFile {
                 continue;
             };
             let began = *self.began.get_or_insert(event.time);
-            // The program has copied or unpacked a file of an earlier run. TensorFlow rounds the time of the first event down, and
-            // scripts may give a scalar any time, so neither time alone proves that.
+            // The program has copied or unpacked a file of an earlier run. TensorFlow rounds the
+            // time of the first event down, and scripts may give a scalar any time, so neither time
+            // alone proves that.
             if began < started && event.time < started {
                 continue;
             }
@@ -203,11 +216,13 @@ impl EventFile {
                 time: event.time,
             }));
         }
+
         Ok(())
     }
 }
 
-/// The event files below a folder, with their sizes. Links are not followed, since a link may lead to the files of other runs.
+/// The event files below a folder, with their sizes. Links are not followed, since a link may lead
+/// to the files of other runs.
 fn search(root: &Path) -> impl Iterator<Item = (PathBuf, u64)> + use<> {
     let mut walk = ignore::WalkBuilder::new(root);
     walk.standard_filters(false);
@@ -216,8 +231,10 @@ fn search(root: &Path) -> impl Iterator<Item = (PathBuf, u64)> + use<> {
             .iter()
             .any(|name| entry.file_name() == *name)
     });
-    let entries = walk.build().flatten();
-    let entries = entries.filter(|entry| is_event_file(entry.path()));
+    let entries = walk
+        .build()
+        .flatten()
+        .filter(|entry| is_event_file(entry.path()));
     entries.filter_map(|entry| {
         let file = entry.metadata().ok().filter(fs::Metadata::is_file)?;
         Some((entry.into_path(), file.len()))

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_runtime::executor::full_disk::retry_if_full;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::{Position, Trial};
@@ -16,7 +16,8 @@ use bonfire_runtime::protocol::draft::{
 use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 use bonfire_runtime::protocol::spool::{CHUNKS_PREFIX, Version, note_packed, versions_below};
 
-/// Where a checkpoint lies in the training, and the checkpoint's value of the objective if that is known yet.
+/// Where a checkpoint lies in the training, and the checkpoint's value of the objective if that is
+/// known yet.
 #[derive(Clone, Copy)]
 pub struct CheckpointPosition {
     pub step: u64,
@@ -29,7 +30,8 @@ pub struct PendingCheckpoint {
     id: AttemptId,
     manifest: CheckpointManifest,
     dir: PathBuf,
-    /// A folder whose files may be hard links to the program's files, and the versions that the files must keep.
+    /// A folder whose files may be hard links to the program's files, and the versions that the
+    /// files must keep.
     pub linked: Option<(PathBuf, Vec<(String, Version)>)>,
     outbox: Outbox,
     on_full_disk: Box<dyn FnMut(&io::Error) -> bool + Send>,
@@ -75,10 +77,11 @@ impl PendingCheckpoint {
         }
     }
 
-    /// Collects files and folders in the folder of the checkpoint, and hands that folder to the agent.
+    /// Collects files and folders in the folder of the checkpoint, and hands that folder to the
+    /// agent.
     ///
-    /// - `beside`: see [`BESIDE`](crate::folder::BESIDE). The folder need not exist. Set if the paths are copies, which are
-    ///   only linked.
+    /// - `beside`: see [`BESIDE`](crate::folder::BESIDE). The folder need not exist. Set if the
+    ///   paths are copies, which are only linked.
     ///
     /// # Errors
     /// A file cannot be read, or the disk cannot be written.
@@ -114,7 +117,8 @@ impl PendingCheckpoint {
         Ok(())
     }
 
-    /// Reports a checkpoint whose chunks are already uploaded: the chunks of the saved files, and of the files beside the checkpoint.
+    /// Reports a checkpoint whose chunks are already uploaded: the chunks of the saved files, and
+    /// of the files beside the checkpoint.
     ///
     /// # Errors
     /// The checkpoint is too large, or the disk cannot be written.
@@ -144,8 +148,8 @@ impl PendingCheckpoint {
     }
 }
 
-/// Copies a file or folder and keeps the files' modification times. If the source is a copy already, a hard link is enough, except for
-/// the target of a symbolic link.
+/// Copies a file or folder and keeps the files' modification times. If the source is a copy
+/// already, a hard link is enough, except for the target of a symbolic link.
 pub(super) fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
     let entry = fs::metadata(from)?;
     let is_copy = is_copy && !from.is_symlink();
@@ -166,7 +170,8 @@ pub(super) fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<
 pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
     let mut archive = tar::Builder::new(to);
     archive.follow_symlinks(true);
-    // Otherwise a file without blocks counts as one hole. Some file systems keep small files in the inode, or count blocks late.
+    // Otherwise a file without blocks counts as one hole. Some file systems keep small files in the
+    // inode, or count blocks late.
     archive.sparse(false);
     archive
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The position of a reported value of the objective, and the deadline for the program to begin the checkpoint of that value.
+/// The position of a reported value of the objective, and the deadline for the program to begin the
+/// checkpoint of that value.
 #[derive(Clone, Copy, Debug)]
 pub struct ValueToSave {
     pub step: u64,
@@ -23,7 +24,8 @@ pub struct CheckpointLag {
     checkpoint_count: u64,
     /// The highest step of a checkpoint.
     saved_step: Option<u64>,
-    /// Values after this step arrived in the time that the program got for saving. If counted, such a value could win without weights.
+    /// Values after this step arrived in the time that the program got for saving. If counted, such
+    /// a value could win without weights.
     doubted_after: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Keeps the last and the best files of each training from being deleted as old checkpoints of the next training.
+//! Keeps the last and the best files of each training from being deleted as old checkpoints of the
+//! next training.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,8 @@ pub(super) struct LastFiles {
     spool: PathBuf,
     /// The files of the newest checkpoint.
     versions: Vec<Version>,
-    /// Of the current training: the files of its best checkpoint, and of those without a value, of which any may be the best.
+    /// Of the current training: the files of its best checkpoint, and of those without a value, of
+    /// which any may be the best.
     best: Option<(f64, Vec<Version>)>,
     unrated: BTreeSet<Version>,
     goal: Goal,
@@ -33,7 +35,8 @@ impl LastFiles {
         files
     }
 
-    /// `path`: the file or folder, or a copy. `earlier`: the paths below `path` that were added before, as checkpoints of their own.
+    /// `path`: the file or folder, or a copy. `earlier`: the paths below `path` that were added
+    /// before, as checkpoints of their own.
     pub fn add_checkpoint(&mut self, path: &Path, earlier: &[PathBuf], value: Option<f64>) {
         // Below a file there is only the file itself, with an empty name.
         let named = |(below, (_, bytes, changed)): (String, Version)| {
@@ -43,6 +46,7 @@ impl LastFiles {
                 changed,
             ))
         };
+
         let is_own = |file: &(String, Version)| {
             !earlier
                 .iter()
@@ -53,6 +57,7 @@ impl LastFiles {
             .filter(is_own)
             .filter_map(named)
             .collect();
+
         match value {
             None => self.unrated.extend(self.versions.clone()),
             Some(value)
@@ -67,7 +72,8 @@ impl LastFiles {
         }
     }
 
-    /// Must be called for a checkpoint that also has the models of earlier trainings, which an earlier start may have trained.
+    /// Must be called for a checkpoint that also has the models of earlier trainings, which an
+    /// earlier start may have trained.
     pub fn note_earlier_trainings(&mut self) {
         self.has_several_trainings = true;
     }
@@ -86,7 +92,8 @@ impl LastFiles {
         }
     }
 
-    /// Must be called at the program's end. The model of the last fold belongs beside the other models.
+    /// Must be called at the program's end. The model of the last fold belongs beside the other
+    /// models.
     pub fn finish(&mut self) {
         if self.has_several_trainings {
             self.begin_training();

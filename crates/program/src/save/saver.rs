@@ -1,4 +1,5 @@
-//! Makes checkpoints of the files that a running program hands in, and knows which of the program's values are saved.
+//! Makes checkpoints of the files that a running program hands in, and knows which of the program's
+//! values are saved.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,11 +18,13 @@ use crate::report::metrics::MetricsLine;
 use crate::report::objective::ReportedValue;
 use crate::report::reader::ReportReader;
 
-/// How long after a value a program may take to begin its checkpoint: usually, and if the value has reached `stop_at`.
+/// How long after a value a program may take to begin its checkpoint: usually, and if the value has
+/// reached `stop_at`.
 const SAVE_BEGIN: Duration = Duration::from_secs(5);
 const WINNER_SAVE_BEGIN: Duration = Duration::from_secs(30);
 
-/// Owns all that is known about a program's checkpoints. `watched.rs` has the methods for `checkpoint.files`.
+/// Owns all that is known about a program's checkpoints. `watched.rs` has the methods for
+/// `checkpoint.files`.
 pub struct CheckpointSaver<'a> {
     pub(super) trial: &'a Trial<'a>,
     work_folder: PathBuf,
@@ -73,7 +76,8 @@ impl<'a> CheckpointSaver<'a> {
         self.is_saved_at_rung |= is_at_rung && reported.is_saved && self.shards.is_complete();
     }
 
-    /// Saves the checkpoint that a line hands in, if there is one. `reports` must have processed the line already.
+    /// Saves the checkpoint that a line hands in, if there is one. `reports` must have processed
+    /// the line already.
     pub fn save_reported(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
         let Some(path) = &line.checkpoint else {
             return;
@@ -97,10 +101,12 @@ impl<'a> CheckpointSaver<'a> {
     ) -> io::Result<()> {
         let path = self.work_folder.join(path);
         note_checkpoint(&self.trial.begin.spool, &path);
-        // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each copy.
+        // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each
+        // copy.
         let mut copies = path.ancestors().take(2);
-        let copy = copies.find(|path| path.parent() == Some(&self.saves_folder));
-        let copy = copy.map(Path::to_owned);
+        let copy = copies
+            .find(|path| path.parent() == Some(&self.saves_folder))
+            .map(Path::to_owned);
         self.checkpoint_count += 1;
         let is_kept = !self.is_saved_at_rung;
         let at = reports.current_position();
@@ -111,6 +117,7 @@ impl<'a> CheckpointSaver<'a> {
             None
         };
         self.last_files.add_checkpoint(&path, &[], value);
+
         let trial = self.trial;
         let number = self.checkpoint_count;
         let pending = || PendingCheckpoint::new(trial, number, at, value);
@@ -125,6 +132,7 @@ impl<'a> CheckpointSaver<'a> {
             None if is_kept => self.shards.write(path, copy, pending()),
             None => copy.iter().for_each(|copy| delete(copy)),
         }
+
         Ok(())
     }
 
@@ -132,7 +140,8 @@ impl<'a> CheckpointSaver<'a> {
     fn note_value(&mut self, at: Position, value: f64, is_saved: bool) {
         let objective = &self.trial.spec.objective;
         let is_reached = |stop_at| !objective.goal.better(stop_at, value);
-        // Only the time after the first value shows whether a program saves. Any program may finish the current write.
+        // Only the time after the first value shows whether a program saves. Any program may finish
+        // the current write.
         let may_save = self.is_known_to_save() || self.lag.last_value.is_none();
         let wait = if objective.stop_at.is_some_and(is_reached) {
             WINNER_SAVE_BEGIN
@@ -179,7 +188,8 @@ impl<'a> CheckpointSaver<'a> {
         self.last_files.has_several_trainings()
     }
 
-    /// Whether the program has saved at or after its rung. The trial will continue from that checkpoint, and later saves are not kept.
+    /// Whether the program has saved at or after its rung. The trial will continue from that
+    /// checkpoint, and later saves are not kept.
     pub fn is_saved_at_rung(&self) -> bool {
         self.is_saved_at_rung
     }
@@ -188,8 +198,8 @@ impl<'a> CheckpointSaver<'a> {
         &self.lag
     }
 
-    /// Called when the program gets time to save before its end. Returns the value that still lacks its checkpoint. Later values then
-    /// count only with a checkpoint.
+    /// Called when the program gets time to save before its end. Returns the value that still lacks
+    /// its checkpoint. Later values then count only with a checkpoint.
     pub fn begin_last_save(&mut self) -> Option<ValueToSave> {
         let awaited = self.lag.unsaved_value()?;
         if self.is_known_to_save() {
@@ -203,7 +213,8 @@ impl<'a> CheckpointSaver<'a> {
         self.lag.trust_values();
     }
 
-    /// Waits until all checkpoints are written. Returns whether another worker of the attempt is gone.
+    /// Waits until all checkpoints are written. Returns whether another worker of the attempt is
+    /// gone.
     pub fn finish(&mut self) -> bool {
         self.shards.finish();
         self.last_files.finish();

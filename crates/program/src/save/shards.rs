@@ -1,7 +1,9 @@
-//! Writes checkpoints on another thread. All processes of a program can contribute files to a checkpoint.
+//! Writes checkpoints on another thread. All processes of a program can contribute files to a
+//! checkpoint.
 //!
-//! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first worker reports the
-//! checkpoint. If one of the workers cannot do that, the first worker collects all files.
+//! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its
+//! files, and the first worker reports the checkpoint. If one of the workers cannot do that, the
+//! first worker collects all files.
 
 mod leftovers;
 mod offer;
@@ -16,7 +18,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
-use bonfire_domain::checkpoint_uploads::lost_checkpoint;
+use bonfire_domain::session::checkpoint_uploads::lost_checkpoint;
 use bonfire_launch::files::remove;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
@@ -47,10 +49,12 @@ struct LocalShardFiles {
     pending: Option<PendingCheckpoint>,
 }
 
-/// Collects the files that the processes of this worker save, and writes the checkpoints on a background thread.
+/// Collects the files that the processes of this worker save, and writes the checkpoints on a
+/// background thread.
 pub struct CheckpointWriter {
     folder: PathBuf,
-    /// For each incomplete checkpoint: how many processes of this worker have saved their files, and whether all could be read.
+    /// For each incomplete checkpoint: how many processes of this worker have saved their files,
+    /// and whether all could be read.
     incomplete: BTreeMap<u64, (u64, bool)>,
     workers: u64,
     waiting: CheckpointWriteQueue,
@@ -61,7 +65,8 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// `group`: the other workers of the program. `socket`: for uploads. `all_upload`: the leader has said that all workers can upload.
+    /// `group`: the other workers of the program. `socket`: for uploads. `all_upload`: the leader
+    /// has said that all workers can upload.
     ///
     /// # Errors
     /// No thread can be started.
@@ -94,7 +99,8 @@ impl CheckpointWriter {
         })
     }
 
-    /// Writes a file or folder of the first process as a checkpoint. Then deletes `copy`, if there is one.
+    /// Writes a file or folder of the first process as a checkpoint. Then deletes `copy`, if there
+    /// is one.
     pub fn write(&self, path: PathBuf, copy: Option<PathBuf>, pending: PendingCheckpoint) {
         let waiting = self.waiting.clone();
         let key = waiting.add_own(&path, copy.clone(), &pending);
@@ -238,9 +244,11 @@ pub fn delete(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }
 
-/// The result of gathering all workers' files for a shared checkpoint: received archives, or the digests of uploads.
+/// The result of gathering all workers' files for a shared checkpoint: received archives, or the
+/// digests of uploads.
 enum GatheredShards {
-    /// On the first worker, the archives of the other workers. `None` if a process could not save its files.
+    /// On the first worker, the archives of the other workers. `None` if a process could not save
+    /// its files.
     Archives(Option<Vec<PathBuf>>),
     Uploaded(io::Result<upload::UploadedShards>),
 }
@@ -314,6 +322,7 @@ fn write(
             return Err(error);
         }
     };
+
     let archives =
         archives.ok_or_else(|| io::Error::other("a process could not save its files"))?;
     for path in archives {
@@ -322,6 +331,7 @@ fn write(
         fs::remove_file(&path)?;
         merge(&unpacked, &files.folder)?;
     }
+
     if let Some(pending) = files.pending {
         let entries = fs::read_dir(&files.folder)?.map(|entry| entry.map(|entry| entry.path()));
         let mut paths: Vec<PathBuf> = entries.collect::<io::Result<_>>()?;
@@ -329,6 +339,7 @@ fn write(
         paths.sort();
         pending.write(paths, Some(&files.folder.join(BESIDE)))?;
     }
+
     Ok(())
 }
 
@@ -341,7 +352,8 @@ fn group_error(error: GroupError) -> io::Error {
     io::Error::other(text)
 }
 
-/// Packs the files of this worker into an archive. The archive is empty on the first worker, and if files are missing.
+/// Packs the files of this worker into an archive. The archive is empty on the first worker, and if
+/// files are missing.
 fn pack(group: &Group, files: &LocalShardFiles) -> io::Result<File> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
@@ -365,7 +377,8 @@ fn pack(group: &Group, files: &LocalShardFiles) -> io::Result<File> {
     Ok(file)
 }
 
-/// Sends the archive of this worker to the first worker. On the first worker, returns the archives of the other workers.
+/// Sends the archive of this worker to the first worker. On the first worker, returns the archives
+/// of the other workers.
 ///
 /// - `sizes`: the size of each worker's archive.
 fn gather_archives(
@@ -383,6 +396,7 @@ fn gather_archives(
         let path = files.folder.with_extension(member.to_string());
         archives.extend(is_first.then(|| File::create(&path).map(|file| (path, file))));
     }
+
     let mut archives: Vec<(PathBuf, File)> = archives.into_iter().collect::<io::Result<_>>()?;
     let mut words = vec![0f32; PIECE_BYTES / size_of::<f32>()];
     for piece in 0..largest.div_ceil(PIECE_BYTES as u64) {
@@ -405,6 +419,7 @@ fn gather_archives(
             archive.write_all(&bytes[..bytes_of(*size) as usize])?;
         }
     }
+
     // No worker may disconnect before the first worker has received everything.
     group
         .barrier(tag + TAGS_PER_CHECKPOINT - 1)

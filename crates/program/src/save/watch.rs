@@ -1,4 +1,5 @@
-//! Watches the files that `checkpoint.files` names, on a separate thread, and hands over a copy of each complete checkpoint.
+//! Watches the files that `checkpoint.files` names, on a separate thread, and hands over a copy of
+//! each complete checkpoint.
 
 mod announced;
 mod candidates;
@@ -50,7 +51,8 @@ pub use self::timeline::ReportedEvaluation;
 
 /// Minimum time between two scans of the files.
 const SCAN_INTERVAL: Duration = Duration::from_millis(25);
-/// With many files, the pause is this many times as long as the listing takes, up to `SCAN_INTERVAL_MAX`.
+/// With many files, the pause is this many times as long as the listing takes, up to
+/// `SCAN_INTERVAL_MAX`.
 const PAUSE_FACTOR: u32 = 10;
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -60,7 +62,8 @@ pub struct CompleteCheckpointCopy {
     pub copy: PathBuf,
     /// The files in that folder when the checkpoint was complete.
     pub versions: Vec<(String, Version)>,
-    /// The paths in that folder of earlier checkpoints, which are only there because their values were not known yet.
+    /// The paths in that folder of earlier checkpoints, which are only there because their values
+    /// were not known yet.
     pub earlier: Vec<PathBuf>,
     pub position: PairedPosition,
     /// When the program began to write the checkpoint, counted from 1970.
@@ -77,7 +80,8 @@ pub struct CompleteCheckpointCopy {
 pub enum ProgramExitKind {
     /// The program has finished its work, or its SIGTERM handler has finished.
     Clean,
-    /// The program has ended in another way after SIGTERM, but in time. A launcher or a shell may hide that the script has saved.
+    /// The program has ended in another way after SIGTERM, but in time. A launcher or a shell may
+    /// hide that the script has saved.
     AfterSignal,
     Failed,
 }
@@ -99,13 +103,16 @@ enum WatcherEvent {
 pub struct CheckpointActivity {
     /// Whether the program has begun a checkpoint that is not known to be complete.
     pub is_pending: bool,
-    /// Whether the background saves have not passed the rung. The save of the rung may then still wait in a queue.
+    /// Whether the background saves have not passed the rung. The save of the rung may then still
+    /// wait in a queue.
     pub is_in_background: bool,
-    /// When the program was last seen writing the pending checkpoint, or was last expected to write more.
+    /// When the program was last seen writing the pending checkpoint, or was last expected to write
+    /// more.
     pub last_write: Option<Instant>,
 }
 
-/// The handle of the thread that watches the files. Sends the program's events to the thread, and receives complete checkpoints.
+/// The handle of the thread that watches the files. Sends the program's events to the thread, and
+/// receives complete checkpoints.
 pub struct CheckpointWatcher {
     pub hook: Option<PythonHook>,
     events: Sender<WatcherEvent>,
@@ -143,9 +150,10 @@ impl CheckpointWatcher {
         let (events, received) = channel();
         let (sender, found) = channel();
         let goal = trial.spec.objective.goal;
+
         let earlier = restored.clone().unwrap_or_default();
         let mut timeline = TrainingTimeline::default();
-        timeline.has_objective = !trial.spec.objective.metric.is_empty();
+        timeline.has_objective = trial.spec.has_objective();
         timeline.started = now();
         timeline.loop_sites = earlier.loop_sites;
         timeline.usual_values = earlier.usual_values;
@@ -160,6 +168,7 @@ impl CheckpointWatcher {
             &folders.clone().into_iter().collect::<Vec<_>>(),
             on_record,
         );
+
         folders.insert(folder.work.canonicalize()?);
         let watch = WatcherThread {
             patterns: program.checkpoint_files.clone(),
@@ -199,6 +208,7 @@ impl CheckpointWatcher {
             activity: Arc::default(),
         };
         let activity = Arc::clone(&watch.activity);
+
         std::thread::Builder::new()
             .name("watch".to_owned())
             .spawn(move || watch.run(&received))?;
@@ -284,7 +294,8 @@ fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
     }
 }
 
-/// The state of the thread that scans the files, copies each checkpoint and pairs the checkpoint with an evaluation.
+/// The state of the thread that scans the files, copies each checkpoint and pairs the checkpoint
+/// with an evaluation.
 struct WatcherThread {
     patterns: Vec<String>,
     spool: PathBuf,
@@ -312,7 +323,8 @@ struct WatcherThread {
     count: u64,
     snapshots: VecDeque<UnpairedCheckpoint>,
     candidates: CheckpointCandidates<TemporaryCheckpointCopy>,
-    /// Whether an earlier start has assumed values. The warning about that may have been lost with the earlier worker.
+    /// Whether an earlier start has assumed values. The warning about that may have been lost with
+    /// the earlier worker.
     has_assumed_earlier: bool,
     has_continued: bool,
     /// The last checkpoint that the program has begun.
@@ -387,10 +399,12 @@ impl WatcherThread {
         if self.others.add_files(&mut listing)? {
             self.progress.discard_copy();
         }
+
         // Only the worker of another member may be shut down.
         if !self.progress.is_signalled() && self.others.has_signal() {
             self.progress.interrupt();
         }
+
         self.announced.set_times(&mut listing);
         let status = self.announced_save();
         for later in self
@@ -401,6 +415,7 @@ impl WatcherThread {
         {
             listing.remove(later);
         }
+
         self.listing = listing;
         self.progress.announced_save = status;
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
@@ -409,6 +424,7 @@ impl WatcherThread {
         let trusts_quiet_time = is_running && has_no_failed_writer && !self.others.misses_member();
         let copies = &self.copies;
         let others = &self.others;
+
         if let Some(complete) = self.progress.scan(
             &self.listing,
             now(),
@@ -433,14 +449,17 @@ impl WatcherThread {
                 self.progress.discard_copy();
             }
         }
+
         self.show_activity(self.progress.expects_more());
         let Some(path) = self.progress.to_copy().map(Path::to_owned) else {
             return Ok(pause);
         };
+
         if self.last_seen.as_ref() != Some(&path) {
             note_checkpoint(&self.spool, &path);
             self.last_seen = Some(path.clone());
         }
+
         let processes = processes(&self.spool, self.is_detached);
         let writers = self.listing.writers(&self.work, processes);
         if self.listing.has_open_file || !writers.is_empty() || self.others.has_writers()? {
@@ -449,11 +468,13 @@ impl WatcherThread {
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
-        // An announced save cannot change until the script's next write is answered, so the files are only linked once the save is
-        // complete.
+
+        // An announced save cannot change until the script's next write is answered, so the files
+        // are only linked once the save is complete.
         if self.announced_save().is_none() {
             self.update_copies(&path)?;
         }
+
         self.progress.set_copied();
         Ok(Duration::ZERO)
     }

@@ -23,7 +23,8 @@ const POSITIONS_MAX: usize = 10_000;
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
 
-/// The saver's state for `checkpoint.files`: the watcher, and the evaluations and steps that decide the step of each checkpoint.
+/// The saver's state for `checkpoint.files`: the watcher, and the evaluations and steps that decide
+/// the step of each checkpoint.
 pub struct WatchedCheckpoints {
     watcher: CheckpointWatcher,
     /// The position of the last evaluation.
@@ -60,15 +61,17 @@ impl WatchedCheckpoints {
     }
 }
 
-/// When a line was reported, counted from 1970. Without the hook, the modification time of the metrics file is more accurate than the
-/// time of reading, and comes from the same clock as the times of the checkpoints.
+/// When a line was reported, counted from 1970. Without the hook, the modification time of the
+/// metrics file is more accurate than the time of reading, and comes from the same clock as the
+/// times of the checkpoints.
 fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&PythonHook>) -> Duration {
     let from_hook = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
     if let Some(time) = line.time.or_else(from_hook).or(line.logged) {
         return time;
     }
-    let time = fs::metadata(metrics).and_then(|file| file.modified());
-    let time = time.unwrap_or_else(|_| SystemTime::now());
+    let time = fs::metadata(metrics)
+        .and_then(|file| file.modified())
+        .unwrap_or_else(|_| SystemTime::now());
     time.duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default()
 }
@@ -98,7 +101,8 @@ impl CheckpointSaver<'_> {
         }
     }
 
-    /// Tells the watcher about a line, as the program has written it. `reports` must already have received the line.
+    /// Tells the watcher about a line, as the program has written it. `reports` must already have
+    /// received the line.
     pub fn watch_line(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
         let metric = &self.trial.spec.objective.metric;
         let objective = line.metrics.iter().find(|(name, _)| name == metric);
@@ -180,11 +184,13 @@ impl CheckpointSaver<'_> {
         let Some(watched) = &mut self.watched else {
             return;
         };
+
         let watcher = &watched.watcher;
         if !watched.is_hurried && self.trial.requested_end().is_some() {
             watched.is_hurried = true;
             watcher.hurry();
         }
+
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
             if found.begins_training {
@@ -193,21 +199,25 @@ impl CheckpointSaver<'_> {
             if found.has_earlier_trainings {
                 self.last_files.note_earlier_trainings();
             }
+
             let paired_value = match found.position {
-                PairedPosition::At(evaluation) if !self.trial.spec.objective.metric.is_empty() => {
+                PairedPosition::At(evaluation) if self.trial.spec.has_objective() => {
                     evaluation.value
                 }
                 _ => None,
             };
+
             self.last_files.add_checkpoint(
                 folder.as_ref().unwrap_or(&found.copy),
                 &found.earlier,
                 paired_value,
             );
+
             let Some((at, value)) = self.position_and_value(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
             };
+
             let value = value.filter(|_| !reports.is_cut_short(at.step));
             if let (PairedPosition::At(evaluation), Some(_)) = (found.position, value) {
                 self.lag
@@ -219,6 +229,7 @@ impl CheckpointSaver<'_> {
                     watched.is_value_taken = is_newest && evaluation.time > found.start;
                 }
             }
+
             self.lag.add_checkpoint(at.step);
             reports.release_values_up_to(at.step);
             reports.report_values(self.lag.last_counted_step());
@@ -238,7 +249,7 @@ impl CheckpointSaver<'_> {
         let watched = self.watched.as_mut()?;
         let after = match found.position {
             // Without an objective, no value has to be at the same step, so any free step will do.
-            position if self.trial.spec.objective.metric.is_empty() => {
+            position if !self.trial.spec.has_objective() => {
                 let free = watched.saved_step.map_or(0, |used| used + 1);
                 let mut at = match position {
                     PairedPosition::At(at) => at.position,
@@ -248,7 +259,8 @@ impl CheckpointSaver<'_> {
                 watched.saved_step = Some(at.step);
                 return Some((at, None));
             }
-            // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
+            // A trial that continued from a later state would skip evaluations which the scheduler
+            // has not seen.
             PairedPosition::At(at)
                 if at.is_after_rung || (reports.is_at_rung() && at.value.is_none()) =>
             {
@@ -259,8 +271,8 @@ impl CheckpointSaver<'_> {
                 self.is_saved_at_rung |= at.is_at_rung;
                 return Some((at.position, at.value));
             }
-            // The program repeats the step of its restored checkpoint. With the next step, this save would push each later save off its
-            // value.
+            // The program repeats the step of its restored checkpoint. With the next step, this
+            // save would push each later save off its value.
             PairedPosition::At(at)
                 if Some(at.position.step) == watched.saved_step
                     && self.checkpoint_count == 0
@@ -270,7 +282,8 @@ impl CheckpointSaver<'_> {
             }
             PairedPosition::At(at) => Some(at.position.step),
             PairedPosition::After(step) => step,
-            // An untrained checkpoint must not take the step of the first value from the checkpoint that follows.
+            // An untrained checkpoint must not take the step of the first value from the checkpoint
+            // that follows.
             PairedPosition::Start
                 if watched.saved_step.is_none()
                     && !reports.may_report_step_zero()
@@ -288,8 +301,10 @@ impl CheckpointSaver<'_> {
             PairedPosition::Start if found.is_last => None,
             PairedPosition::Start => return None,
         };
+
         let evaluated_step = watched.last_evaluated.map(|at| at.step);
-        // The program has been evaluated since. The checkpoint needs a free step before the next evaluation.
+        // The program has been evaluated since. The checkpoint needs a free step before the next
+        // evaluation.
         // If necessary, the checkpoint takes the step of the preceding evaluation.
         if after != evaluated_step && (reports.is_at_rung() || !found.is_last) {
             let before = *watched.positions.get(&after?)?;
@@ -304,9 +319,11 @@ impl CheckpointSaver<'_> {
             watched.saved_step = Some(Some(step).filter(|step| Some(*step) > watched.saved_step)?);
             return Some((Position { step, ..before }, None));
         }
+
         if reports.is_at_rung() {
             return None;
         }
+
         let first_free = watched
             .saved_step
             .max(evaluated_step)

@@ -1,4 +1,5 @@
-//! Runs a command. The command's exit wakes up the waiting thread, and the output goes to the trial's log.
+//! Runs a command. The command's exit wakes up the waiting thread, and the output goes to the
+//! trial's log.
 
 use std::io::{self, PipeWriter};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::fault::{AttemptEnd, EARLIER_LINES, Failure, LostCause};
+use bonfire_domain::model::fault::{AttemptEnd, EARLIER_LINES, Failure, LostCause};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::memory::{has_new_oom_kill, kernel_oom_kills};
 use bonfire_runtime::machine::process::tree::{self, descendants, kill_descendants};
@@ -22,17 +23,20 @@ use super::container::{ContainerLauncher, RunningContainer};
 use crate::report::exception::{as_shown, reason_line};
 use crate::report::log::OutputLogger;
 
-/// Number of lines after an exception that the reason of a failure quotes. The exception's message may have several lines.
+/// Number of lines after an exception that the reason of a failure quotes. The exception's message
+/// may have several lines.
 const LATER_LINES: usize = 3;
 
-/// A handle to a started command, with which the executor signals the command, waits for the exit and reads the last output.
+/// A handle to a started command, with which the executor signals the command, waits for the exit
+/// and reads the last output.
 pub struct ChildProcess {
     pid: u32,
     log: Option<OutputLogger>,
     has_ended: Arc<AtomicBool>,
     /// The result of [`kernel_oom_kills`] at the start of the command.
     earlier_oom_kills: Option<u64>,
-    /// Set if the command is `docker run` or `podman run`. The methods then act on the program in the container.
+    /// Set if the command is `docker run` or `podman run`. The methods then act on the program in
+    /// the container.
     container: Option<RunningContainer>,
 }
 
@@ -50,7 +54,8 @@ impl ChildProcess {
     ) -> io::Result<ChildProcess> {
         let spawn = move |output: PipeWriter| {
             command
-                // Otherwise a script that signals its own process group, for example with `kill 0`, would end this process.
+                // Otherwise a script that signals its own process group, for example with `kill 0`,
+                // would end this process.
                 .process_group(0)
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
@@ -60,8 +65,8 @@ impl ChildProcess {
         ChildProcess::start_with(spawn, launcher, trial, secrets, on_line)
     }
 
-    /// Like [`ChildProcess::start`]. `spawn` starts a child of this process that writes to the pipe, and returns the child's id.
-    /// `spawn` must keep no copy of the pipe.
+    /// Like [`ChildProcess::start`]. `spawn` starts a child of this process that writes to the
+    /// pipe, and returns the child's id. `spawn` must keep no copy of the pipe.
     pub fn start_with(
         spawn: impl FnOnce(PipeWriter) -> io::Result<u32>,
         launcher: Option<ContainerLauncher>,
@@ -151,7 +156,8 @@ impl ChildProcess {
         trial.inbox.wait_until(time, is_ending, has_ended);
     }
 
-    /// The exit status, and whether the kernel has killed a process for lack of memory while the command was running.
+    /// The exit status, and whether the kernel has killed a process for lack of memory while the
+    /// command was running.
     pub fn status(&mut self) -> (io::Result<ExitStatus>, bool) {
         let (status, kernel_oom) = match self.container.as_ref().map(RunningContainer::status) {
             Some((status, kernel_oom)) => (Ok(status), kernel_oom),
@@ -177,7 +183,8 @@ impl ChildProcess {
         }
     }
 
-    /// Waits until the container is removed, which may take long. Must be called after [`ChildProcess::kill_remaining_processes`].
+    /// Waits until the container is removed, which may take long. Must be called after
+    /// [`ChildProcess::kill_remaining_processes`].
     pub fn finish_container(&self) {
         if let Some(container) = &self.container {
             container.finish(|| self.has_ended.load(Ordering::Acquire));
@@ -214,8 +221,9 @@ fn wait_for(pid: u32) -> io::Result<ExitStatus> {
     Ok(ExitStatus::from_raw(status))
 }
 
-/// How long this process waits for a SIGTERM after the program has ended. The program may get the signal first: Slurm signals children
-/// before their parents. A program that saves at SIGTERM ends with exit code 0, and must not count as complete.
+/// How long this process waits for a SIGTERM after the program has ended. The program may get the
+/// signal first: Slurm signals children before their parents. A program that saves at SIGTERM ends
+/// with exit code 0, and must not count as complete.
 pub fn signal_delay(status: &io::Result<ExitStatus>) -> Duration {
     let is_by_signal = |status: &ExitStatus| {
         status.signal() == Some(libc::SIGTERM) || status.code() == Some(128 + libc::SIGTERM)
@@ -253,6 +261,7 @@ pub fn decide_end(
         }
         AttemptEnd::Failed { failure, detail }
     };
+
     let status = match status {
         Ok(status) => status,
         Err(error) => return failed(Failure::Io, format!("cannot read its exit status: {error}")),

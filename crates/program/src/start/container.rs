@@ -1,4 +1,5 @@
-//! The container of a trial, from start to end. The crate `launch` gets the image and builds the command.
+//! The container of a trial, from start to end. The crate `launch` gets the image and builds the
+//! command.
 
 mod lost_files;
 mod running;

@@ -1,4 +1,5 @@
-//! Runs `setup` once for each version of a program's files and variables on this machine, and shares the result among all slots.
+//! Runs `setup` once for each version of a program's files and variables on this machine, and
+//! shares the result among all slots.
 
 mod packages;
 
@@ -26,7 +27,8 @@ const FORMAT: u32 = 2;
 
 const ADD_PACKAGES: &str = include_str!("environment/add_packages.py");
 
-/// The cached result of a spec's `setup` command: a folder with the program's files and, if Python exists, a virtual environment.
+/// The cached result of a spec's `setup` command: a folder with the program's files and, if Python
+/// exists, a virtual environment.
 pub struct SetupEnvironment {
     folder: PathBuf,
     /// Each executor that uses the environment holds this shared lock, which prevents deletion.
@@ -34,11 +36,13 @@ pub struct SetupEnvironment {
 }
 
 impl SetupEnvironment {
-    /// Finds or creates the environment for a setup and an archive. Other slots that need the same environment wait until it is complete.
+    /// Finds or creates the environment for a setup and an archive. Other slots that need the same
+    /// environment wait until it is complete.
     ///
     /// - `parent`: the folder of all environments.
     /// - `key_variables`: part of the cache key. The environment is only valid for these values.
-    /// - `variables`: the environment variables of the program. This call adds the variables that activate the environment.
+    /// - `variables`: the environment variables of the program. This call adds the variables that
+    ///   activate the environment.
     /// - `run`: runs a command and writes the output to the trial's log.
     ///
     /// # Errors
@@ -57,6 +61,7 @@ impl SetupEnvironment {
         let key = Digest::of(inputs.as_bytes()).short();
         let folder = parent.join(&key);
         fs::create_dir_all(parent).map_err(|e| failed("make a folder for environments", &e))?;
+
         let take = |lock: Lock, extension: &str| {
             let locked = lock
                 .creating()
@@ -76,12 +81,14 @@ impl SetupEnvironment {
             environment.activate(variables);
             return Ok(environment);
         }
+
         delete_oldest(parent);
         remove(&environment.folder).map_err(|e| failed("remove an unfinished environment", &e))?;
         fs::create_dir_all(environment.files()).map_err(|e| failed("make the environment", &e))?;
         if let Some(archive) = archive {
             unpack(archive, &environment.files()).map_err(|e| failed("unpack the files", &e))?;
         }
+
         eprintln!("setup: {setup}");
         let mut version = variables.command("python3");
         let has_python = version.arg("--version").stdout(Stdio::null()).status();
@@ -94,22 +101,27 @@ impl SetupEnvironment {
             packages.args(["-c", ADD_PACKAGES]).arg(environment.venv());
             run(packages)?;
         }
+
         let mut setup_variables = variables.clone();
         environment.activate(&mut setup_variables);
         if setup.contains("uv sync") {
             // For the commands that follow `uv sync`.
             add_to_path(&mut setup_variables, &environment.files().join(".venv"));
         }
+
         let mut shell = setup_variables.command("sh");
         shell.arg("-c").arg(setup).current_dir(environment.files());
         let shared_memory = pod::own_shared_memory();
         let before = shared_memory.as_deref().map(pod::removable_names);
         run(shell)?;
-        // `setup` does not run again, so data that `setup` has copied to shared memory must outlive this trial.
+
+        // `setup` does not run again, so data that `setup` has copied to shared memory must outlive
+        // this trial.
         if let Some((folder, before)) = shared_memory.zip(before) {
             let pinned = pod::pin_new_names(&folder, &before);
             pinned.map_err(|e| failed("keep the files of setup in /dev/shm", &e))?;
         }
+
         let finished = environment.finish();
         finished.map_err(|e| failed("finish the environment", &e))?;
         environment.activate(variables);
@@ -139,7 +151,8 @@ impl SetupEnvironment {
             {
                 return symlink(to.join(inner), copy);
             }
-            // Packages may have gigabytes, and installers replace files instead of writing into them.
+            // Packages may have gigabytes, and installers replace files instead of writing into
+            // them.
             if environments.iter().any(|venv| path.starts_with(venv)) {
                 link_file(path, copy)
             } else {
@@ -157,7 +170,8 @@ impl SetupEnvironment {
         }
         if let Some(venv) = packages::uv_environment(&self.files()) {
             add_to_path(variables, &venv);
-            // `uv run` uses the trial's copy, and would warn if this variable named another environment.
+            // `uv run` uses the trial's copy, and would warn if this variable named another
+            // environment.
             variables.0.remove("VIRTUAL_ENV");
         }
     }
@@ -201,7 +215,8 @@ fn add_to_path(variables: &mut Variables, venv: &Path) {
     *path = format!("{}:{path}", venv.join("bin").display());
 }
 
-/// Deletes the least recently used environments, except environments that are in use or being created.
+/// Deletes the least recently used environments, except environments that are in use or being
+/// created.
 fn delete_oldest(parent: &Path) {
     let entries = fs::read_dir(parent)
         .into_iter()

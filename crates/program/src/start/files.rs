@@ -1,12 +1,13 @@
-//! Fills the working directory of a program, and restores the checkpoint. The first member on a machine does that for all members there.
+//! Fills the working directory of a program, and restores the checkpoint. The first member on a
+//! machine does that for all members there.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use bonfire_domain::arguments::json_for_yaml;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::arguments::json_for_yaml;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Workdir;
 use bonfire_domain::view::{parameters_json, value_json};
 use bonfire_launch::parameter_file::ParameterFile;
@@ -41,15 +42,16 @@ impl ProgramLaunch<'_> {
             &key_variables,
             &mut self.variables,
             &mut run,
-        );
-        let created = created.map_err(|e| self.failed_step("setup", &e))?;
+        )
+        .map_err(|e| self.failed_step("setup", &e))?;
         if let Some(installed) = created.installed() {
             eprintln!("installed: {installed}");
         }
         Ok(Some(created))
     }
 
-    /// Provides the files, the data, the checkpoint and the parameters. `link` connects to the other members, which do the same meanwhile.
+    /// Provides the files, the data, the checkpoint and the parameters. `link` connects to the
+    /// other members, which do the same meanwhile.
     pub(super) fn add_inputs(
         &mut self,
         environment: Option<&SetupEnvironment>,
@@ -65,13 +67,16 @@ impl ProgramLaunch<'_> {
             self.machine =
                 ColocatedMembers::find(link, folders).map_err(|e| self.end_after_link_error(e))?;
         }
+
         // A preloader needs the files in any case.
         if self.owns_folder() || preloader.is_some() {
             self.fill(environment, preloader)?;
         }
+
         self.add_kernel_tools()
             .map_err(io_failed("write cubecl.toml"))?;
-        // Restored files count as written by the program, but only on the first member: the other members have the same files.
+        // Restored files count as written by the program, but only on the first member: the other
+        // members have the same files.
         let record_files = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
         if trial.is_reporter() {
             record_files()?;
@@ -79,31 +84,37 @@ impl ProgramLaunch<'_> {
             let shared = self.folder.share_work_folder(&host.trial);
             shared.map_err(io_failed("use the shared working directory"))?;
         }
+
         let members = trial.begin.order.members.len();
         if members > 1 && trial.is_reporter() {
             let is_split = self.machine.members < members;
             script_checks::warn(trial, self.program, &self.folder.work, is_split);
         }
+
         let origin = self.restore(&mut link)?;
         if self.owns_folder() && !trial.is_reporter() {
             record_files()?;
         }
+
         if !self.local.data.is_empty() {
             let linked = self.folder.link_data(&self.local.data);
             linked.map_err(io_failed("link the data"))?;
             set_path(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
         }
+
         if let Some(folder) = &self.local.data_folder {
             set_path(&mut self.variables, "BONFIRE_DATA", folder);
         }
         if let Some(folder) = &self.local.inputs_folder {
             set_path(&mut self.variables, "BONFIRE_INPUTS", folder);
         }
+
         if let Some(address) = &self.local.data_address {
             self.variables
                 .0
                 .insert("BONFIRE_FILES".to_owned(), address.clone());
         }
+
         self.write_parameters()?;
         self.prepare_wandb()
             .map_err(io_failed("write the parameters"))?;
@@ -120,22 +131,24 @@ impl ProgramLaunch<'_> {
                 .resume
                 .as_ref()
                 .and(self.variables.0.get(RESUME));
-            let text = ParameterFile::read(&path).and_then(|file| {
-                let mut values = file.resume_values(resume.map(String::as_str));
-                values.extend(parameters_json(&trial.begin.order.parameters));
-                file.with(&values)
-            });
-            let text = text.map_err(|problem| {
-                failed(
-                    Failure::Unusable,
-                    format!("parameter_file: {name} {problem}"),
-                )
-            })?;
+            let text = ParameterFile::read(&path)
+                .and_then(|file| {
+                    let mut values = file.resume_values(resume.map(String::as_str));
+                    values.extend(parameters_json(&trial.begin.order.parameters));
+                    file.with(&values)
+                })
+                .map_err(|problem| {
+                    failed(
+                        Failure::Unusable,
+                        format!("parameter_file: {name} {problem}"),
+                    )
+                })?;
             // The file may be a link to a file that other trials use.
             fs::remove_file(&path)
                 .and_then(|()| fs::write(&path, text))
                 .map_err(io_failed("write parameter_file"))?;
         }
+
         // No program may start in a folder that is not filled yet.
         self.wait_for_all(&mut link)?;
         Ok(origin)
@@ -149,6 +162,7 @@ impl ProgramLaunch<'_> {
         let Some(location) = &self.program.here else {
             return Ok(here::InitialFiles::default());
         };
+
         let unusable = |error: io::Error| {
             failed(
                 Failure::Command,
@@ -159,6 +173,7 @@ impl ProgramLaunch<'_> {
         self.check_named_files(location)?;
         self.drop_missing_tmpdir(location);
         self.folder.work = location.folder.clone().into();
+
         if let Some(CheckpointOrigin { path, .. }) = restored {
             let own = self.folder.work.join(path);
             let _reading = self.trial.outbox.storing();
@@ -188,13 +203,15 @@ impl ProgramLaunch<'_> {
                 );
             }
         }
+
         if !self.trial.is_reporter() {
             return Ok(here::InitialFiles::default());
         }
+
         // The restored files are not outputs.
         note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
-        // An earlier start may have written matches that were lost with its worker. The followers of a step also need the matches that
-        // its script has found finished, and has skipped.
+        // An earlier start may have written matches that were lost with its worker. The followers
+        // of a step also need the matches that its script has found finished, and has skipped.
         let keep = self
             .program
             .keep
@@ -285,7 +302,8 @@ impl ProgramLaunch<'_> {
             params["needs_times"] = json!(true);
         }
         if self.is_shared() {
-            // For `bonfire.save`: the number of workers that share this working directory, and the number of all workers.
+            // For `bonfire.save`: the number of workers that share this working directory, and the
+            // number of all workers.
             params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
         }
         self.extend_plan(&mut params);
@@ -293,7 +311,8 @@ impl ProgramLaunch<'_> {
         written.map_err(io_failed("write the parameters"))
     }
 
-    /// Passes the parameters as W&B's agent does, so that they override the defaults in `wandb.config`.
+    /// Passes the parameters as W&B's agent does, so that they override the defaults in
+    /// `wandb.config`.
     fn prepare_wandb(&mut self) -> io::Result<()> {
         let mut defaults = Vec::new();
         if self.program.wandb {
@@ -322,7 +341,8 @@ impl ProgramLaunch<'_> {
         all.map(drop).map_err(|e| self.end_after_link_error(e))
     }
 
-    /// The member that has left reports the cause, such as a damaged checkpoint. This member must not report a failure first.
+    /// The member that has left reports the cause, such as a damaged checkpoint. This member must
+    /// not report a failure first.
     fn end_after_link_error(&self, error: io::Error) -> AttemptEnd {
         let requested = self.trial.requested_end().map(AttemptEnd::on_order);
         requested

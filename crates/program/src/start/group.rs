@@ -1,5 +1,5 @@
-//! Programs on several workers. All processes start at the same time, and get the environment variables that torchrun would set, so that
-//! scripts for torchrun work unchanged.
+//! Programs on several workers. All processes start at the same time, and get the environment
+//! variables that torchrun would set, so that scripts for torchrun work unchanged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, Identity, Member, Membership};
-use bonfire_domain::ability::DIRECT_UPLOADS;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::Peer;
+use bonfire_domain::messages::order::Peer;
+use bonfire_domain::model::capability::DIRECT_UPLOADS;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::spec::Torchrun;
 use bonfire_launch::ports::{self, PortClaim, PortRange};
 use bonfire_runtime::executor::peers;
@@ -27,13 +27,16 @@ use crate::poll::READ_INTERVAL;
 use crate::team::LinkCancellation;
 use crate::team::link::MemberLink;
 
-/// Longer than the leader takes to notice that a worker has died. The leader itself excuses a failure while another worker is silent.
+/// Longer than the leader takes to notice that a worker has died. The leader itself excuses a
+/// failure while another worker is silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Very long, because the leader detects lost members, and a live member may take hours to unpack a checkpoint.
+/// Very long, because the leader detects lost members, and a live member may take hours to unpack a
+/// checkpoint.
 const TEAM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// A member that can form a team puts this mark before the port in its address. Earlier releases read the mark as the sign of the number.
-/// The mark is in the address because all members see the same addresses, while not every leader sends the abilities.
+/// A member that can form a team puts this mark before the port in its address. Earlier releases
+/// read the mark as the sign of the number. The mark is in the address because all members see the
+/// same addresses, while not every leader sends the abilities.
 const TEAM_MARK: &str = "+";
 
 /// Environment variables with which the processes of a trial find each other.
@@ -44,13 +47,16 @@ pub struct PeerConnections {
     pub group: Group,
     /// Whether all workers can upload their own files of a shared checkpoint.
     pub all_upload: bool,
-    /// A second set of connections, for the team. Set if the caller needs a team and no worker runs an earlier release.
+    /// A second set of connections, for the team. Set if the caller needs a team and no worker runs
+    /// an earlier release.
     pub team: Option<(MemberLink, LinkCancellation)>,
-    /// The programs can connect to each other with the ports and keys of their workers, because the workers no longer listen.
+    /// The programs can connect to each other with the ports and keys of their workers, because the
+    /// workers no longer listen.
     pub membership: Membership,
 }
 
-/// The result of [`connect`]: the connections to the other workers, the master's address, and this member's reserved port.
+/// The result of [`connect`]: the connections to the other workers, the master's address, and this
+/// member's reserved port.
 struct ConnectedGroup {
     connections: PeerConnections,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
@@ -66,7 +72,8 @@ struct ReservedPort {
     claims: Vec<PortClaim>,
 }
 
-/// Where the processes of a trial meet. A member holds this state from [`join`] until the program is about to start.
+/// Where the processes of a trial meet. A member holds this state from [`join`] until the program
+/// is about to start.
 pub struct GroupRendezvous {
     pub connections: Option<PeerConnections>,
     variables: RendezvousVariables,
@@ -74,7 +81,8 @@ pub struct GroupRendezvous {
     port: ReservedPort,
 }
 
-/// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same for all members.
+/// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same
+/// for all members.
 ///
 /// # Errors
 /// The end of the attempt, if the attempt must stop.
@@ -105,6 +113,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<GroupRendezvous, Atte
             },
         });
     };
+
     let connected = connect(trial, member, needs_team)?;
     let (host, port) = connected.master_address;
     variables.extend(member_variables(member, host, port, label, has_gpu));
@@ -114,6 +123,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<GroupRendezvous, Atte
         host: variables.get("MASTER_ADDR").cloned().unwrap_or_default(),
         port,
     };
+
     Ok(GroupRendezvous {
         connections: Some(connected.connections),
         variables,
@@ -123,7 +133,8 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<GroupRendezvous, Atte
 }
 
 impl GroupRendezvous {
-    /// Frees the port for the program, and completes the variables. The caller must keep the claims as long as the program runs.
+    /// Frees the port for the program, and completes the variables. The caller must keep the claims
+    /// as long as the program runs.
     ///
     /// - `threads`: for all processes of the command together.
     /// - `error_file`: where PyTorch records an error.
@@ -154,8 +165,9 @@ impl GroupRendezvous {
     }
 }
 
-/// Must be called when a program has failed. If another worker is gone, or the trial is elastic, the reason may be a lost worker. The
-/// leader then stops this member, and starts the trial again. Returns that end if the order comes.
+/// Must be called when a program has failed. If another worker is gone, or the trial is elastic,
+/// the reason may be a lost worker. The leader then stops this member, and starts the trial again.
+/// Returns that end if the order comes.
 pub fn wait_for_restart(trial: &Trial<'_>, misses_worker: bool) -> Option<AttemptEnd> {
     let has_peers = trial.begin.order.members.len() > 1;
     let since = Instant::now();
@@ -173,7 +185,8 @@ fn is_elastic(trial: &Trial<'_>) -> bool {
     trial.spec.resources.min_workers() < trial.spec.resources.workers
 }
 
-/// A program that was written for several workers needs the group's variables even on a single worker.
+/// A program that was written for several workers needs the group's variables even on a single
+/// worker.
 fn only_member() -> MemberInfo {
     MemberInfo {
         id: 0,
@@ -213,24 +226,32 @@ fn connect(
     let key = format!("{} {TEAM_MARK}{port}", identity.key());
     let (listener, own_claim) = peers::listen(trial, member, &key)?;
     let mut claims = vec![claim];
-    // Only Rust programs listen on the worker's port. Otherwise further trials can have that port, which matters in a small range.
+    // Only Rust programs listen on the worker's port. Otherwise further trials can have that port,
+    // which matters in a small range.
     claims.extend(trial.spec.has_settings_for_rust().then_some(own_claim));
     let listen = listener.local_addr().map_err(io_failed("open a port"))?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
     let peers = peers::wait(trial, None).map_err(|end| end.unwrap_or_else(invalid))?;
-    let members = peers.iter().map(|peer| peer.address.rsplit_once(' '));
-    let members = members.map(|peer| Some((Member::parse(peer?.0)?, peer?.1.parse().ok()?)));
-    let members: Vec<(Member, u16)> = members.collect::<Option<_>>().ok_or_else(invalid)?;
-    let master_address = members.first().and_then(|(first, port)| {
-        let (host, _) = first.address.rsplit_once(':')?;
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        Some((host.to_owned(), *port))
-    });
-    let master_address = master_address.ok_or_else(invalid)?;
+    let members: Vec<(Member, u16)> = peers
+        .iter()
+        .map(|peer| peer.address.rsplit_once(' '))
+        .map(|peer| Some((Member::parse(peer?.0)?, peer?.1.parse().ok()?)))
+        .collect::<Option<_>>()
+        .ok_or_else(invalid)?;
+    let master_address = members
+        .first()
+        .and_then(|(first, port)| {
+            let (host, _) = first.address.rsplit_once(':')?;
+            let host = host.trim_start_matches('[').trim_end_matches(']');
+            Some((host.to_owned(), *port))
+        })
+        .ok_or_else(invalid)?;
+
     let members: Vec<Member> = members.into_iter().map(|(member, _)| member).collect();
     let inbox = trial.inbox.clone();
-    // Once the program runs, an order alone does not end the connections: the workers need them until the checkpoints are stored. A new
-    // member list shows that a worker is gone. A worker that is only cut off from the coordinator would answer for ever and upload nothing.
+    // Once the program runs, an order alone does not end the connections: the workers need them
+    // until the checkpoints are stored. A new member list shows that a worker is gone. A worker
+    // that is only cut off from the coordinator would answer for ever and upload nothing.
     let is_connected = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_connected);
     let must_end = Box::new(move || {
@@ -239,6 +260,7 @@ fn connect(
     });
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
+
     let has_mark = |peer: &Peer| peer.address.contains(&format!(" {TEAM_MARK}"));
     let connected = group
         .and_then(Group::outlast_outages)
@@ -246,7 +268,8 @@ fn connect(
             if !needs_team || !peers.iter().all(has_mark) {
                 return Ok((group, None));
             }
-            // A member that still waits for group connections would mistake a team connection for a group connection.
+            // A member that still waits for group connections would mistake a team connection for a
+            // group connection.
             group.barrier(0)?;
             let phase = LinkCancellation::default();
             let cancel = phase.canceller(trial);
@@ -257,12 +280,16 @@ fn connect(
                 Some((MemberLink::new(team_group.outlast_outages()?), phase)),
             ))
         });
+
     let (group, team) = connected.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
     is_connected.store(true, Ordering::Relaxed);
-    let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
+    let all_upload = peers
+        .iter()
+        .all(|peer| peer.capabilities.has(DIRECT_UPLOADS));
+
     Ok(ConnectedGroup {
         connections: PeerConnections {
             group,
@@ -283,7 +310,8 @@ fn connect(
     })
 }
 
-/// The variables that torchrun sets, and further variables that Lightning and accelerate need. `run_id`: the same for all members.
+/// The variables that torchrun sets, and further variables that Lightning and accelerate need.
+/// `run_id`: the same for all members.
 fn member_variables(
     member: &MemberInfo,
     host: String,
@@ -297,12 +325,14 @@ fn member_variables(
     } else {
         host
     };
+
     let interface = if is_local {
         Some("lo".to_owned())
     } else {
         // If the host name resolves to a loopback address, Gloo would only listen there.
         interface_of(&member.host)
     };
+
     let mut variables = vec![
         ("RANK", member.id.to_string()),
         ("LOCAL_RANK", member.local_rank.to_string()),
@@ -329,14 +359,17 @@ fn member_variables(
         variables.push(("GLOO_SOCKET_IFNAME", interface.clone()));
         variables.push(("NCCL_SOCKET_IFNAME", interface));
     }
+
     if !has_gpu {
         // Otherwise accelerate would train a separate model in each process, without a warning.
         variables.push(("ACCELERATE_USE_CPU", "true".to_owned()));
     }
+
     variables
 }
 
-/// The error that PyTorch's decorator `@record` has written to the file in `TORCHELASTIC_ERROR_FILE`.
+/// The error that PyTorch's decorator `@record` has written to the file in
+/// `TORCHELASTIC_ERROR_FILE`.
 pub fn recorded_error(file: &Path) -> Option<String> {
     let written = std::fs::read(file).ok()?;
     let written: Value = serde_json::from_slice(&written).ok()?;
@@ -362,11 +395,13 @@ mod tests {
             ports: None,
             encrypts: false,
         };
+
         let value = |name: &str, member: &MemberInfo| {
             let variables = member_variables(member, "10.0.0.1".to_owned(), 4_000, "a/0", false);
             let found = variables.into_iter().find(|(n, _)| *n == name);
             found.map(|(_, value)| value).unwrap_or_default()
         };
+
         for (name, expected) in [
             ("RANK", "3"),
             ("LOCAL_RANK", "1"),
@@ -379,6 +414,7 @@ mod tests {
         ] {
             assert_eq!(value(name, &member), expected, "{name}");
         }
+
         let local = MemberInfo {
             machines: 1,
             host: "192.0.2.1".to_owned(),

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use bonfire_domain::WallMs;
-use bonfire_domain::cluster::SeenFiles;
+use bonfire_domain::model::observation::SeenFiles;
 use bonfire_domain::spec::Here;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_store::checkout::{revision, small_digest};
@@ -18,6 +18,7 @@ impl ProgramLaunch<'_> {
         let Some(submitted) = here.submitted else {
             return Ok(());
         };
+
         let folder = Path::new(&here.folder);
         let mut seen = SeenFiles::default();
         let mut stale = Vec::new();
@@ -36,13 +37,16 @@ impl ProgramLaunch<'_> {
                 eprintln!("{name} has changed since the submission");
             }
         }
+
         if self.trial.is_reporter() {
             seen.git = revision(folder);
             self.trial.outbox.send(&ExecutorMessage::SawFiles(seen));
         }
+
         if stale.is_empty() {
             return Ok(());
         }
+
         let text = format!(
             "the worker's {} is not the folder from which the job was submitted, because these files differ: {}. \
              Submit on a machine that shares the workers' disk, or leave out --here to upload your files",
@@ -69,7 +73,8 @@ impl ProgramLaunch<'_> {
     }
 }
 
-/// `mv` and `cp -p` keep the time of modification, but not that of the last change of status. A link may have been pointed elsewhere.
+/// `mv` and `cp -p` keep the time of modification, but not that of the last change of status. A
+/// link may have been pointed elsewhere.
 fn last_change(path: &Path) -> WallMs {
     let links = path
         .ancestors()

@@ -1,8 +1,10 @@
-//! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already imported the function's modules.
+//! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already
+//! imported the function's modules.
 //!
-//! Each executor has at most one such preloader: `python/bonfire/_runner/_preload.py`, which comes with the files of the sweep. For each
-//! trial, the preloader reads a line of JSON from standard input, which is a socket, and answers with the id of the trial's process.
-//! The preloader forks twice, so that the trial's process becomes a child of the executor, like any other program.
+//! Each executor has at most one such preloader: `python/bonfire/_runner/_preload.py`, which comes
+//! with the files of the sweep. For each trial, the preloader reads a line of JSON from standard
+//! input, which is a socket, and answers with the id of the trial's process. The preloader forks
+//! twice, so that the trial's process becomes a child of the executor, like any other program.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, PipeWriter, Write};
@@ -28,16 +30,19 @@ use serde_json::json;
 use crate::folder::copy;
 use crate::poll::READ_INTERVAL;
 
-/// The folder among a program's files with the function and its values. Only the preloader needs this folder.
+/// The folder among a program's files with the function and its values. Only the preloader needs
+/// this folder.
 const FUNCTION_FOLDER: &str = ".bonfire-function";
 /// The second word of a command that runs a function.
 const PRELOAD_SCRIPT: &str = ".bonfire-function/_preload.py";
 /// A preloader that has had no trial for this long is ended, to free its memory.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// A handle to the Python process that imports a function's modules once, and then forks for each trial.
+/// A handle to the Python process that imports a function's modules once, and then forks for each
+/// trial.
 ///
-/// Dropping the handle ends the process and deletes the preloader's files. No trial may run at that time.
+/// Dropping the handle ends the process and deletes the preloader's files. No trial may run at that
+/// time.
 pub struct PythonPreloader {
     /// Describes all that imports may depend on.
     key: String,
@@ -53,7 +58,8 @@ fn is_running(pid: u32) -> bool {
 }
 
 impl PythonPreloader {
-    /// Ends the `current` preloader unless it suits the program. Provides a replacement if the program is a function.
+    /// Ends the `current` preloader unless it suits the program. Provides a replacement if the
+    /// program is a function.
     pub fn select(
         current: &mut Option<PythonPreloader>,
         trial: &Trial<'_>,
@@ -69,8 +75,11 @@ impl PythonPreloader {
             *current = None;
             return;
         }
-        let member = trial.begin.member.as_ref();
-        let member = member.map(|member| (member.id, member.members, member.local_rank));
+        let member = trial
+            .begin
+            .member
+            .as_ref()
+            .map(|member| (member.id, member.members, member.local_rank));
         let key = format!(
             "{:?}",
             (program, local.threads, &local.gpu_variables, member)
@@ -88,8 +97,8 @@ impl PythonPreloader {
         }
     }
 
-    /// Copies the program's files, without the function, into a trial's working directory. `fill` puts all files into a folder, and is
-    /// only called for the first trial.
+    /// Copies the program's files, without the function, into a trial's working directory. `fill`
+    /// puts all files into a folder, and is only called for the first trial.
     pub fn copy_files(
         &self,
         work: &Path,
@@ -108,7 +117,8 @@ impl PythonPreloader {
         copy(&files, work)
     }
 
-    /// Starts the process of a trial, and returns the process id. If the preloader ends instead, the preloader counts as that process.
+    /// Starts the process of a trial, and returns the process id. If the preloader ends instead,
+    /// the preloader counts as that process.
     ///
     /// - `command`: what would start the trial without a preloader.
     /// - `cores`: the cores on which the trial may run; empty for all.
@@ -129,7 +139,8 @@ impl PythonPreloader {
             "cores": cores,
             "output": format!("/proc/{}/fd/{}", std::process::id(), output.as_raw_fd()),
         });
-        // Until the answer arrives, the preloader belongs to this attempt, and may have the attempt's output open.
+        // Until the answer arrives, the preloader belongs to this attempt, and may have the
+        // attempt's output open.
         tree::spare(None);
         let (pid, socket) = match self.process.take() {
             Some(process) => process,

@@ -1,4 +1,5 @@
-//! A program that has started: the processes, what the start has prepared, and the parts that read reports and save checkpoints.
+//! A program that has started: the processes, what the start has prepared, and the parts that read
+//! reports and save checkpoints.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,11 +24,13 @@ use crate::save::saver::CheckpointSaver;
 use crate::save::watch::ProgramExitKind;
 use crate::team::TeamMembership;
 
-/// Holds all that the executor needs while a program runs. Each part owns its state, and no part knows this type.
+/// Holds all that the executor needs while a program runs. Each part owns its state, and no part
+/// knows this type.
 pub struct RunningProgram<'a> {
     pub trial: &'a Trial<'a>,
     pub program: &'a Program,
-    /// Whether Docker or Podman has started the program, so that the program's processes are not descendants of the executor.
+    /// Whether Docker or Podman has started the program, so that the program's processes are not
+    /// descendants of the executor.
     pub is_detached: bool,
     pub folder: AttemptFolder,
     pub(super) variables: Variables,
@@ -89,7 +92,8 @@ impl RunningProgram<'_> {
         self.saver.save_watched(exit, &mut self.reports);
     }
 
-    /// Whether the program has nothing more to do for its rung: the program has saved there, or has trained on.
+    /// Whether the program has nothing more to do for its rung: the program has saved there, or has
+    /// trained on.
     pub fn is_past_rung(&self) -> bool {
         self.saver.is_saved_at_rung() || self.reports.is_after_rung()
     }

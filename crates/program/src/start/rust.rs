@@ -1,4 +1,5 @@
-//! What programs with the crates in `rust/` get: their group, when to save, and the worker's tools for GPU kernels.
+//! What programs with the crates in `rust/` get: their group, when to save, and the worker's tools
+//! for GPU kernels.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -36,6 +37,7 @@ impl ProgramLaunch<'_> {
         if spec.virtual_shards() > 1 {
             plan["virtual_shards"] = json!(spec.virtual_shards());
         }
+
         let parameters = &trial.begin.order.parameters;
         let needed = only_in_plan(self.program, self.sweep, parameters, &self.folder.work);
         let passed: Vec<_> = parameters
@@ -45,22 +47,27 @@ impl ProgramLaunch<'_> {
         if !passed.is_empty() {
             plan["passed"] = json!(passed);
         }
+
         if self.folder.is_in_place() {
             plan["in_place"] = json!(true);
         }
         if self.program.by_steps {
             plan["by_steps"] = json!(true);
         }
+
         let (mut epochs, steps) = match self.program.checkpoint_every {
             Some(Period::Epochs(epochs)) => (Some(epochs), None),
             Some(Period::Steps(steps)) => (None, Some(steps)),
             Some(Period::Never) => (None, None),
             None => return,
         };
-        // With rungs in steps, constraints or several objectives, the program cannot tell which epochs the search needs.
+
+        // With rungs in steps, constraints or several objectives, the program cannot tell which
+        // epochs the search needs.
         if self.program.by_steps || !trial.judged_metrics.is_empty() {
             epochs = Some(1);
         }
+
         plan["saves"] = json!({
             "epochs": epochs,
             "steps": steps,
@@ -70,7 +77,8 @@ impl ProgramLaunch<'_> {
         });
     }
 
-    /// Gives the program the NVRTC that built-in models use on the same GPU, and a cache that outlasts the trial. The spec's `env` wins.
+    /// Gives the program the NVRTC that built-in models use on the same GPU, and a cache that
+    /// outlasts the trial. The spec's `env` wins.
     pub(super) fn add_kernel_tools(&mut self) -> io::Result<()> {
         for (name, value) in &self.local.kernel_variables {
             match name.as_str() {
@@ -89,7 +97,8 @@ impl ProgramLaunch<'_> {
     }
 }
 
-/// By default, burn keeps no compiled kernels, and has the results of autotune in the trial's copy of `target`.
+/// By default, burn keeps no compiled kernels, and has the results of autotune in the trial's copy
+/// of `target`.
 fn write_kernel_settings(work: &Path, cache: &str) -> io::Result<()> {
     if KERNEL_SETTINGS.iter().any(|name| work.join(name).exists()) {
         return Ok(());

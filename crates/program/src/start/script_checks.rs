@@ -1,4 +1,5 @@
-//! Finds lines in a program's files that work under `torchrun`, but give wrong results with the folders or variables of a trial.
+//! Finds lines in a program's files that work under `torchrun`, but give wrong results with the
+//! folders or variables of a trial.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +7,8 @@ use std::path::Path;
 use bonfire_domain::spec::{Program, Workdir};
 use bonfire_runtime::executor::trial::Trial;
 
-/// Limits of the search: the number of entries in the working directory, and the size of a file that is read.
+/// Limits of the search: the number of entries in the working directory, and the size of a file
+/// that is read.
 const ENTRIES_MAX: usize = 5_000;
 const SOURCE_BYTES_MAX: u64 = 256 << 10;
 const SOURCE_EXTENSIONS: [&str; 6] = ["py", "sh", "yaml", "yml", "json", "toml"];
@@ -27,7 +29,8 @@ const LOAD_CALLS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretr
 const WRITE_MODES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
 const LINES_AFTER_BARRIER: usize = 5;
 
-/// Must be called on the first of several members. `is_split`: whether the members are on several machines.
+/// Must be called on the first of several members. `is_split`: whether the members are on several
+/// machines.
 pub fn warn(trial: &Trial<'_>, program: &Program, work: &Path, is_split: bool) {
     let command = ("the command".to_owned(), program.command.join(" "));
     let sources: Vec<(String, String)> = [command].into_iter().chain(sources(work)).collect();

@@ -1,8 +1,10 @@
-//! Environment variables for programs that start `torchrun` themselves. Each worker of the trial is a torchrun node.
+//! Environment variables for programs that start `torchrun` themselves. Each worker of the trial is
+//! a torchrun node.
 
 use std::collections::BTreeMap;
 
-/// What torchrun must know about the workers of an attempt: the node count, this node's rank, and the master's address.
+/// What torchrun must know about the workers of an attempt: the node count, this node's rank, and
+/// the master's address.
 pub struct TorchrunNodes {
     pub count: u16,
     pub rank: u16,
@@ -22,8 +24,8 @@ impl TorchrunNodes {
     }
 }
 
-/// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these variables, since a script may start
-/// torchrun, too.
+/// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these
+/// variables, since a script may start torchrun, too.
 pub fn defaults(nodes: &TorchrunNodes) -> [(&'static str, String); 4] {
     let host = if nodes.host.contains(':') {
         format!("[{}]", nodes.host)
@@ -49,7 +51,8 @@ pub fn adapt(
     threads: usize,
     has_gpu: bool,
 ) {
-    // Lightning compares devices times nodes with WORLD_SIZE. Without a number, it takes all GPUs, as torchrun does.
+    // Lightning compares devices times nodes with WORLD_SIZE. Without a number, it takes all GPUs,
+    // as torchrun does.
     variables.insert("PL_TRAINER_NUM_NODES", nodes.count.to_string());
     variables.remove("PL_TRAINER_DEVICES");
     if let Some(processes) = processes {

@@ -1,4 +1,5 @@
-//! Messages of any content between the members of an attempt. All members must make the matching calls in the same order.
+//! Messages of any content between the members of an attempt. All members must make the matching
+//! calls in the same order.
 
 use std::io;
 
@@ -8,10 +9,12 @@ use serde::de::DeserializeOwned;
 
 /// A longer message means that its sender is broken.
 const MESSAGE_BYTES_MAX: u32 = 64 << 20;
-/// A group only transfers floats, but preserves every bit. So messages are packed into words of this size.
+/// A group only transfers floats, but preserves every bit. So messages are packed into words of
+/// this size.
 const WORD_BYTES: usize = size_of::<f32>();
 
-/// This member's connection to the other members of an attempt. Sends messages as bytes over a collective [`Group`].
+/// This member's connection to the other members of an attempt. Sends messages as bytes over a
+/// collective [`Group`].
 pub struct MemberLink {
     group: Group,
     tag: u64,

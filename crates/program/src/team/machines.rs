@@ -1,4 +1,5 @@
-//! Finds the members of an attempt that share a machine. The members may belong to different workers, as with `bonfire run --workers 2`.
+//! Finds the members of an attempt that share a machine. The members may belong to different
+//! workers, as with `bonfire run --workers 2`.
 
 use std::fs;
 use std::io;
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::link::MemberLink;
 
-/// A file in the folder of an attempt. A member that reads the expected text from this file has the same disk.
+/// A file in the folder of an attempt. A member that reads the expected text from this file has the
+/// same disk.
 const MARK_FILE: &str = "mark";
 
 /// The spool folder and the trial folder of a member.
@@ -21,16 +23,19 @@ pub struct MemberFolders {
 
 /// The members of the attempt that share this machine and its disk.
 pub struct ColocatedMembers {
-    /// The folders of the host: the first member on this machine, which unpacks the files for all. `None` if this member is the host.
+    /// The folders of the host: the first member on this machine, which unpacks the files for all.
+    /// `None` if this member is the host.
     pub host: Option<MemberFolders>,
     pub members: usize,
 }
 
-/// What each member announces, so that the other members can tell whether they are on the same machine.
+/// What each member announces, so that the other members can tell whether they are on the same
+/// machine.
 #[derive(Serialize, Deserialize)]
 struct MemberLocation {
     folders: MemberFolders,
-    /// The running kernel and the user. Other machines may see the same files on a shared disk, but late.
+    /// The running kernel and the user. Other machines may see the same files on a shared disk, but
+    /// late.
     system: (String, u32),
     mark: String,
 }
@@ -77,8 +82,8 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// `choices`: for each member, the first member whose files it sees. In containers, the chosen member may have chosen yet another
-/// member, and is then not a host.
+/// `choices`: for each member, the first member whose files it sees. In containers, the chosen
+/// member may have chosen yet another member, and is then not a host.
 fn decide_hosts(choices: &[usize]) -> Vec<usize> {
     let host = |(rank, choice): (usize, &usize)| {
         if choices.get(*choice) == Some(choice) {

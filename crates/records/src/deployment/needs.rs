@@ -1,6 +1,7 @@
 //! What deployments need of the registry, beyond what [`Write::apply`] refuses to delete.
 //!
-//! These checks come before a write is proposed. As a part of it, they would refuse writes in old logs that have been applied.
+//! These checks come before a write is proposed. As a part of it, they would refuse writes in old
+//! logs that have been applied.
 
 use rusqlite::Connection;
 
@@ -26,7 +27,8 @@ impl Deployment {
     }
 }
 
-/// Refuses a write that deletes what a deployment needs to start a server: its alias, the only version of its model, or files of a version.
+/// Refuses a write that deletes what a deployment needs to start a server: its alias, the only
+/// version of its model, or files of a version.
 ///
 /// # Errors
 /// [`RunsError::Refused`] names the deployment.

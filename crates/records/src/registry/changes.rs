@@ -237,5 +237,6 @@ pub(crate) fn apply(connection: &Connection, write: ModelWrite) -> Result<WriteR
             }
         }
     }
+
     Ok(WriteResult::Nothing)
 }

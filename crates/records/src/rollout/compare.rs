@@ -1,11 +1,13 @@
 //! Compares two versions of a model on the requests that both have answered.
 //!
-//! The test is sequential and anytime-valid, so checking after each request does not raise the error rate: the mixture of binomial
-//! likelihoods of Howard et al. 2021, <https://arxiv.org/abs/1810.08240>, section 3.
+//! The test is sequential and anytime-valid, so checking after each request does not raise the
+//! error rate: the mixture of binomial likelihoods of Howard et al. 2021,
+//! <https://arxiv.org/abs/1810.08240>, section 3.
 
 use serde::{Deserialize, Serialize};
 
-/// False positive rate of a whole rollout: the probability that an equally good version is rolled back.
+/// False positive rate of a whole rollout: the probability that an equally good version is rolled
+/// back.
 const ALPHA: f64 = 0.05;
 /// Number of comparisons: failures, time, predictions (Bonferroni correction).
 const TESTS: f64 = 3.0;
@@ -86,7 +88,8 @@ pub(super) enum Verdict {
     Unclear(u64),
 }
 
-/// Log Bayes factor of an unknown rate (uniform prior) against `rate`, if `hits` of `all` requests are hits.
+/// Log Bayes factor of an unknown rate (uniform prior) against `rate`, if `hits` of `all` requests
+/// are hits.
 fn log_bayes_factor(hits: u64, all: u64, rate: f64) -> f64 {
     let rest = all.saturating_sub(hits) as f64;
     let hits = hits as f64;
@@ -159,8 +162,8 @@ pub(super) fn checks(counts: &Counts, differ_max: f64) -> [Check; 3] {
     })
 }
 
-/// Whether errors or different predictions are above their limits, even if chance could explain that. Time is left out, because the first
-/// requests of a version are often slow.
+/// Whether errors or different predictions are above their limits, even if chance could explain
+/// that. Time is left out, because the first requests of a version are often slow.
 pub(super) fn looks_worse(counts: &Counts, differ_max: f64) -> bool {
     let is_over = |count: u64, limit: f64| count as f64 > limit * counts.requests as f64;
     let fails = counts.new_failed > counts.old_failed;
@@ -198,6 +201,7 @@ pub(super) fn judge(all: &Counts, since_increase: &Counts, differ_max: f64) -> V
             return Verdict::Worse(text);
         }
     }
+
     if is_above(all.differed, all.requests, differ_max, alpha) {
         let differed = all.differed;
         let requests = all.requests;
@@ -207,6 +211,7 @@ pub(super) fn judge(all: &Counts, since_increase: &Counts, differ_max: f64) -> V
         );
         return Verdict::Worse(text);
     }
+
     let checks = checks(since_increase, differ_max);
     let requests = since_increase.requests;
     // Whether the version is good after `more` requests, if they have the same rates.
@@ -216,9 +221,11 @@ pub(super) fn judge(all: &Counts, since_increase: &Counts, differ_max: f64) -> V
             is_below(expected_hits, requests + more, check.limit, alpha)
         })
     };
+
     if is_good_after(&0) {
         return Verdict::Good;
     }
+
     let requests_needed = (0..20).map(|power| 50u64 << power).find(is_good_after);
     Verdict::Unclear(requests_needed.unwrap_or(u64::from(u32::MAX)))
 }

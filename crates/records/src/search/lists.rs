@@ -1,4 +1,5 @@
-//! The lists of the web interface, which need more than MLflow's searches return: counts, and the names of all columns.
+//! The lists of the web interface, which need more than MLflow's searches return: counts, and the
+//! names of all columns.
 
 use rusqlite::Connection;
 use serde::Serialize;
@@ -7,8 +8,8 @@ use super::{Query, RUNS, Search};
 use crate::error::RunsError;
 use crate::read::{self, Run};
 
-/// Pairs of a run `c` and its parent `p` that are in the same list. The index of parents is only used if the key is written out,
-/// and `CROSS JOIN` makes SQLite begin with it.
+/// Pairs of a run `c` and its parent `p` that are in the same list. The index of parents is only
+/// used if the key is written out, and `CROSS JOIN` makes SQLite begin with it.
 const FAMILIES: &str = "FROM run_tags t CROSS JOIN runs c CROSS JOIN runs p WHERE t.key = 'mlflow.parentRunId' \
                         AND c.number = t.owner AND p.id = t.value AND p.number != c.number \
                         AND p.experiment = c.experiment AND p.stage = c.stage";

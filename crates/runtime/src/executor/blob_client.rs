@@ -1,4 +1,5 @@
-//! Downloads and uploads blobs through the agent's [`BlobSocket`]. Calls wait while the fleet is away, and fail once the attempt has ended.
+//! Downloads and uploads blobs through the agent's [`BlobSocket`]. Calls wait while the fleet is
+//! away, and fail once the attempt has ended.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -36,7 +37,8 @@ impl BlobSocket {
         self.send(BlobRequest::Write).map(BlobUpload)
     }
 
-    /// See [`BlobRequest::WriteFolder`]. `on_progress` gets the uploaded bytes, and ends the upload with an error.
+    /// See [`BlobRequest::WriteFolder`]. `on_progress` gets the uploaded bytes, and ends the upload
+    /// with an error.
     pub fn upload_folder(
         &self,
         path: std::path::PathBuf,

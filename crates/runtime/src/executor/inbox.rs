@@ -5,7 +5,7 @@ use std::io::Read;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bonfire_domain::order::Peer;
+use bonfire_domain::messages::order::Peer;
 
 use super::sigterm;
 use crate::protocol::frames::{BlobSocket, Decoder, ExecutorOrder};
@@ -72,7 +72,8 @@ impl Inbox {
             ExecutorOrder::Lend(cores) => state.lent_cores = cores,
             ExecutorOrder::Attach(socket) => state.clients.push(socket),
             order => {
-                // Orders that the previous attempt did not see before its end must not affect this one.
+                // Orders that the previous attempt did not see before its end must not affect this
+                // one.
                 if let ExecutorOrder::Begin(_) = order {
                     state.end = None;
                     state.peers = None;
@@ -116,7 +117,8 @@ impl Inbox {
         self.shared.changed.notify_all();
     }
 
-    /// Waits for `time`, until `is_done`, or until the attempt must end. `is_ending`: the caller already knows that it must.
+    /// Waits for `time`, until `is_done`, or until the attempt must end. `is_ending`: the caller
+    /// already knows that it must.
     pub fn wait_until(&self, time: Duration, is_ending: bool, is_done: impl Fn() -> bool) {
         let waits = |state: &mut State| !is_done() && (is_ending || state.end.is_none());
         drop(self.wait_while(time, waits));
@@ -151,12 +153,14 @@ impl Inbox {
         state.peers.is_some() || state.end.is_some()
     }
 
-    /// Waits up to `time` until the attempt must end, and returns whether to write a checkpoint first.
+    /// Waits up to `time` until the attempt must end, and returns whether to write a checkpoint
+    /// first.
     pub fn wait_end(&self, time: Duration) -> Option<bool> {
         self.wait_while(time, |state| state.end.is_none()).end
     }
 
-    /// Waits for `time` before a failed write of a checkpoint is repeated. Returns false at once if the attempt must end without one.
+    /// Waits for `time` before a failed write of a checkpoint is repeated. Returns false at once if
+    /// the attempt must end without one.
     pub fn wait_to_save(&self, time: Duration) -> bool {
         let may_save = |state: &mut State| state.end != Some(false);
         may_save(&mut self.wait_while(time, may_save))

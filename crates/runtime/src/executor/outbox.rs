@@ -59,8 +59,8 @@ impl Outbox {
         self.flush();
     }
 
-    /// Logs a warning, and has it shown with the sweep. A sweep keeps the first text of each `topic`. Each call is an entry in the
-    /// coordinator's log.
+    /// Logs a warning, and has it shown with the sweep. A sweep keeps the first text of each
+    /// `topic`. Each call is an entry in the coordinator's log.
     pub fn warn(&self, topic: &str, text: &str) {
         eprintln!("warning: {text}");
         let topic = topic.to_owned();
@@ -81,8 +81,8 @@ impl Outbox {
             .flush();
     }
 
-    /// Returns a function that tells the agent that the attempt makes progress. It can be called at any time, and sends at most one message
-    /// a second.
+    /// Returns a function that tells the agent that the attempt makes progress. It can be called at
+    /// any time, and sends at most one message a second.
     pub fn progress_reporter(&self) -> impl Fn() + Send + use<> {
         let outbox = self.clone();
         let last_report = Mutex::new(None::<Instant>);
@@ -97,7 +97,8 @@ impl Outbox {
 }
 
 impl Pipe {
-    /// Sends the buffered messages. An error means that the agent is gone. The thread that reads orders then ends this process.
+    /// Sends the buffered messages. An error means that the agent is gone. The thread that reads
+    /// orders then ends this process.
     fn flush(&mut self) {
         let written = self.to.write_all(&self.buffer);
         if written.is_err() {

@@ -1,12 +1,13 @@
-//! Finds the other workers of an attempt: each reports its address to the coordinator, and gets the addresses of all when all are ready.
+//! Finds the other workers of an attempt: each reports its address to the coordinator, and gets the
+//! addresses of all when all are ready.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, GroupError, Identity, Member};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::Peer;
+use bonfire_domain::messages::order::Peer;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_launch::ports::{self, PortClaim};
 
 use super::trial::Trial;
@@ -15,7 +16,8 @@ use crate::protocol::frames::{ExecutorMessage, MemberInfo};
 
 /// How long other members may be silent, for example during an evaluation or a checkpoint.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
-/// A member that has no connection after this time says so. Before, the other one may be lost, and a new member list may be on its way.
+/// A member that has no connection after this time says so. Before, the other one may be lost, and
+/// a new member list may be on its way.
 const UNCONNECTED_AFTER: Duration = Duration::from_secs(10);
 /// Time between two progress reports while waiting.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +50,8 @@ pub fn listen(
 
 /// Opens a port; with 0, any free one.
 ///
-/// - `host`: the address that the other members use. If it is a loopback address, other machines cannot connect.
+/// - `host`: the address that the other members use. If it is a loopback address, other machines
+///   cannot connect.
 fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
     match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => TcpListener::bind((ip, port)),
@@ -92,6 +95,7 @@ pub fn connect(
             text,
         });
     };
+
     let group = Group::connect_and_report(
         rank,
         members,
@@ -101,13 +105,16 @@ pub fn connect(
         is_cancelled,
         &mut report,
     );
+
     if reported.is_some() {
         trial.outbox.send(&ExecutorMessage::WaitEnded);
     }
+
     group
 }
 
-/// Waits for a new member list from the coordinator, which comes when all members are ready, and when a member is lost or joins.
+/// Waits for a new member list from the coordinator, which comes when all members are ready, and
+/// when a member is lost or joins.
 ///
 /// `timeout`: maximum time; `None`: no limit.
 ///

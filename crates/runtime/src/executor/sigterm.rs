@@ -1,4 +1,5 @@
-//! SIGTERM makes an executor save its trial instead of ending. Slurm, systemd and a shutdown send it to all processes of a worker at once.
+//! SIGTERM makes an executor save its trial instead of ending. Slurm, systemd and a shutdown send
+//! it to all processes of a worker at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ extern "C" fn receive(_: libc::c_int) {
     IS_RECEIVED.store(true, Ordering::Release);
 }
 
-/// Handles the signal from now on. If it were ignored or blocked instead, users' programs would inherit that.
+/// Handles the signal from now on. If it were ignored or blocked instead, users' programs would
+/// inherit that.
 #[allow(unsafe_code)]
 pub fn watch() {
     let action = SigAction::new(
@@ -31,7 +33,8 @@ pub fn is_received() -> bool {
     IS_RECEIVED.load(Ordering::Acquire)
 }
 
-/// Called when an attempt begins. If the worker has had the signal, too, it ends the attempt by an order.
+/// Called when an attempt begins. If the worker has had the signal, too, it ends the attempt by an
+/// order.
 pub fn forget() {
     IS_RECEIVED.store(false, Ordering::Release);
 }

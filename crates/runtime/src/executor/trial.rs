@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::{Point, TEST_PREFIX};
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::metric::{Point, TEST_PREFIX};
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::spec::{Period, Spec};
 
 use super::inbox::Inbox;
@@ -18,14 +18,16 @@ use crate::protocol::frames::{Begin, ExecutorMessage};
 
 /// Minimum time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// How long an evaluation may continue after the attempt was told to save and end. The agent kills this process after 60 s.
+/// How long an evaluation may continue after the attempt was told to save and end. The agent kills
+/// this process after 60 s.
 const EVALUATION_GRACE: Duration = Duration::from_secs(30);
 
 /// An attempt in this process.
 pub struct Trial<'a> {
     /// The spec with the parameters of the trial.
     pub spec: Spec,
-    /// Metrics that requirements or further objectives use. They are reported together with the main objective.
+    /// Metrics that requirements or further objectives use. They are reported together with the
+    /// main objective.
     pub judged_metrics: BTreeSet<String>,
     /// Shared with the thread that writes the checkpoints of a program.
     pub retention: Arc<Mutex<QueueRetention>>,
@@ -33,7 +35,8 @@ pub struct Trial<'a> {
     pub inbox: &'a Inbox,
     pub outbox: &'a Outbox,
     pub is_reporter: Cell<bool>,
-    /// The latest metrics, if another worker reports them. Needed if that worker is lost before it has done so.
+    /// The latest metrics, if another worker reports them. Needed if that worker is lost before it
+    /// has done so.
     pub unreported: RefCell<Vec<Point>>,
     /// When progress was last reported.
     pub last_progress: Cell<Instant>,
@@ -71,7 +74,8 @@ impl Trial<'_> {
         self.begin.order.id
     }
 
-    /// Whether this worker reports results and writes checkpoints. With several workers, only the first one does.
+    /// Whether this worker reports results and writes checkpoints. With several workers, only the
+    /// first one does.
     pub fn is_reporter(&self) -> bool {
         self.is_reporter.get()
     }
@@ -98,7 +102,8 @@ impl Trial<'_> {
         self.inbox.requested_end()
     }
 
-    /// Tells the agent that the attempt makes progress. It ends attempts that do not within `limits.no_progress`.
+    /// Tells the agent that the attempt makes progress. It ends attempts that do not within
+    /// `limits.no_progress`.
     pub fn report_progress(&self) {
         if self.last_progress.get().elapsed() >= PROGRESS_INTERVAL {
             self.last_progress.set(Instant::now());
@@ -140,7 +145,8 @@ impl Trial<'_> {
         self.replace_evaluations(at, value, metrics, None);
     }
 
-    /// Like [`Trial::report_evaluation`]. `replaces`: the steps of earlier evaluations that no longer count.
+    /// Like [`Trial::report_evaluation`]. `replaces`: the steps of earlier evaluations that no
+    /// longer count.
     pub fn replace_evaluations(
         &self,
         at: Position,
@@ -174,9 +180,10 @@ impl Trial<'_> {
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 impl Trial<'_> {
-    /// Returns a function for the thread that writes the checkpoint of `step`. It must be called after a write failed because the disk is
-    /// full. It logs the error once, reports it to the agent, and waits. It returns whether to repeat the write: false only if the attempt
-    /// must end without a checkpoint.
+    /// Returns a function for the thread that writes the checkpoint of `step`. It must be called
+    /// after a write failed because the disk is full. It logs the error once, reports it to the
+    /// agent, and waits. It returns whether to repeat the write: false only if the attempt must end
+    /// without a checkpoint.
     pub fn full_disk_handler(&self, step: u64) -> impl FnMut(&std::io::Error) -> bool + use<> {
         let inbox = self.inbox.clone();
         let outbox = self.outbox.clone();

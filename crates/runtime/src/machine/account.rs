@@ -1,4 +1,5 @@
-//! Finds the Unix account of a person, and gives its rights to a process or a thread that has those of root.
+//! Finds the Unix account of a person, and gives its rights to a process or a thread that has those
+//! of root.
 
 use std::ffi::CString;
 use std::{fs, io};
@@ -37,7 +38,8 @@ impl Account {
         Ok(Account { user, groups })
     }
 
-    /// For good. Must be called before the process has threads or files of its own. The user can control the process afterwards.
+    /// For good. Must be called before the process has threads or files of its own. The user can
+    /// control the process afterwards.
     #[allow(unsafe_code)]
     pub fn enter(name: &str) -> io::Result<()> {
         let inherited = fs::read_dir("/proc/self/fd")?
@@ -46,6 +48,7 @@ impl Account {
         for descriptor in inherited.filter(|number| *number > 2).collect::<Vec<_>>() {
             let _ = unistd::close(descriptor); // that of the listing is closed already
         }
+
         // Leaves the operator's terminal. The leader of a process group cannot start a session.
         unistd::setpgid(Pid::this(), unistd::getpgid(Some(Pid::parent()))?)?;
         unistd::setsid()?;
@@ -55,6 +58,7 @@ impl Account {
         unistd::setresgid(user.gid, user.gid, user.gid)?;
         unistd::setresuid(user.uid, user.uid, user.uid)?;
         check_no_capabilities()?;
+
         // A preloader opens a pipe of this process through /proc.
         nix::sys::prctl::set_dumpable(true)?;
         // SAFETY: there is no other thread.
@@ -73,24 +77,30 @@ impl Account {
                 std::env::set_var(name, value);
             }
         }
+
         Ok(())
     }
 
-    /// For this thread and those that it starts. The real ids stay, so the user can neither signal nor trace the thread.
+    /// For this thread and those that it starts. The real ids stay, so the user can neither signal
+    /// nor trace the thread.
     #[allow(unsafe_code)]
     pub fn lend_to_thread(&self) -> io::Result<()> {
-        // A link to /proc/self/fd would otherwise lead to what this process has open for other users.
+        // A link to /proc/self/fd would otherwise lead to what this process has open for other
+        // users.
         let flags = MsFlags::MS_REMOUNT
             | MsFlags::MS_BIND
             | MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW);
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(None::<&str>, "/proc", None::<&str>, flags, None::<&str>)?;
+
         if fs::metadata("/proc/self/status").is_ok() {
             return Err(io::Error::other("the worker needs Linux 5.10 or later"));
         }
+
         let groups: Vec<_> = self.groups.iter().map(|group| group.as_raw()).collect();
         let same = u32::MAX;
-        // SAFETY: the pointer is valid for that many ids. The functions of libc would change all threads.
+        // SAFETY: the pointer is valid for that many ids. The functions of libc would change all
+        // threads.
         unsafe {
             Errno::result(libc::syscall(
                 libc::SYS_setgroups,
@@ -110,6 +120,7 @@ impl Account {
                 same,
             ))?;
         }
+
         check_no_capabilities()
     }
 }

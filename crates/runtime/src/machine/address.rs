@@ -15,8 +15,9 @@ pub struct AddressFinder {
 }
 
 impl AddressFinder {
-    /// The address for connections from other machines: the configured one, or else the local address of connections to a coordinator. If
-    /// that is a loopback address, the address of the first network interface.
+    /// The address for connections from other machines: the configured one, or else the local
+    /// address of connections to a coordinator. If that is a loopback address, the address of the
+    /// first network interface.
     pub async fn find(&self) -> String {
         if let Some(configured) = &self.configured {
             return configured.clone();
@@ -27,7 +28,8 @@ impl AddressFinder {
         detected.await.unwrap_or_else(|_| "127.0.0.1".to_owned())
     }
 
-    /// The address for connections from a coordinator. This is a loopback address if a coordinator runs on this machine.
+    /// The address for connections from a coordinator. This is a loopback address if a coordinator
+    /// runs on this machine.
     pub async fn for_coordinator(&self) -> String {
         let coordinators = self.coordinators.clone();
         let is_local = tokio::task::spawn_blocking(move || {
@@ -46,8 +48,8 @@ fn detect(coordinators: &[String]) -> String {
     choose(sources.collect(), interfaces().map(|(_, ip)| ip))
 }
 
-/// The address by which this machine reaches a coordinator, preferably an IPv4 one. If there are only loopback addresses, the first IPv4
-/// address of a network interface.
+/// The address by which this machine reaches a coordinator, preferably an IPv4 one. If there are
+/// only loopback addresses, the first IPv4 address of a network interface.
 fn choose(mut sources: Vec<IpAddr>, interfaces: impl Iterator<Item = IpAddr>) -> String {
     sources.sort_by_key(IpAddr::is_ipv6);
     let mut candidates = sources

@@ -1,4 +1,5 @@
-//! Reads limits of memory and processor time from control groups. Inside a container, `/proc/meminfo` shows the whole machine.
+//! Reads limits of memory and processor time from control groups. Inside a container,
+//! `/proc/meminfo` shows the whole machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,8 @@ pub fn memory_max() -> Option<u64> {
     lowest_limit(&own_cgroup(), Path::new(ROOT))
 }
 
-/// Number of processes in this group that the kernel has killed for lack of memory; `None` if it cannot be read.
+/// Number of processes in this group that the kernel has killed for lack of memory; `None` if it
+/// cannot be read.
 pub fn oom_kills() -> Option<u64> {
     count_oom_kills(&own_cgroup(), Path::new(ROOT))
 }
@@ -109,7 +111,8 @@ fn count_oom_kills(groups: &str, root: &Path) -> Option<u64> {
     folders(groups, root, "memory").into_iter().find_map(read)
 }
 
-/// Parses the number of processes that were killed for lack of memory, from lines such as `oom_kill 2`.
+/// Parses the number of processes that were killed for lack of memory, from lines such as
+/// `oom_kill 2`.
 pub fn parse_oom_kills(text: &str) -> Option<u64> {
     let mut lines = text.lines();
     let count = lines.find_map(|line| line.strip_prefix("oom_kill "))?;
@@ -149,7 +152,8 @@ mod tests {
         assert_eq!(lowest_quota("3:cpu,cpuacct:/", root.path()), None);
     }
 
-    /// `files`: paths below the mount, with their text. `expected`: the limit and the number of kills.
+    /// `files`: paths below the mount, with their text. `expected`: the limit and the number of
+    /// kills.
     #[track_caller]
     fn check(groups: &str, files: &[(&str, &str)], expected: (Option<u64>, Option<u64>)) {
         let root = tempfile::tempdir().unwrap();

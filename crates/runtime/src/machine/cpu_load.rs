@@ -67,7 +67,8 @@ mod tests {
 
     use super::*;
 
-    /// The times are those of one second. `in_group`: the time of a group with a quota of four cores.
+    /// The times are those of one second. `in_group`: the time of a group with a quota of four
+    /// cores.
     #[track_caller]
     fn check(own_seconds: f64, idle_seconds: f64, in_group: Option<f64>, expected: usize) {
         let quota = |used_seconds| CpuQuota {

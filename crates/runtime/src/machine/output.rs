@@ -1,9 +1,11 @@
-//! Finds out whether the output of this process goes to a log that is collected, and that others can read.
+//! Finds out whether the output of this process goes to a log that is collected, and that others
+//! can read.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-/// Whether the output is that of a container's first process, which the engine or the cluster keeps, also if it is a terminal.
+/// Whether the output is that of a container's first process, which the engine or the cluster
+/// keeps, also if it is a terminal.
 pub fn is_container_log() -> bool {
     let own = identity("self");
     own.is_some() && own == identity("1")

@@ -1,4 +1,5 @@
-//! The resources of this worker's pod. Its pool passes them in variables, since a request without a limit cannot be seen from inside.
+//! The resources of this worker's pod. Its pool passes them in variables, since a request without a
+//! limit cannot be seen from inside.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -8,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use bonfire_domain::job::{POD_CPUS, POD_MEMORY, POD_SHM};
+use bonfire_domain::model::allocation::{POD_CPUS, POD_MEMORY, POD_SHM};
 
 /// A file in shared memory with the names that must stay there, each followed by a zero byte.
 const PINNED: &str = ".bonfire-pinned";
@@ -47,7 +48,8 @@ pub fn removable_names(folder: &Path) -> BTreeSet<OsString> {
         .collect()
 }
 
-/// Pins what has appeared in the folder since [`removable_names`] returned `before`, so that the worker never removes it.
+/// Pins what has appeared in the folder since [`removable_names`] returned `before`, so that the
+/// worker never removes it.
 pub fn pin_new_names(folder: &Path, before: &BTreeSet<OsString>) -> io::Result<()> {
     for name in removable_names(folder).difference(before) {
         let mut list = File::options()

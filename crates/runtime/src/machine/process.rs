@@ -18,6 +18,6 @@ pub fn lower_priority(by: i32) {
     unsafe { libc::nice(by) };
 }
 
-/// The binary of the running process, even if its file was replaced by an upgrade. An executor of another version would not understand the
-/// agent.
+/// The binary of the running process, even if its file was replaced by an upgrade. An executor of
+/// another version would not understand the agent.
 pub const SAME_BINARY: &str = "/proc/self/exe";

@@ -1,4 +1,5 @@
-//! What Slurm has given to the job in which this process runs. Many clusters do not enforce it, so the system does not show it.
+//! What Slurm has given to the job in which this process runs. Many clusters do not enforce it, so
+//! the system does not show it.
 
 use std::time::Duration;
 
@@ -37,8 +38,9 @@ impl SlurmJob {
             digits.parse::<u64>().ok().filter(|number| *number > 0)
         };
         let tasks = number("SLURM_STEP_TASKS_PER_NODE").unwrap_or(1);
-        let cores = number("SLURM_CPUS_ON_NODE").map(|cores| (cores / tasks).max(1));
-        let cores = cores.or_else(|| number("SLURM_CPUS_PER_TASK"));
+        let cores = number("SLURM_CPUS_ON_NODE")
+            .map(|cores| (cores / tasks).max(1))
+            .or_else(|| number("SLURM_CPUS_PER_TASK"));
         let lists = ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"];
         let list = lists.into_iter().find_map(&variable).unwrap_or_default();
         let is_gpu = |name: &&str| !matches!(*name, "" | "-1" | "NoDevFiles");
@@ -46,8 +48,8 @@ impl SlurmJob {
         let for_gpus = || number("SLURM_MEM_PER_GPU")?.checked_mul(gpus.len() as u64);
         let mib = number("SLURM_MEM_PER_NODE")
             .or_else(for_gpus)
-            .map(|mib| mib / tasks);
-        let mib = mib.or_else(|| number("SLURM_MEM_PER_CPU")?.checked_mul(cores?));
+            .map(|mib| mib / tasks)
+            .or_else(|| number("SLURM_MEM_PER_CPU")?.checked_mul(cores?));
         Some(SlurmJob {
             id,
             cores: cores.and_then(|cores| usize::try_from(cores).ok()),

@@ -10,7 +10,8 @@ pub struct Socket {
     pub inode: u64,
 }
 
-/// Those in the network namespace of this process. Source: `Documentation/networking/proc_net_tcp.rst` of Linux.
+/// Those in the network namespace of this process. Source:
+/// `Documentation/networking/proc_net_tcp.rst` of Linux.
 pub fn all() -> Vec<Socket> {
     let tables = ["tcp", "tcp6"].map(|name| {
         std::fs::read_to_string(format!("/proc/{}/net/{name}", std::process::id()))

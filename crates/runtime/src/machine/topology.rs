@@ -11,9 +11,11 @@ pub struct Core {
     threads: Vec<usize>,
 }
 
-/// The cores with the `allowed` threads, node by node. A thread that the kernel does not describe is a core on node 0.
+/// The cores with the `allowed` threads, node by node. A thread that the kernel does not describe
+/// is a core on node 0.
 ///
-/// - `folder`: where the kernel describes processors. `offset`: chooses the first node, and the first core of each node.
+/// - `folder`: where the kernel describes processors. `offset`: chooses the first node, and the
+///   first core of each node.
 pub fn read(folder: &Path, allowed: &[usize], offset: usize) -> Vec<Core> {
     let mut nodes: BTreeMap<usize, BTreeMap<usize, Vec<usize>>> = BTreeMap::new();
     for thread in allowed {
@@ -51,7 +53,8 @@ fn rotated<T>(map: BTreeMap<usize, T>, offset: usize) -> impl Iterator<Item = (u
 
 /// Claims `count` threads, or none if there are not enough.
 ///
-/// - `gpu_nodes`: the node of each GPU. Each GPU gets an equal share of the threads on its node, as far as they are free.
+/// - `gpu_nodes`: the node of each GPU. Each GPU gets an equal share of the threads on its node, as
+///   far as they are free.
 /// - `claim`: `None` if a thread is already claimed. Dropping its result frees the thread.
 pub fn choose<C>(
     cores: &[Core],
@@ -83,7 +86,8 @@ fn fill<'a, C>(
             claimed.extend(whole.into_iter().flatten());
         }
     }
-    // The first threads of all cores come first, so that two small trials do not share a core while another core is idle.
+    // The first threads of all cores come first, so that two small trials do not share a core while
+    // another core is idle.
     let mut single: Vec<_> = cores
         .flat_map(|core| core.threads.iter().enumerate())
         .collect();

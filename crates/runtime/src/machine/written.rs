@@ -1,6 +1,7 @@
 //! Looks at files that a process of this machine may be writing, without slowing that process down.
 //!
-//! For a plain `stat`, NFS first sends all changes of the file to its server, because only the server can tell the times.
+//! For a plain `stat`, NFS first sends all changes of the file to its server, because only the
+//! server can tell the times.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,8 @@ use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, makedev, statx};
 /// The device and the inode.
 pub type FileId = (u64, u64);
 
-/// What this machine knows about a file without asking a server. The times may be outdated. Links are followed.
+/// What this machine knows about a file without asking a server. The times may be outdated. Links
+/// are followed.
 pub fn cached(path: &Path) -> Option<Statx> {
     statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok()
 }

@@ -1,4 +1,5 @@
-//! What a client and the executor of a running program send each other, as frames. The coordinator and the agent only pass the bytes on.
+//! What a client and the executor of a running program send each other, as frames. The coordinator
+//! and the agent only pass the bytes on.
 //!
 //! Clients may be of another version, so these enums only grow at their ends.
 
@@ -12,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 /// An interactive job ends after this time without its client.
 pub const CLIENT_AWAY_MAX: Duration = Duration::from_secs(120);
 pub const PIECE_BYTES_MAX: usize = 32 << 10;
-/// So many pieces of input may lack their [`FromTrial::Taken`]. They fit into the buffers on their way. So the end of the stream arrives,
-/// also if the command reads nothing.
+/// So many pieces of input may lack their [`FromTrial::Taken`]. They fit into the buffers on their
+/// way. So the end of the stream arrives, also if the command reads nothing.
 pub const UNTAKEN_MAX: usize = 4;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -98,7 +99,8 @@ pub enum FromTrial {
     Exit(u8),
 }
 
-/// Copies in both directions until the side of the trial has ended. Input that the trial no longer takes does not cut its output short.
+/// Copies in both directions until the side of the trial has ended. Input that the trial no longer
+/// takes does not cut its output short.
 pub async fn relay(client: impl AsyncRead + AsyncWrite, trial: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = split(client);
     let (mut from_trial, mut to_trial) = split(trial);

@@ -1,5 +1,6 @@
-//! What both the agent and its executor know about an attempt's container of Docker or Podman: its processes, and what its
-//! launcher has noted (`crates/launch/src/container/launcher.sh`). `spool` is the folder of an attempt.
+//! What both the agent and its executor know about an attempt's container of Docker or Podman: its
+//! processes, and what its launcher has noted (`crates/launch/src/container/launcher.sh`). `spool`
+//! is the folder of an attempt.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +22,8 @@ pub struct Notes {
     pub is_stopped: bool,
     /// Whether that was done with a signal that the program may have got, too.
     pub is_signalled: bool,
-    /// Whether the kernel has killed a process of the container for lack of memory, if that is known.
+    /// Whether the kernel has killed a process of the container for lack of memory, if that is
+    /// known.
     pub has_oom_kill: Option<bool>,
     pub status: Option<ExitStatus>,
 }
@@ -32,8 +34,9 @@ impl Notes {
         Notes::parse(&String::from_utf8_lossy(&bytes))
     }
 
-    /// A shell reports 143 both for `exit 143` and for SIGTERM, but only prints a message after the signal. The difference decides whether
-    /// the last checkpoint counts as complete. If the shell never prints that message, 143 is taken for the signal.
+    /// A shell reports 143 both for `exit 143` and for SIGTERM, but only prints a message after the
+    /// signal. The difference decides whether the last checkpoint counts as complete. If the shell
+    /// never prints that message, 143 is taken for the signal.
     fn parse(text: &str) -> Notes {
         let mut notes = Notes::default();
         let mut reports_sigterm = false;
@@ -68,12 +71,13 @@ impl Notes {
                 _ => reports_sigterm = true,
             }
         }
+
         notes
     }
 }
 
-/// Whether a process is the launcher or one of its subshells. The id in the notes is no proof: it may be from another PID namespace, or
-/// have been reused.
+/// Whether a process is the launcher or one of its subshells. The id in the notes is no proof: it
+/// may be from another PID namespace, or have been reused.
 pub fn is_launcher(pid: u32, spool: &Path) -> bool {
     let folder = launcher_folder(spool);
     let words = fs::read(format!("/proc/{pid}/cmdline"));
@@ -81,8 +85,9 @@ pub fn is_launcher(pid: u32, spool: &Path) -> bool {
     words.is_ok_and(|words| words.split(|byte| *byte == 0).any(is_folder))
 }
 
-/// The processes of the program: all others in the launcher's mount namespace. That includes those that have cleared their environment or
-/// lost their parent. If the launcher cannot be seen, they are found by their environment.
+/// The processes of the program: all others in the launcher's mount namespace. That includes those
+/// that have cleared their environment or lost their parent. If the launcher cannot be seen, they
+/// are found by their environment.
 pub fn processes(spool: &Path) -> Vec<u32> {
     let mounts = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let launcher = Notes::read(spool).launcher;

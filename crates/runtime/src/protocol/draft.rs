@@ -1,18 +1,20 @@
-//! A program's checkpoint as the executor hands it to the agent: a folder with a subfolder for each part, and a [`Draft`].
+//! A program's checkpoint as the executor hands it to the agent: a folder with a subfolder for each
+//! part, and a [`Draft`].
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_proto::wire::CHUNKS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::spool::{Version, versions_below};
 
-/// The names of the parts: what the program has saved, and the files beside that. Earlier releases have further parts like the second.
+/// The names of the parts: what the program has saved, and the files beside that. Earlier releases
+/// have further parts like the second.
 pub const PARTS: [&str; 2] = ["files", "files.2"];
 /// The folders in the attempt's folder into which the agent restores them.
 pub const UNPACKED: &str = "resume";
@@ -38,7 +40,8 @@ impl Draft {
 }
 
 /// # Errors
-/// A file has changed. It was a hard link to a file of the program, and the hook has not announced the write.
+/// A file has changed. It was a hard link to a file of the program, and the hook has not announced
+/// the write.
 pub fn check_unchanged(folder: &Path, versions: &[(String, Version)]) -> io::Result<()> {
     let now: BTreeSet<_> = versions_below(folder).into_iter().collect();
     match versions.iter().find(|version| !now.contains(version)) {
@@ -79,7 +82,8 @@ pub fn write_manifest(folder: &Path, manifest: &CheckpointManifest) -> io::Resul
 /// All chunks of a checkpoint, without duplicates.
 ///
 /// # Errors
-/// There are too many. The coordinator would refuse the checkpoint, and with it all later events of this worker.
+/// There are too many. The coordinator would refuse the checkpoint, and with it all later events of
+/// this worker.
 pub fn chunks_of(manifest: &CheckpointManifest) -> io::Result<Vec<BlobRef>> {
     let chunks: Vec<BlobRef> = manifest.chunks().into_iter().collect();
     if chunks.len() > CHUNKS_MAX {

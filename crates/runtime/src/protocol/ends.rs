@@ -1,6 +1,6 @@
 //! What the agent and the executors agree on about the end of an attempt.
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 
 /// Exit status of an executor that got no memory: `ENOMEM`.
 pub const NO_MEMORY: i32 = libc::ENOMEM;
@@ -13,7 +13,8 @@ pub fn damaged_dataset(error: impl std::fmt::Display) -> AttemptEnd {
     failed(Failure::DamagedData, text)
 }
 
-/// Describes an end for the log before the uploads. Only the agent knows whether a checkpoint was stored, and says so after them.
+/// Describes an end for the log before the uploads. Only the agent knows whether a checkpoint was
+/// stored, and says so after them.
 pub fn before_uploads(end: &AttemptEnd) -> String {
     match end {
         AttemptEnd::Yielded => AttemptEnd::Stopped.to_string(),

@@ -1,22 +1,23 @@
 //! The messages between the agent and an executor: postcard, each after its length.
 //!
-//! A frame is a `u32` length (little-endian) followed by the message. Orders are sent to the executor's standard input, events come from
-//! its standard output, and its standard error is the log.
+//! A frame is a `u32` length (little-endian) followed by the message. Orders are sent to the
+//! executor's standard input, events come from its standard output, and its standard error is the
+//! log.
 
 mod codec;
 
 use std::ops::Range;
 use std::path::PathBuf;
 
-use bonfire_domain::checkpoint::CheckpointManifest;
-use bonfire_domain::checkpoint_uploads::SavedCheckpoint;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::Point;
-use bonfire_domain::order::{Peer, StartOrder};
-use bonfire_domain::pace::Pace;
+use bonfire_domain::messages::order::{Peer, StartOrder};
+use bonfire_domain::model::checkpoint::CheckpointManifest;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::metric::Point;
+use bonfire_domain::model::pace::Pace;
+use bonfire_domain::model::time_use::TimeUse;
+use bonfire_domain::session::checkpoint_uploads::SavedCheckpoint;
 use bonfire_domain::spec::DeviceSpec;
-use bonfire_domain::time_use::TimeUse;
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_launch::container::runtime::Engine;
 use bonfire_launch::ports::PortRange;
@@ -36,13 +37,14 @@ pub struct LocalBlob {
     pub path: PathBuf,
 }
 
-/// From the agent to its executor. Orders do not name their attempt, because an executor runs only one at a time: the next one begins after
-/// the agent has read the end of the last one.
+/// From the agent to its executor. Orders do not name their attempt, because an executor runs only
+/// one at a time: the next one begins after the agent has read the end of the last one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExecutorOrder {
     /// The first order to a process.
     Setup {
-        /// Added to its niceness, so that training does not slow down a coordinator on the same machine.
+        /// Added to its niceness, so that training does not slow down a coordinator on the same
+        /// machine.
         nice: i32,
         /// The limit that the worker had before it raised its own.
         open_files: Option<u64>,
@@ -53,17 +55,20 @@ pub enum ExecutorOrder {
     End {
         save: bool,
     },
-    /// The addresses of the attempt's members. Comes when all are ready, and again when one is lost or joins.
+    /// The addresses of the attempt's members. Comes when all are ready, and again when one is lost
+    /// or joins.
     Meet(Vec<Peer>),
     /// A client waits at this socket. Send its secret first; see `attach.rs` for the rest.
     Attach(BlobSocket),
-    /// Whether all GPUs of the attempt are known to be idle. Comes with each measurement of what the attempt uses.
+    /// Whether all GPUs of the attempt are known to be idle. Comes with each measurement of what
+    /// the attempt uses.
     GpusIdle(bool),
     /// The number of cores that the attempt may use besides its own, until the next such order.
     Lend(usize),
 }
 
-/// Start an attempt. All files that it needs are on this machine, except for rows that are read in pieces.
+/// Start an attempt. All files that it needs are on this machine, except for rows that are read in
+/// pieces.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Begin {
     pub order: StartOrder,
@@ -94,7 +99,8 @@ pub enum Threads {
     Elastic { own: usize, worker_cores: usize },
 }
 
-/// How a built-in model uses a GPU. Such an attempt gets a process of its own, whose end frees the GPU's memory.
+/// How a built-in model uses a GPU. Such an attempt gets a process of its own, whose end frees the
+/// GPU's memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalGpu {
     /// The GPU as a process with `variables` sees it.
@@ -144,7 +150,8 @@ pub struct LocalProgram {
 }
 
 impl LocalProgram {
-    /// Whether Docker or Podman starts its processes, so that they are not descendants of the executor.
+    /// Whether Docker or Podman starts its processes, so that they are not descendants of the
+    /// executor.
     pub fn is_detached(&self) -> bool {
         let engine = self.engine.as_ref();
         engine.is_some_and(|engine| engine.runtime.is_detached())
@@ -196,7 +203,8 @@ pub struct RemoteData {
 
 /// An abstract Unix socket through which the agent downloads and uploads blobs for an executor.
 ///
-/// Each connection carries one frame with the secret and a [`BlobRequest`], and one with a [`BlobResponse`].
+/// Each connection carries one frame with the secret and a [`BlobRequest`], and one with a
+/// [`BlobResponse`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobSocket {
     pub name: String,
@@ -211,9 +219,11 @@ pub enum BlobRequest {
         blob: BlobRef,
         range: Option<Range<u64>>,
     },
-    /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An empty part ends the blob.
+    /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An
+    /// empty part ends the blob.
     Write,
-    /// Uploads a worker's share of a checkpoint. An [`UploadedFolder`] follows the response. `is_last`: the archive ends with this share.
+    /// Uploads a worker's share of a checkpoint. An [`UploadedFolder`] follows the response.
+    /// `is_last`: the archive ends with this share.
     WriteFolder { path: PathBuf, is_last: bool },
 }
 
@@ -252,15 +262,19 @@ pub struct PrepareOrder {
     pub dataset: String,
     /// Manifest of the version with separate validation rows, if there is one.
     pub valid: Option<String>,
-    /// The manifests of the features that the rows need, as JSON. If features are computed, those of the pieces that are stored.
+    /// The manifests of the features that the rows need, as JSON. If features are computed, those
+    /// of the pieces that are stored.
     pub features: Vec<String>,
-    /// Set if workers prepare the data together: the results of the earlier steps, and the number of the part to do.
+    /// Set if workers prepare the data together: the results of the earlier steps, and the number
+    /// of the part to do.
     pub part: Option<(Vec<Vec<String>>, usize)>,
     /// Computes the features. The preparation then gets a process of its own.
     pub gpu: Option<LocalGpu>,
-    /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
+    /// Files of the features, of the network, and of both versions unless these do not fit on this
+    /// machine.
     pub files: Vec<LocalBlob>,
-    /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a network use all of them.
+    /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a
+    /// network use all of them.
     pub threads: usize,
     /// Takes the prepared files, and has the files that are not in `files`.
     pub socket: BlobSocket,
@@ -279,7 +293,8 @@ pub enum ExecutorMessage {
     },
     /// The attempt makes progress.
     Progress,
-    /// This member of the attempt is ready. The others can connect to `address`: `HOST:PORT` and a key.
+    /// This member of the attempt is ready. The others can connect to `address`: `HOST:PORT` and a
+    /// key.
     Listening {
         address: String,
     },
@@ -313,7 +328,8 @@ pub enum ExecutorMessage {
     },
     /// A checkpoint is complete in `dir`. Chunks and manifest are files named by their digests.
     Checkpoint(Box<WrittenCheckpoint>),
-    /// The value of an earlier checkpoint, which a program has reported only after it saved the checkpoint.
+    /// The value of an earlier checkpoint, which a program has reported only after it saved the
+    /// checkpoint.
     CheckpointValue {
         step: u64,
         value: f64,
@@ -329,14 +345,16 @@ pub enum ExecutorMessage {
     },
     /// All Python packages that the program has imported so far.
     Imported(Vec<String>),
-    SawFiles(bonfire_domain::cluster::SeenFiles),
-    /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of that validation.
+    SawFiles(bonfire_domain::model::observation::SeenFiles),
+    /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of
+    /// that validation.
     Withdrawn {
         step: u64,
         epoch: u64,
         value: f64,
     },
-    /// The executor begins (`true`) or has finished to store what the attempt has written. Such times may overlap.
+    /// The executor begins (`true`) or has finished to store what the attempt has written. Such
+    /// times may overlap.
     Storing(bool),
     /// The bytes of a shared checkpoint that this worker still has to upload.
     Uploading {
@@ -344,8 +362,9 @@ pub enum ExecutorMessage {
     },
     /// A note that the newest checkpoint was not kept.
     CheckpointLost(String),
-    /// The same for a shared checkpoint that another worker would have reported. It only counts if one has failed or is lost: otherwise
-    /// the first one may have ended on purpose, as it does at a rung.
+    /// The same for a shared checkpoint that another worker would have reported. It only counts if
+    /// one has failed or is lost: otherwise the first one may have ended on purpose, as it does at
+    /// a rung.
     PartLost(String),
     /// The program starts in the image with this digest.
     ImageResolved {
@@ -358,7 +377,8 @@ pub enum ExecutorMessage {
         rows: u64,
         total: u64,
     },
-    /// The prepared files are uploaded. A part has its result in place of a manifest. `Err`: how the attempt that needs them ends.
+    /// The prepared files are uploaded. A part has its result in place of a manifest. `Err`: how
+    /// the attempt that needs them ends.
     Prepared {
         key: Digest,
         manifest: Result<String, AttemptEnd>,
@@ -395,7 +415,8 @@ impl SavedCheckpoint for WrittenCheckpoint {
     }
 }
 
-/// What the folder of a written checkpoint has. Files of unsent results have the first two as `false` and `true`.
+/// What the folder of a written checkpoint has. Files of unsent results have the first two as
+/// `false` and `true`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Content {
     Chunks,

@@ -28,7 +28,8 @@ pub fn marked(spool: &Path) -> Vec<u32> {
     marked.collect()
 }
 
-/// Kills the processes of programs that are not descendants of their executor, for example because it has ended.
+/// Kills the processes of programs that are not descendants of their executor, for example because
+/// it has ended.
 pub fn kill_leftovers(spool: &Path) {
     for _ in 0..CHECKS_MAX {
         let leftovers = marked(spool);

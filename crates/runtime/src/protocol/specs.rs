@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bonfire_domain::SweepId;
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::spec::Spec;
 
 /// Maximum number of specs in the cache.

@@ -1,4 +1,5 @@
-//! The files of a program that both the agent and its executor use. `spool` is the folder of an attempt.
+//! The files of a program that both the agent and its executor use. `spool` is the folder of an
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -10,7 +11,8 @@ use bonfire_domain::dataset::BlobRef;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// In the attempt's folder: the files from before the start of the program, the names of its checkpoints, and the files in these.
+/// In the attempt's folder: the files from before the start of the program, the names of its
+/// checkpoints, and the files in these.
 const SENT: &str = "sent-files";
 const NAMES: &str = "checkpoint-names";
 const SAVED: &str = "saved-files";
@@ -18,22 +20,26 @@ const SAVED: &str = "saved-files";
 const FINAL: &str = "final-files";
 /// The links from before the start of the program.
 const SENT_LINKS: &str = "sent-links";
-/// The paths in the working directory from which checkpoints were made. `bonfire.save` writes to this file, too.
+/// The paths in the working directory from which checkpoints were made. `bonfire.save` writes to
+/// this file, too.
 const SOURCES: &str = "saved-paths";
 /// The checkpoints of a program that have a manifest.
 const PACKED: &str = "packed-checkpoints";
 
-/// Folders in the attempt's folder: copies that are to become checkpoints, the parts of shared checkpoints, and a container's home.
+/// Folders in the attempt's folder: copies that are to become checkpoints, the parts of shared
+/// checkpoints, and a container's home.
 pub const SAVES: &str = "saves";
 pub const SHARDS: &str = "shards";
 pub const HOME: &str = "home";
 /// The start of the name of a folder with a checkpoint that waits for its upload.
 pub const CHUNKS_PREFIX: &str = "checkpoint-";
 
-/// The folder in the working directory with the checkpoint that is the best one if the others have the wrong values.
+/// The folder in the working directory with the checkpoint that is the best one if the others have
+/// the wrong values.
 pub const RIVAL: &str = "possibly-best";
 
-/// A version of a file: its name without folders, its size, and the time of its last change in nanoseconds. Copies have the same.
+/// A version of a file: its name without folders, its size, and the time of its last change in
+/// nanoseconds. Copies have the same.
 pub type Version = (String, u64, i128);
 
 /// Size and time of the last change in nanoseconds, by relative path.
@@ -49,7 +55,8 @@ pub fn work_folder(spool: &Path) -> PathBuf {
     spool.join("work")
 }
 
-/// Each member that works in the folder of another one has a shared lock on this file. `trial_dir`: see `LocalProgram`.
+/// Each member that works in the folder of another one has a shared lock on this file. `trial_dir`:
+/// see `LocalProgram`.
 pub fn guest_lock(trial_dir: &Path) -> PathBuf {
     trial_dir.join("guests")
 }
@@ -80,7 +87,8 @@ pub fn note_sent(spool: &Path) -> io::Result<()> {
     write(SENT, &files)
 }
 
-/// What [`note_sent`] has found; nothing if a crash has damaged its note. `None` if the program has not started in this member's folder.
+/// What [`note_sent`] has found; nothing if a crash has damaged its note. `None` if the program has
+/// not started in this member's folder.
 pub fn sent_files(spool: &Path) -> Option<Listing> {
     match fs::read(spool.join(SENT)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -88,7 +96,8 @@ pub fn sent_files(spool: &Path) -> Option<Listing> {
     }
 }
 
-/// The files that are new or have changed since [`note_sent`]. `None` if the program has not started.
+/// The files that are new or have changed since [`note_sent`]. `None` if the program has not
+/// started.
 pub fn written_files(spool: &Path) -> Option<Listing> {
     let sent = sent_files(spool)?;
     let mut files = list(&work_folder(spool));
@@ -180,7 +189,8 @@ pub fn checkpoint_names(spool: &Path) -> String {
     fs::read_to_string(spool.join(NAMES)).unwrap_or_default()
 }
 
-/// Notes that a file, or the files below a folder, are in the checkpoint of `step`. `None`: in one that another worker reports.
+/// Notes that a file, or the files below a folder, are in the checkpoint of `step`. `None`: in one
+/// that another worker reports.
 pub fn note_saved(spool: &Path, path: &Path, step: Option<u64>) {
     let mut lines = String::new();
     for (name, (bytes, changed)) in list(path) {
@@ -214,7 +224,8 @@ pub fn final_versions(spool: &Path) -> BTreeSet<Version> {
         .collect()
 }
 
-/// The symbolic links that [`note_sent`] has found, by relative path. `None` if the program has not started in this member's folder.
+/// The symbolic links that [`note_sent`] has found, by relative path. `None` if the program has not
+/// started in this member's folder.
 pub fn sent_links(spool: &Path) -> Option<Listing> {
     postcard::from_bytes(&fs::read(spool.join(SENT_LINKS)).ok()?).ok()
 }
@@ -225,7 +236,8 @@ fn append(path: &Path, text: &str) {
     let _ = file.and_then(|mut file| file.write_all(text.as_bytes()));
 }
 
-/// The regular files below a folder. Links are not followed, since they may lead to large data or to other files of the worker.
+/// The regular files below a folder. Links are not followed, since they may lead to large data or
+/// to other files of the worker.
 fn list(root: &Path) -> Listing {
     let files = entries(root).filter(|(_, entry)| entry.is_file());
     files.map(|(name, file)| (name, stamp_of(&file))).collect()

@@ -1,10 +1,12 @@
 //! Compares samplers for several objectives, on functions whose front is known.
 //!
-//! `cargo run --release -p bonfire-search --example fronts [SEEDS [SAMPLERS [WORKERS [TRIALS]]]]` prints, for each sampler, the share of
-//! the known front's hypervolume that is missing after 50, 100, 200 and 500 trials, and the time of one suggestion. A search ends after
-//! `TRIALS` trials, by default 200. `SAMPLERS` is a list such as `Gp,Nsga2`. `optuna-nsga2`, `optuna-tpe` and `optuna-gp` are those of
-//! Optuna, run with the interpreter in `PYTHON`.
-// A measuring program may print, read the clock, use threads and fail with a panic, which the library may not.
+//! `cargo run --release -p bonfire-search --example fronts [SEEDS [SAMPLERS [WORKERS [TRIALS]]]]`
+//! prints, for each sampler, the share of the known front's hypervolume that is missing after 50,
+//! 100, 200 and 500 trials, and the time of one suggestion. A search ends after `TRIALS` trials, by
+//! default 200. `SAMPLERS` is a list such as `Gp,Nsga2`. `optuna-nsga2`, `optuna-tpe` and
+//! `optuna-gp` are those of Optuna, run with the interpreter in `PYTHON`.
+// A measuring program may print, read the clock, use threads and fail with a panic, which the
+// library may not.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -27,7 +29,8 @@ mod tasks;
 /// Numbers of trials after which samplers are compared.
 const BUDGETS: [usize; 4] = [50, 100, 200, 500];
 
-/// A random number that depends on seed and trial. The sum of twelve uniform numbers is nearly normal.
+/// A random number that depends on seed and trial. The sum of twelve uniform numbers is nearly
+/// normal.
 fn noise(seed: u64, number: u32) -> f64 {
     let mut sum = -6.0;
     for i in 0..12 {
@@ -165,6 +168,7 @@ fn main() {
         SamplerKind::Gp,
         SamplerKind::Auto,
     ];
+
     let optuna = ["nsga2", "tpe", "gp"].map(Kind::Optuna);
     for kind in ours.map(Kind::Ours).into_iter().chain(optuna) {
         let text = kind.name();
@@ -193,14 +197,14 @@ fn main() {
 
 /// The means over seeds for each task: the missing share, and the time in milliseconds.
 fn run_all(tasks: &[Task], setting: &Setting, seeds: u64) -> Vec<(Vec<f64>, Vec<f64>)> {
-    let jobs = tasks
+    let jobs: Vec<(&Task, u64)> = tasks
         .iter()
-        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)));
-    let jobs: Vec<(&Task, u64)> = jobs.collect();
-    let runs = jobs
+        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)))
+        .collect();
+    let runs: Vec<Vec<Measured>> = jobs
         .into_par_iter()
-        .map(|(task, seed)| run(task, setting, seed));
-    let runs: Vec<Vec<Measured>> = runs.collect();
+        .map(|(task, seed)| run(task, setting, seed))
+        .collect();
     let means = runs.chunks(seeds as usize).map(|runs| {
         let mean = |i: usize, quantity: fn(&Measured) -> f64| {
             runs.iter().map(|run| quantity(&run[i])).sum::<f64>() / seeds as f64

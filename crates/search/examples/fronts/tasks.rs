@@ -68,7 +68,8 @@ fn grid(count: usize) -> impl Iterator<Item = f64> + Clone {
     (0..=count).map(move |i| i as f64 / count as f64)
 }
 
-/// ZDT1 to ZDT3 for coordinates in [0, 1] (Zitzler, Deb and Thiele 2000). `shape` selects the function.
+/// ZDT1 to ZDT3 for coordinates in [0, 1] (Zitzler, Deb and Thiele 2000). `shape` selects the
+/// function.
 fn zdt(shape: u32, x: &[f64]) -> Vec<f64> {
     let g = 1.0 + 9.0 * x[1..].iter().sum::<f64>() / (x.len() - 1) as f64;
     let share = x[0] / g;
@@ -161,8 +162,8 @@ fn viennet(x: &[f64]) -> Vec<f64> {
     ]
 }
 
-/// The error and the cost of a network. Wider and deeper networks are better and cost more. The best learning rate depends on the optimiser
-/// and the width. Momentum exists only for sgd.
+/// The error and the cost of a network. Wider and deeper networks are better and cost more. The
+/// best learning rate depends on the optimiser and the width. Momentum exists only for sgd.
 fn network(point: &Assignment) -> Vec<f64> {
     let number = |name: &str| point[name].as_f64().unwrap();
     let share =
@@ -233,6 +234,7 @@ pub fn tasks() -> Vec<Task> {
         .collect();
     let line = |x: f64| [(2.0 * x - 1.0) / libm::sqrt(3.0); 3];
     let fonsecas: Vec<Vec<f64>> = grid(5_000).map(|x| fonseca(&line(x))).collect();
+
     let plane = grid(600).flat_map(|a| grid(600).map(move |b| [6.0 * a - 3.0, 6.0 * b - 3.0]));
     let viennets: Vec<Vec<f64>> = plane.map(|x| viennet(&x)).collect();
     let solid = grid(120).flat_map(|a| {
@@ -242,6 +244,7 @@ pub fn tasks() -> Vec<Task> {
     let kursawes: Vec<Vec<f64>> = solid.map(|x| kursawe(&x)).collect();
     let unit = || reals(5, 0.0, 1.0);
     let error_and_cost = [1.0, 1.5];
+
     let noisy = Task {
         noise: 0.03,
         ..Task::new(
@@ -252,6 +255,7 @@ pub fn tasks() -> Vec<Task> {
             &network_front(),
         )
     };
+
     vec![
         Task::new(
             "zdt1",

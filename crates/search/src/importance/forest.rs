@@ -1,7 +1,8 @@
-//! A random forest for regression over numbers in [0, 1] and categories. It is stored as the boxes that its leaves cover.
+//! A random forest for regression over numbers in [0, 1] and categories. It is stored as the boxes
+//! that its leaves cover.
 //!
-//! Sources: Breiman 2001, Random forests. For categories, the best split is found after sorting them by their means (Breiman et al. 1984,
-//! Classification and regression trees, section 4.2.2).
+//! Sources: Breiman 2001, Random forests. For categories, the best split is found after sorting
+//! them by their means (Breiman et al. 1984, Classification and regression trees, section 4.2.2).
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::RngCore;
@@ -82,8 +83,10 @@ enum Cut {
 }
 
 impl Forest {
-    /// - `rows`: a value for each parameter, or `None` if it is not active. There is at least one row.
-    /// - `representative`: rows that represent the whole space. Half of the rows of each tree are drawn from them.
+    /// - `rows`: a value for each parameter, or `None` if it is not active. There is at least one
+    ///   row.
+    /// - `representative`: rows that represent the whole space. Half of the rows of each tree are
+    ///   drawn from them.
     pub(super) fn grow(
         dimensions: &[Dimension],
         rows: &[Vec<Option<f64>>],
@@ -223,6 +226,7 @@ impl<'a> TreeSample<'a> {
             *sum += self.losses[*i];
             *trials += 1;
         }
+
         let mut order: Vec<usize> = (0..count).filter(|c| sums[*c].1 > 0).collect();
         let mean = |c: usize| sums[c].0 / sums[c].1 as f64;
         order.sort_by(|a, b| mean(*a).total_cmp(&mean(*b)).then(a.cmp(b)));
@@ -230,6 +234,7 @@ impl<'a> TreeSample<'a> {
         let mut sum = 0.0;
         let mut left = 0;
         let mut best: Option<(f64, usize)> = None;
+
         for (at, category) in order.iter().enumerate() {
             sum += sums[*category].0;
             left += sums[*category].1;
@@ -241,6 +246,7 @@ impl<'a> TreeSample<'a> {
                 best = Some((gain, at));
             }
         }
+
         let (gain, last) = best?;
         let mut inside_left = vec![false; count];
         order[..=last].iter().for_each(|c| inside_left[*c] = true);
@@ -252,11 +258,13 @@ impl<'a> TreeSample<'a> {
                 *inside |= !has_trials;
             }
         }
+
         Some((gain, Cut::Categories(inside_left)))
     }
 }
 
-/// How much the squared error decreases if `left` values with the sum `sum` are split from all `count` values, whose sum is `total`.
+/// How much the squared error decreases if `left` values with the sum `sum` are split from all
+/// `count` values, whose sum is `total`.
 fn gain(sum: f64, left: usize, total: f64, count: usize) -> f64 {
     let right = (count - left) as f64;
     let rest = total - sum;

@@ -1,4 +1,5 @@
-//! Selects trials that represent the whole space, because a search runs most of its trials in a small part.
+//! Selects trials that represent the whole space, because a search runs most of its trials in a
+//! small part.
 
 use super::forest::Dimension;
 use crate::sampler::rng;
@@ -6,18 +7,19 @@ use crate::sampler::rng;
 /// Number of random points.
 const POINTS: usize = 256;
 
-/// The index of the nearest trial for each of [`POINTS`] uniformly random points. The distance is the sum of squared differences. Different
-/// categories have a difference of 1, and an inactive parameter adds nothing.
+/// The index of the nearest trial for each of [`POINTS`] uniformly random points. The distance is
+/// the sum of squared differences. Different categories have a difference of 1, and an inactive
+/// parameter adds nothing.
 ///
 /// - `rows`: see [`super::forest::Forest::grow`].
 pub(super) fn nearest(dimensions: &[Dimension], rows: &[Vec<Option<f64>>]) -> Vec<usize> {
     let mut rng = rng(b"bonfire:evenly:1", 0, 0);
     let mut found = Vec::with_capacity(POINTS);
     for _ in 0..POINTS {
-        let point = dimensions
+        let point: Vec<f64> = dimensions
             .iter()
-            .map(|dimension| dimension.random_value(&mut rng));
-        let point: Vec<f64> = point.collect();
+            .map(|dimension| dimension.random_value(&mut rng))
+            .collect();
         let distances = rows.iter().map(|row| distance(dimensions, row, &point));
         let nearest = distances.enumerate().min_by(|a, b| a.1.total_cmp(&b.1));
         found.extend(nearest.map(|(index, _)| index));
@@ -50,8 +52,8 @@ mod tests {
         let count =
             |from: usize, to: usize| found.iter().filter(|i| (from..to).contains(i)).count();
         assert_eq!(found.len(), POINTS);
-        // Each group of the first category is nearest to a quarter of the points. In the second category, the trial whose number is
-        // inactive is nearest to all.
+        // Each group of the first category is nearest to a quarter of the points. In the second
+        // category, the trial whose number is inactive is nearest to all.
         assert!((48..80).contains(&count(0, 90)), "{}", count(0, 90));
         assert!((48..80).contains(&count(90, 91)), "{}", count(90, 91));
         assert_eq!(count(91, 92), 0);

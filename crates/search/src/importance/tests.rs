@@ -43,7 +43,8 @@ fn trials(space: &Space, count: u32, value: impl Fn(&Assignment) -> f64) -> Vec<
     drawn.map(|point| (point.clone(), value(&point))).collect()
 }
 
-/// Checks that the importance of each parameter differs from the expected one by at most `tolerance`.
+/// Checks that the importance of each parameter differs from the expected one by at most
+/// `tolerance`.
 #[track_caller]
 fn check(
     parameters: Vec<Parameter>,
@@ -61,8 +62,12 @@ fn check(
     let descends = |pair: &[Importance]| pair[0].importance >= pair[1].importance;
     assert!(found.parameters.windows(2).all(descends), "{found:?}");
     for (name, expected) in expected {
-        let importance = found.parameters.iter().find(|p| p.parameter == *name);
-        let importance = importance.unwrap().importance;
+        let importance = found
+            .parameters
+            .iter()
+            .find(|p| p.parameter == *name)
+            .unwrap()
+            .importance;
         assert!(
             (importance - expected).abs() <= tolerance,
             "{name}: {found:?}"
@@ -217,7 +222,8 @@ fn search(
 /// A search runs most trials where values are good, but importance refers to the whole space.
 #[test]
 fn results_of_a_search_are_weighted_to_represent_the_whole_space() {
-    // Two terms with a variance of 1 each. TPE tries the ends of `x` only in its first ten trials, which is too few for the bowl.
+    // Two terms with a variance of 1 each. TPE tries the ends of `x` only in its first ten trials,
+    // which is too few for the bowl.
     let bowl = |p: &Assignment| {
         let x = number(p, "x") - 0.5;
         13.4 * x * x + 3.46 * number(p, "y")

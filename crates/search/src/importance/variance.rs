@@ -1,5 +1,5 @@
-//! Computes what one or two parameters explain: the variance of the forest's mean over all other parameters. The mean is computed for equal
-//! parts of their ranges.
+//! Computes what one or two parameters explain: the variance of the forest's mean over all other
+//! parameters. The mean is computed for equal parts of their ranges.
 
 use super::forest::{Dimension, Forest, Leaf, Span, TREES};
 
@@ -56,8 +56,11 @@ fn variance(sums: &[f64]) -> f64 {
 
 /// The share of the space that a leaf covers, ignoring some parameters.
 fn volume(leaf: &Leaf, without: &[usize]) -> f64 {
-    let spans = leaf.spans.iter().enumerate();
-    let spans = spans.filter(|(i, _)| !without.contains(i));
+    let spans = leaf
+        .spans
+        .iter()
+        .enumerate()
+        .filter(|(i, _)| !without.contains(i));
     spans
         .map(|(_, span)| match span {
             None => 1.0,

@@ -173,16 +173,14 @@ proptest! {
     fn a_hypervolume_equals_that_of_inclusion_and_exclusion((goals, values) in goals_and_values(9), corner in vec(0i32..6, 3)) {
         let reference: Vec<f64> = corner.iter().take(goals.len()).map(|x| f64::from(*x)).collect();
         let values: Vec<&[f64]> = values.iter().map(|point| &point[..]).collect();
-        let finite = values.iter().filter(|point| point.iter().all(|x| x.is_finite()));
-        let finite: Vec<&[f64]> = finite.copied().collect();
+        let finite: Vec<&[f64]> = values.iter().filter(|point| point.iter().all(|x| x.is_finite())).copied().collect();
         let mut expected = 0.0;
         for set in 1u32..1 << finite.len() {
             let members = || (0..finite.len()).filter(|i| set >> i & 1 == 1);
             let mut common = 1.0;
             for (d, goal) in goals.iter().enumerate() {
                 // The volume that all members of the set dominate begins at their worst value.
-                let worst = members().map(|i| finite[i][d]);
-                let worst = worst.reduce(|a, b| if goal.better(a, b) { b } else { a }).unwrap();
+                let worst = members().map(|i| finite[i][d]).reduce(|a, b| if goal.better(a, b) { b } else { a }).unwrap();
                 let length = if goal.better(worst, reference[d]) { (reference[d] - worst).abs() } else { 0.0 };
                 common *= length;
             }
@@ -317,7 +315,8 @@ proptest! {
     }
 }
 
-/// A hundred thousand trials, a thousand of them running: memory grows by a fixed amount per trial, and a long front is not a problem.
+/// A hundred thousand trials, a thousand of them running: memory grows by a fixed amount per trial,
+/// and a long front is not a problem.
 #[test]
 fn a_long_history_of_several_objectives_has_bounded_memory() {
     const TRIALS: u32 = 100_000;
@@ -332,6 +331,7 @@ fn a_long_history_of_several_objectives_has_bounded_memory() {
         when: vec![],
     };
     let space = Space::new((0..10).map(real).collect()).unwrap();
+
     let goals = [Goal::Minimize, Goal::Maximize];
     let draws = Sampler::new(SamplerKind::Random, space.clone(), Goal::Minimize, 5).unwrap();
     let mut sampler = sampler_with_objectives(SamplerKind::Nsga2, &space, &goals, 5);
@@ -350,6 +350,7 @@ fn a_long_history_of_several_objectives_has_bounded_memory() {
             sampler.observe(&Event::Ended { number, ending });
         }
     }
+
     let bytes = postcard::to_stdvec(&sampler).unwrap().len();
     let per_trial = bytes as f64 / f64::from(TRIALS);
     assert!(per_trial < 160.0, "{per_trial} bytes a trial");

@@ -40,7 +40,8 @@ fn any_sampler_or_grid() -> impl Strategy<Value = SamplerKind> {
     prop_oneof![4 => any_sampler(), 1 => Just(SamplerKind::Grid)]
 }
 
-/// A sampler with requirements. `None` if nothing is allowed, or if the sampler does not support the space.
+/// A sampler with requirements. `None` if nothing is allowed, or if the sampler does not support
+/// the space.
 fn sampler_with_requirements(
     kind: SamplerKind,
     space: &Space,
@@ -68,11 +69,10 @@ proptest! {
         };
         let given: Vec<Assignment> = given.iter().map(part).collect();
         let start = complete_start(&space, &require, seed, &given).unwrap_or_default();
-        let prior = results_of_other_search(30, 0.5).into_iter().map(|trial| PriorTrial {
+        let prior: Vec<PriorTrial> = results_of_other_search(30, 0.5).into_iter().map(|trial| PriorTrial {
             parameters: space.point_at(&Assignment::new(), |i| (trial.rank * 1e18) as u64 ^ i as u64),
             ..trial
-        });
-        let prior: Vec<PriorTrial> = prior.take(if seed % 2 == 0 { 30 } else { 0 }).collect();
+        }).take(if seed % 2 == 0 { 30 } else { 0 }).collect();
         let fresh = sampler.starting(start.clone()).learning_from(&[prior]);
         let mut sampler = fresh.clone();
         let (history, suggestions) = search_with_results(&mut sampler, &outcomes, false);
@@ -100,8 +100,7 @@ proptest! {
         let size = space.size().unwrap();
         prop_assume!(size <= 400);
         let require = requirements(&space, &picks);
-        let allowed = (0..size).filter_map(|rank| space.point(rank)).filter(|point| require.allow(point));
-        let allowed: Vec<Assignment> = allowed.collect();
+        let allowed: Vec<Assignment> = (0..size).filter_map(|rank| space.point(rank)).filter(|point| require.allow(point)).collect();
         let made = Sampler::new(kind, space.clone(), Goal::Minimize, seed).unwrap();
         let made = made.requiring(require.clone());
         if allowed.is_empty() {
@@ -134,7 +133,8 @@ fn real(name: &str) -> Parameter {
     }
 }
 
-/// A space without allowed points is refused. If almost nothing is allowed, the search ends with a reason.
+/// A space without allowed points is refused. If almost nothing is allowed, the search ends with a
+/// reason.
 #[test]
 fn allowed_points_are_found_even_if_they_are_rare() {
     let space = Space::new(vec![real("a"), real("b")]).unwrap();
@@ -213,6 +213,7 @@ fn check_start(given: &[&[(&str, f64)]], texts: &[&str], expected: Result<usize,
         },
         ..real("kind")
     };
+
     let child = Parameter {
         when: vec![crate::Condition {
             parameter: "kind".to_owned(),
@@ -221,9 +222,11 @@ fn check_start(given: &[&[(&str, f64)]], texts: &[&str], expected: Result<usize,
         ..real("child")
     };
     let space = Space::new(vec![real("a"), kind, child]).unwrap();
+
     let point = |pairs: &&[(&str, f64)]| {
-        let pairs = pairs.iter();
-        let pairs = pairs.map(|(name, value)| ((*name).to_owned(), Value::Real(*value)));
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), Value::Real(*value)));
         pairs.collect::<Assignment>()
     };
     let given: Vec<Assignment> = given.iter().map(point).collect();
@@ -240,8 +243,10 @@ fn check_start(given: &[&[(&str, f64)]], texts: &[&str], expected: Result<usize,
                 .all(|(name, value)| completed[name].is_same(value))
         );
     }
-    let found = found.map(|points| points.len());
-    let found = found.map_err(|(index, error): (usize, StartError)| (index, error.to_string()));
+
+    let found = found
+        .map(|points| points.len())
+        .map_err(|(index, error): (usize, StartError)| (index, error.to_string()));
     assert_eq!(
         found,
         expected.map_err(|(index, text)| (index, text.to_owned()))
@@ -262,6 +267,7 @@ fn start_points_are_completed_or_refused() {
         &[],
         Err((1, "a: 1.5 is outside its range")),
     );
+
     check_start(
         &[&[("kind", 1.0), ("child", 0.5)]],
         &[],
@@ -276,6 +282,7 @@ fn start_points_are_completed_or_refused() {
         &[],
         Err((1, "repeats the configuration at 0")),
     );
+
     check_start(
         &[complete],
         &["a < 0.5"],
@@ -388,7 +395,8 @@ fn best_of_first(kind: SamplerKind, prior: &[PriorTrial], trials: u32) -> f64 {
     (0..12).map(best).sum::<f64>() / 12.0
 }
 
-/// Results of the same search make the first trials better. Results of an unrelated one are soon ignored.
+/// Results of the same search make the first trials better. Results of an unrelated one are soon
+/// ignored.
 #[test]
 fn results_of_similar_searches_help_and_misleading_ones_are_soon_ignored() {
     for kind in [SamplerKind::Tpe, SamplerKind::Auto] {

@@ -62,8 +62,9 @@ fn events_of(number: u32, outcome: &Outcome) -> Vec<Event> {
     observed.chain(ended).collect()
 }
 
-/// Runs a sweep in which the sampler receives the results of trials. Results that arrive between the same two creations are passed in an
-/// order that `reverse` reverses; the events of each trial stay in order. Returns the history and the results.
+/// Runs a sweep in which the sampler receives the results of trials. Results that arrive between
+/// the same two creations are passed in an order that `reverse` reverses; the events of each trial
+/// stay in order. Returns the history and the results.
 pub(super) fn search_with_results(
     sampler: &mut Sampler,
     outcomes: &[Outcome],
@@ -173,7 +174,8 @@ proptest! {
     }
 }
 
-/// Points whose continuous parameter is inactive can be distinguished: each is tried once, then only the branch that has more points.
+/// Points whose continuous parameter is inactive can be distinguished: each is tried once, then
+/// only the branch that has more points.
 #[test]
 fn points_without_an_active_continuous_parameter_do_not_repeat() {
     let flag = |name: &str| Parameter {
@@ -185,6 +187,7 @@ fn points_without_an_active_continuous_parameter_do_not_repeat() {
         },
         when: vec![],
     };
+
     let real = Parameter {
         name: "x".to_owned(),
         range: Range::Real {
@@ -199,6 +202,7 @@ fn points_without_an_active_continuous_parameter_do_not_repeat() {
     };
     let space = Space::new(vec![flag("a"), flag("b"), real]).unwrap();
     assert_eq!(space.size(), None);
+
     for kind in [
         SamplerKind::Random,
         SamplerKind::Sobol,
@@ -238,6 +242,7 @@ fn a_long_history_has_bounded_memory() {
     };
     let space = Space::new((0..10).map(real).collect()).unwrap();
     let draws = Sampler::new(SamplerKind::Random, space.clone(), Goal::Minimize, 5).unwrap();
+
     for kind in [
         SamplerKind::Tpe,
         SamplerKind::Gp,

@@ -63,12 +63,14 @@ proptest! {
                     prop_assert!(scheduler.target(*number).is_some_and(|until| until <= *at));
                 }
             }
+
             let mut copy_before = copy_before;
             prop_assert_eq!(copy_before.observe(event), verdict);
             prop_assert_eq!(&copy_before, &after, "same events, same state");
             if let Event::Observed { number, .. } = event && *promote {
                 scheduler.checkpoint_saved(*number);
             }
+
             if let Some(SlotAction::Exploit(copy)) = scheduler.slot_action(1, next, *promote) {
                 prop_assert!(*promote && scheduler.can_be_replaced(copy.number) && copy.at < 9);
                 prop_assert_eq!(scheduler.fork_point(copy.parent), Some(copy.at));
@@ -79,15 +81,18 @@ proptest! {
                 prop_assert_eq!(scheduler.replace(copy.number, next + 1, copy.at), None, "replaced twice");
                 next += 1;
             }
+
             // A population forgets members that left it, and numbers are never reused.
             if let Event::Created { number, .. } = event && scheduler.kind().population().is_some() {
                 promoted.retain(|(other, _)| other != number);
             }
+
             if *promote && let Some(SlotAction::Promote(promotion)) = scheduler.slot_action(1, next, false) {
                 prop_assert_eq!(scheduler.promote(promotion.number), Some(promotion.target));
                 prop_assert_eq!(scheduler.target(promotion.number), Some(promotion.target));
                 prop_assert!(promoted.insert((promotion.number, promotion.target)), "promoted twice");
             }
+
             let unpromoted = scheduler.unpromoted();
             let has_fixed_rungs = !matches!(scheduler.kind(), SchedulerKind::Pasha { .. });
             for number in 0..12 {
@@ -95,6 +100,7 @@ proptest! {
                 prop_assert_eq!(scheduler.can_be_promoted(number), can_be_promoted);
                 prop_assert!(!can_be_promoted || !has_fixed_rungs || unpromoted.contains(&number));
             }
+
             let ahead = scheduler.likely_promotions(still_training);
             prop_assert!(ahead.windows(2).all(|pair| pair[0].target >= pair[1].target));
             for promotion in &ahead {
@@ -102,6 +108,7 @@ proptest! {
                 prop_assert!(scheduler.target(promotion.number).is_some_and(|until| until < promotion.target));
                 prop_assert!(!promoted.contains(&(promotion.number, promotion.target)), "promoted before");
             }
+
             let numbers: BTreeSet<u32> = ahead.iter().map(|promotion| promotion.number).collect();
             prop_assert_eq!(numbers.len(), ahead.len());
             let bytes = postcard::to_stdvec(&scheduler).unwrap();
@@ -109,7 +116,8 @@ proptest! {
         }
     }
 
-    /// Compares ASHA with a direct implementation of Algorithm 2 that sorts: the candidates are the same, whatever the order of reports.
+    /// Compares ASHA with a direct implementation of Algorithm 2 that sorts: the candidates are the
+    /// same, whatever the order of reports.
     #[test]
     fn asha_promotes_the_same_trials_as_sorting(values in vec(any_value(), 1..40), eta in 2u32..5) {
         let kind = SchedulerKind::Asha { min: 1, max: u64::from(eta), eta };
@@ -140,7 +148,8 @@ fn draw(number: u32, at: u64) -> f64 {
     (hash >> 11) as f64 / (1u64 << 53) as f64
 }
 
-/// Trials with learning curves. The last trials are better than the first ones by `improvement`, and values have noise.
+/// Trials with learning curves. The last trials are better than the first ones by `improvement`,
+/// and values have noise.
 struct Sweep {
     trials: u32,
     running: usize,
@@ -182,6 +191,7 @@ impl Sweep {
                 }
                 None => {}
             }
+
             if queue.len() == self.running {
                 let (number, from, until) = queue.pop_front().unwrap();
                 if self.train(scheduler, number, from, until) {
@@ -223,9 +233,9 @@ fn check_long(kind: SchedulerKind, budget: u64, sweep: &Sweep, bytes_max: f64) {
     );
 }
 
-/// A hundred thousand trials, a thousand of them running: memory grows by a fixed amount per trial. The test only finishes in time because
-/// the cost of an event grows neither with the trials on a rung nor with the completed ones, even if each trial is better than all before
-/// it.
+/// A hundred thousand trials, a thousand of them running: memory grows by a fixed amount per trial.
+/// The test only finishes in time because the cost of an event grows neither with the trials on a
+/// rung nor with the completed ones, even if each trial is better than all before it.
 #[test]
 fn a_long_sweep_has_bounded_memory() {
     const BUDGET: u64 = 9;
@@ -234,6 +244,7 @@ fn a_long_sweep_has_bounded_memory() {
     let eta = 3;
     let threshold = 0.1;
     let delta = 0.0;
+
     for (kind, bytes_max) in [
         (SchedulerKind::None, 1.0),
         (SchedulerKind::Asha { min, max, eta }, 70.0),
@@ -286,8 +297,8 @@ fn a_long_sweep_with_forecasts_has_bounded_memory() {
     check_long(SchedulerKind::AutoStopping { min, max }, max, &sweep, 100.0);
 }
 
-/// Only the current members are kept, however many forks there were. Each turn ranks the population, so it has only 50 members here, and
-/// all run.
+/// Only the current members are kept, however many forks there were. Each turn ranks the
+/// population, so it has only 50 members here, and all run.
 #[test]
 fn a_long_population_has_bounded_memory() {
     let kind = SchedulerKind::Pbt {

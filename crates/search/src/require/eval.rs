@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::parse::{Arithmetic, ExpressionNode, Kind, Order};
 use crate::{Assignment, Value};
 
-/// 0 if the expression is true. Otherwise how far it is from being true: for a comparison of numbers the difference of its sides, for `and`
-/// the sum over both sides, for `or` the smaller of the two, and 1 for anything else. `None` if it is unknown.
+/// 0 if the expression is true. Otherwise how far it is from being true: for a comparison of
+/// numbers the difference of its sides, for `and` the sum over both sides, for `or` the smaller of
+/// the two, and 1 for anything else. `None` if it is unknown.
 ///
 /// A comparison with NaN is never true, not even if it is negated. Its violation is infinite.
 pub(super) fn violation(

@@ -1,5 +1,5 @@
-//! Parses an expression into a tree. Operators from the lowest to the highest precedence: `or`, `and`, `not`, comparisons, `+ -`, `* / %`,
-//! a minus sign.
+//! Parses an expression into a tree. Operators from the lowest to the highest precedence: `or`,
+//! `and`, `not`, comparisons, `+ -`, `* / %`, a minus sign.
 
 use super::token::{self, Token, TokenKind};
 use super::{RequireError, RequireProblem};
@@ -46,8 +46,8 @@ static OPERATORS: [Operator; 13] = [
 const NOT_PRECEDENCE: u8 = 2;
 const COMPARISON_PRECEDENCE: u8 = 3;
 
-/// A part of an expression, and the position at which errors in it are reported, in characters from 1: that of its operator, or for `and`
-/// and `or` the start of the left side.
+/// A part of an expression, and the position at which errors in it are reported, in characters from
+/// 1: that of its operator, or for `and` and `or` the start of the left side.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ExpressionNode {
     pub(super) at: usize,

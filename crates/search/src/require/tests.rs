@@ -21,6 +21,7 @@ fn space() -> Space {
         max: 512,
         log: true,
     };
+
     let mixed = vec![Value::Text("none".to_owned()), Value::Real(1.0)];
     let named = [
         ("a[0]", integer.clone()),
@@ -42,12 +43,13 @@ fn space() -> Space {
 /// Checks the errors in an expression, one per line, or that there are none.
 #[track_caller]
 fn check(text: &str, expected: &[&str]) {
-    let found = Requirement::parse(text).map_err(|error| vec![error]);
-    let found = found.and_then(|requirement| requirement.check(&space()));
-    let found: Vec<String> = found.map_or_else(
-        |errors| errors.iter().map(ToString::to_string).collect(),
-        |()| vec![],
-    );
+    let found: Vec<String> = Requirement::parse(text)
+        .map_err(|error| vec![error])
+        .and_then(|requirement| requirement.check(&space()))
+        .map_or_else(
+            |errors| errors.iter().map(ToString::to_string).collect(),
+            |()| vec![],
+        );
     assert_eq!(found, expected, "{text}");
 }
 
@@ -85,6 +87,7 @@ fn syntax_errors() {
         "lr > 0.5 lr",
         "at character 10: expected and, or or the end, found lr",
     );
+
     check_error(
         "lr = 0.5",
         "at character 4: unexpected character '=': equality is ==",
@@ -97,6 +100,7 @@ fn syntax_errors() {
         "!flag",
         "at character 1: unexpected character '!': write not, or !=",
     );
+
     check_error(
         "lr ^ 2 > 1",
         "at character 4: unexpected character '^': there are no powers",
@@ -111,6 +115,7 @@ fn syntax_errors() {
         "0.1 < lr < 0.2",
         "at character 10: comparisons cannot be chained; write a < b and b < c",
     );
+
     check_error(
         "metrics < 3",
         "at character 1: expected the name of a metric after metrics., such as metrics.latency_ms",
@@ -125,6 +130,7 @@ fn syntax_errors() {
         &deep,
         "at character 34: nested deeper than 32 levels of parentheses, signs and not",
     );
+
     let long = format!("lr > 0{}", " + 1".repeat(300));
     check_error(
         &long,
@@ -148,6 +154,7 @@ fn names_and_types_that_do_not_fit_the_space() {
         "optimizer.kind == 'adam'",
         &["at character 19: optimizer.kind has no value 'adam'"],
     );
+
     check(
         "optimizer.kind > 'adamw'",
         &["at character 1: optimizer.kind (a text) can be compared only with == and !="],
@@ -163,6 +170,7 @@ fn names_and_types_that_do_not_fit_the_space() {
             "at character 19: expected a condition such as model.layers > 2, found a[0] (a number)",
         ],
     );
+
     check(
         "clip > 0.5",
         &["at character 1: clip (values of several types) can be compared only with == and !="],
@@ -182,7 +190,8 @@ fn assignment(pairs: &[(&str, Value)]) -> Assignment {
         .collect()
 }
 
-/// Checks whether a requirement allows these parameters: `x` is 3, `y` is 0.5, `kind` is sgd, `on` is true, and all others are not active.
+/// Checks whether a requirement allows these parameters: `x` is 3, `y` is 0.5, `kind` is sgd, `on`
+/// is true, and all others are not active.
 #[track_caller]
 fn check_allowed(text: &str, expected: bool) {
     let requirements = Requirements::new(vec![Requirement::parse(text).unwrap()]);
@@ -257,6 +266,7 @@ fn feasibility_by_metrics() {
         &[("ms", 20.0), ("mb", 7.0), ("gb", 1.0)],
         Feasibility::Feasible,
     );
+
     check_feasibility(
         &texts,
         &[("ms", 25.0), ("mb", 10.0), ("gb", 1.0)],
@@ -273,6 +283,7 @@ fn feasibility_by_metrics() {
         &[("ms", f64::NAN), ("mb", 0.0), ("gb", 1.0)],
         infeasible(f64::INFINITY),
     );
+
     check_feasibility(
         &["metrics.ms < 20"],
         &[("ms", 20.0)],

@@ -84,8 +84,10 @@ fn token_at(
 ) -> Result<(TokenKind, usize), RequireProblem> {
     if matches!(first, '\'' | '"' | '`') {
         let inside = &chars[from + 1..];
-        let length = inside.iter().position(|c| *c == first);
-        let length = length.ok_or(RequireProblem::UnclosedQuote { quote: first })?;
+        let length = inside
+            .iter()
+            .position(|c| *c == first)
+            .ok_or(RequireProblem::UnclosedQuote { quote: first })?;
         let text = inside[..length].iter().collect();
         let kind = match first {
             '`' => TokenKind::Quoted(text),
@@ -93,21 +95,27 @@ fn token_at(
         };
         return Ok((kind, from + length + 2));
     }
+
     if first.is_ascii_digit() || (first == '.' && is_digit(chars, from + 1)) {
         return number_at(chars, from);
     }
+
     if first.is_alphabetic() || first == '_' {
         let end = name_end(chars, from);
         return Ok((TokenKind::Name(chars[from..end].iter().collect()), end));
     }
+
     let starts = |symbol: &&&str| {
         symbol
             .chars()
             .zip(from..)
             .all(|(c, at)| chars.get(at) == Some(&c))
     };
-    let symbol = SYMBOLS.iter().find(starts);
-    let symbol = symbol.ok_or(RequireProblem::UnexpectedCharacter { found: first })?;
+
+    let symbol = SYMBOLS
+        .iter()
+        .find(starts)
+        .ok_or(RequireProblem::UnexpectedCharacter { found: first })?;
     Ok((TokenKind::Symbol(symbol), from + symbol.len()))
 }
 
@@ -115,7 +123,8 @@ fn is_digit(chars: &[char], at: usize) -> bool {
     chars.get(at).is_some_and(char::is_ascii_digit)
 }
 
-/// The end of a name: letters, digits and `_`, a dot if another of these follows, and an index in brackets.
+/// The end of a name: letters, digits and `_`, a dot if another of these follows, and an index in
+/// brackets.
 fn name_end(chars: &[char], from: usize) -> usize {
     let inside = |at: usize| {
         chars

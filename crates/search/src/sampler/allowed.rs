@@ -6,7 +6,8 @@ use super::tried::TriedPoints;
 use super::{SamplerError, SamplerKind, random};
 use crate::{Assignment, Requirements, Space};
 
-/// In spaces with at most this many points, all are checked at the start, so that the allowed ones can be counted.
+/// In spaces with at most this many points, all are checked at the start, so that the allowed ones
+/// can be counted.
 const CHECKED_MAX: u128 = 1 << 18;
 /// Number of random points that are drawn to find an allowed one before the search gives up.
 pub(super) const DRAWS_MAX: u32 = 10_000;
@@ -41,6 +42,7 @@ impl Allowed {
         if !restricts_points {
             return Ok(allowed);
         }
+
         match space.size() {
             Some(size) if size <= CHECKED_MAX => {
                 let is_refused = |index: &u128| {

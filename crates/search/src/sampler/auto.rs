@@ -1,17 +1,22 @@
-//! The sampler `auto`, which is the default: chooses the algorithm for each suggestion. docs/contributing/decisions/0022 explains the rules.
+//! The sampler `auto`, which is the default: chooses the algorithm for each suggestion.
+//! docs/contributing/decisions/0022 explains the rules.
 
 use super::gp;
 use crate::Method;
 
-/// Number of trials with a value that are needed before a model is used. A model of fewer trials would be too inaccurate.
+/// Number of trials with a value that are needed before a model is used. A model of fewer trials
+/// would be too inaccurate.
 pub(super) const STARTUP: usize = 10;
-/// Up to this many trials with a value, the Gaussian process makes all suggestions, if the scheduler has no rungs.
+/// Up to this many trials with a value, the Gaussian process makes all suggestions, if the
+/// scheduler has no rungs.
 const GP_ALONE_MAX: usize = 40;
-/// Up to this many trials with a value, the Gaussian process alternates with TPE, which has other weaknesses. With more trials it would
-/// cost more time than it is worth. Then CMA-ES continues from the best trials if all parameters are continuous, and TPE otherwise. If the
-/// scheduler has rungs, only the trials on the last rung are counted.
+/// Up to this many trials with a value, the Gaussian process alternates with TPE, which has other
+/// weaknesses. With more trials it would cost more time than it is worth. Then CMA-ES continues
+/// from the best trials if all parameters are continuous, and TPE otherwise. If the scheduler has
+/// rungs, only the trials on the last rung are counted.
 pub(super) const GP_TRIALS_MAX: usize = 400;
-/// With more parameters the Gaussian process is not used: distances then say little, and computing them takes longer.
+/// With more parameters the Gaussian process is not used: distances then say little, and computing
+/// them takes longer.
 const GP_DIMENSIONS_MAX: usize = 40;
 
 /// The state of the search, as far as the choice depends on it.
@@ -42,9 +47,10 @@ pub(super) enum Comparison {
 
 /// The algorithm that `auto` uses for a trial.
 ///
-/// With rungs, only few trials can be compared at first. Then TPE is used, because it also learns from trials that have not reached the
-/// rung. Once enough trials have reached the last rung, it alternates with the Gaussian process. With forecasts all trials can be
-/// compared, so the Gaussian process is used from the start.
+/// With rungs, only few trials can be compared at first. Then TPE is used, because it also learns
+/// from trials that have not reached the rung. Once enough trials have reached the last rung, it
+/// alternates with the Gaussian process. With forecasts all trials can be compared, so the Gaussian
+/// process is used from the start.
 pub(super) fn choose(number: u32, progress: SearchProgress) -> Method {
     if progress.valued < STARTUP {
         return Method::Sobol;
@@ -67,8 +73,9 @@ pub(super) fn choose(number: u32, progress: SearchProgress) -> Method {
     }
 }
 
-/// Same as [`choose`], for several objectives. As long as the Gaussian process is fast enough, it is used alone, because alternating gives
-/// worse results. Then NSGA-II continues from the best trials.
+/// Same as [`choose`], for several objectives. As long as the Gaussian process is fast enough, it
+/// is used alone, because alternating gives worse results. Then NSGA-II continues from the best
+/// trials.
 pub(super) fn choose_front(dimensions: usize, valued: usize, running: usize) -> Method {
     if valued < STARTUP {
         return Method::Sobol;

@@ -1,4 +1,5 @@
-//! The space in the form that models use: a point has one coordinate per parameter, all on the same scale.
+//! The space in the form that models use: a point has one coordinate per parameter, all on the same
+//! scale.
 
 use std::sync::Arc;
 
@@ -20,12 +21,14 @@ const ORDERED_VALUES_MAX: u128 = 32;
 /// The meaning of a coordinate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Axis {
-    /// The index of one of `count` unordered values. `distances` between them are given only if they differ.
+    /// The index of one of `count` unordered values. `distances` between them are given only if
+    /// they differ.
     Category {
         count: usize,
         distances: Option<Arc<Distances>>,
     },
-    /// The index of one of a few ordered values. Value i covers the interval from `edges[i]` to `edges[i + 1]` of [0, 1].
+    /// The index of one of a few ordered values. Value i covers the interval from `edges[i]` to
+    /// `edges[i + 1]` of [0, 1].
     Ordered { edges: Vec<f64> },
     /// A position in [0, 1], on a logarithmic scale if the range says so.
     Continuous,
@@ -58,7 +61,8 @@ impl Axis {
         }
     }
 
-    /// Converts the coordinate of an ordered axis to a position in [0, 1]. The parameter must be active.
+    /// Converts the coordinate of an ordered axis to a position in [0, 1]. The parameter must be
+    /// active.
     pub(super) fn position(&self, coordinate: f64) -> f64 {
         match self {
             Axis::Ordered { edges } => {
@@ -139,8 +143,8 @@ impl Axes {
         self.coordinates(space, point)
     }
 
-    /// The coordinates of a point of another space. Parameters that the point does not have are treated as inactive. `None` if a value is
-    /// outside the parameter's range in this space.
+    /// The coordinates of a point of another space. Parameters that the point does not have are
+    /// treated as inactive. `None` if a value is outside the parameter's range in this space.
     pub(super) fn coordinates(&self, space: &Space, point: &Assignment) -> Option<Box<[f64]>> {
         let coordinate = |(i, axis): (usize, &Axis)| {
             let parameter = &space.parameters()[i];
@@ -153,14 +157,16 @@ impl Axes {
         self.axes.iter().enumerate().map(coordinate).collect()
     }
 
-    /// The position that [`Axes::encode`] returns for the value at `position`: for a discrete value, the middle of its interval.
+    /// The position that [`Axes::encode`] returns for the value at `position`: for a discrete
+    /// value, the middle of its interval.
     pub(super) fn rounded(&self, space: &Space, d: usize, position: f64) -> f64 {
         let range = &space.parameters()[d].range;
         let rounded = range.position_of(&range.value_at(position));
         rounded.unwrap_or(position)
     }
 
-    /// The positions of the two values next to the one at `position`. Empty for continuous parameters.
+    /// The positions of the two values next to the one at `position`. Empty for continuous
+    /// parameters.
     pub(super) fn neighbours(
         &self,
         space: &Space,
@@ -171,13 +177,17 @@ impl Axes {
         let index = range.index_of(&range.value_at(position));
         let neighbours = index.map(|index| [index.checked_sub(1), Some(index + 1)]);
         let count = range.cardinality().unwrap_or(0);
-        let neighbours = neighbours.into_iter().flatten().flatten();
-        let neighbours = neighbours.filter(move |index| *index < count);
+        let neighbours = neighbours
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(move |index| *index < count);
         neighbours.filter_map(|index| range.position_of(&range.nth(index)))
     }
 
-    /// The point for some coordinates, together with the coordinates that [`Axes::encode`] returns for it. They differ from the given ones
-    /// if values are discrete. `coordinate(i)`: see [`Axes::decode`].
+    /// The point for some coordinates, together with the coordinates that [`Axes::encode`] returns
+    /// for it. They differ from the given ones if values are discrete. `coordinate(i)`: see
+    /// [`Axes::decode`].
     pub(super) fn decode_rounded(
         &self,
         space: &Space,
@@ -200,7 +210,8 @@ impl Axes {
         (point, rounded)
     }
 
-    /// The point for some coordinates. `coordinate(i)` is called in order, and only for active parameters.
+    /// The point for some coordinates. `coordinate(i)` is called in order, and only for active
+    /// parameters.
     pub(super) fn decode(
         &self,
         space: &Space,
@@ -258,6 +269,7 @@ mod tests {
         let space = Space::new(parameters).unwrap();
         let axes = Axes::of(&space);
         assert_eq!(&axes.all()[1], expected);
+
         let inactive = Assignment::from([("a".to_owned(), Value::Int(0))]);
         let coordinates = axes.encode(&space, &inactive).unwrap();
         assert_eq!(*coordinates, [0.0, INACTIVE]);
@@ -276,6 +288,7 @@ mod tests {
             let position = axes.all()[1].position(found[1]);
             assert_eq!(axes.all()[1].coordinate(position), found[1], "{value}");
         }
+
         let other = Assignment::from([("a".to_owned(), Value::Int(2))]);
         assert_eq!(axes.encode(&space, &other), None);
     }

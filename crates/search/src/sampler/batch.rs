@@ -1,4 +1,5 @@
-//! Makes several suggestions in a row, as if each trial was created before the next one, without copying the sampler.
+//! Makes several suggestions in a row, as if each trial was created before the next one, without
+//! copying the sampler.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -19,12 +20,13 @@ use crate::{Assignment, Expected, Explanation, Method, Neighbour, Suggestion};
 
 /// The share of random suggestions with BOHB: Falkner et al. 2018, section 4.
 const RANDOM_SHARE: f64 = 1.0 / 3.0;
-/// Maximum number of random points that are drawn to replace a tried one, if there is no next untried point in the order of the space. With
-/// requirements, [`DRAWS_MAX`] applies.
+/// Maximum number of random points that are drawn to replace a tried one, if there is no next
+/// untried point in the order of the space. With requirements, [`DRAWS_MAX`] applies.
 const DRAWS: u32 = 256;
 /// Number of scramblings of the Sobol sequence that are tried to find an allowed point.
 const SCRAMBLINGS: u64 = 64;
-/// Maximum number of untried points that are checked in the order of the space if no random point was allowed.
+/// Maximum number of untried points that are checked in the order of the space if no random point
+/// was allowed.
 const UNTRIED_CHECKED_MAX: u32 = 1_000;
 
 pub(super) fn suggest(sampler: &Sampler, first: u32, count: u32) -> Vec<Suggestion> {
@@ -45,7 +47,8 @@ pub(super) fn suggest(sampler: &Sampler, first: u32, count: u32) -> Vec<Suggesti
     suggestions
 }
 
-/// Same as [`suggest`], with an explanation of each suggestion. If there are fewer than requested, also returns the reason.
+/// Same as [`suggest`], with an explanation of each suggestion. If there are fewer than requested,
+/// also returns the reason.
 ///
 /// - `model`: a sampler that uses results and has seen the same events.
 pub(super) fn explain(
@@ -90,7 +93,8 @@ pub(super) struct Batch<'a> {
     started: usize,
     /// The coordinates of the points of this batch, for samplers that use results.
     points: Vec<Box<[f64]>>,
-    /// The Gaussian process, computed when it is first needed. It depends on the history, which a batch does not change.
+    /// The Gaussian process, computed when it is first needed. It depends on the history, which a
+    /// batch does not change.
     model: OnceCell<gp::Model<'a>>,
     /// CMA-ES with all reported results, computed in the same way.
     evolution: OnceCell<Cow<'a, cma::Evolution>>,
@@ -117,8 +121,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The prediction of the Gaussian process for a point, and the trials most similar to it. `None` if there are too few values, because
-    /// its interval would be arbitrary.
+    /// The prediction of the Gaussian process for a point, and the trials most similar to it.
+    /// `None` if there are too few values, because its interval would be arbitrary.
     fn predict(&self, point: &Assignment) -> Option<(Expected, Vec<Neighbour>)> {
         let sampler = self.sampler;
         let context = self.context();
@@ -130,7 +134,8 @@ impl<'a> Batch<'a> {
         gp::explain(&context, model, &coordinates)
     }
 
-    /// The algorithm that makes the suggestion for a trial. If it finds no point, another one replaces it.
+    /// The algorithm that makes the suggestion for a trial. If it finds no point, another one
+    /// replaces it.
     fn method(&self, number: u32) -> Method {
         let sampler = self.sampler;
         let valued = self.history.valued();
@@ -140,6 +145,7 @@ impl<'a> Batch<'a> {
         } else {
             Method::Sobol
         };
+
         match sampler.kind {
             _ if self.started < sampler.start.len() => Method::Start,
             SamplerKind::Grid => Method::Grid,
@@ -229,6 +235,7 @@ impl<'a> Batch<'a> {
             ..context_without_batch
         };
         let is_new = |point: &Assignment| self.is_available(point);
+
         match method {
             Method::Start => sampler.start[self.started].clone(),
             Method::Grid => sampler
@@ -273,7 +280,8 @@ impl<'a> Batch<'a> {
         self.is_new(point) && self.sampler.allowed.allows(point)
     }
 
-    /// Whether a point was not tried. Always true if the point has no index and the sampler does not use results.
+    /// Whether a point was not tried. Always true if the point has no index and the sampler does
+    /// not use results.
     fn is_new(&self, point: &Assignment) -> bool {
         let sampler = self.sampler;
         self.is_new_at(point, || {
@@ -293,7 +301,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// A point of the Sobol sequence, or a random one if there are more parameters than the sequence has dimensions.
+    /// A point of the Sobol sequence, or a random one if there are more parameters than the
+    /// sequence has dimensions.
     fn sobol(&self, number: u32) -> Assignment {
         let sampler = self.sampler;
         if sampler.axes.len() > SOBOL_DIMENSIONS_MAX {
@@ -314,7 +323,8 @@ impl<'a> Batch<'a> {
 
     /// Finds a replacement for a point that was tried or is not allowed.
     ///
-    /// A refused point is replaced by the first allowed random point, and a tried point by the next untried one in the order of the space.
+    /// A refused point is replaced by the first allowed random point, and a tried point by the next
+    /// untried one in the order of the space.
     fn replacement(&self, point: &Assignment, number: u32) -> Option<Assignment> {
         let allowed = &self.sampler.allowed;
         let draws = if allowed.restricts_points {
@@ -332,7 +342,8 @@ impl<'a> Batch<'a> {
             return Some(untried);
         }
         let drawn = self.draw(number, draws);
-        // A space with continuous parameters always has more points, so a tried one may be repeated if no new one was found.
+        // A space with continuous parameters always has more points, so a tried one may be repeated
+        // if no new one was found.
         (!allowed.restricts_points || self.is_available(&drawn)).then_some(drawn)
     }
 
@@ -345,8 +356,8 @@ impl<'a> Batch<'a> {
         random::draw(space, &given, seed, number, draws, |p| self.is_available(p))
     }
 
-    /// The next untried point in the order of the space, which starts again after its end. `None` if all points with an index were tried,
-    /// or if the next ones are refused.
+    /// The next untried point in the order of the space, which starts again after its end. `None`
+    /// if all points with an index were tried, or if the next ones are refused.
     fn next_untried(&self, point: &Assignment) -> Option<Assignment> {
         let space = &self.sampler.space;
         let allowed = &self.sampler.allowed;
@@ -374,8 +385,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether BOHB uses a random point for this trial. This is decided at random, because every third trial could always be in the same
-/// bracket.
+/// Whether BOHB uses a random point for this trial. This is decided at random, because every third
+/// trial could always be in the same bracket.
 fn is_random_turn(seed: u64, number: u32) -> bool {
     let mut rng = random::rng(b"bonfire:bohb:001", seed, u64::from(number));
     unit(rng.next_u64()) < RANDOM_SHARE

@@ -1,14 +1,18 @@
-//! CMA-ES: trials are drawn from a distribution, and each generation of results moves it towards the better ones.
+//! CMA-ES: trials are drawn from a distribution, and each generation of results moves it towards
+//! the better ones.
 //!
-//! Ordered parameters are drawn from a Gaussian over their positions in [0, 1] (`gaussian.rs`). Discrete values keep a minimum probability
-//! (`margin.rs`). Parameters without an order are drawn from probabilities for each value (`categories.rs`). When a run has converged,
-//! another one starts (`restart.rs`).
+//! Ordered parameters are drawn from a Gaussian over their positions in [0, 1] (`gaussian.rs`).
+//! Discrete values keep a minimum probability (`margin.rs`). Parameters without an order are drawn
+//! from probabilities for each value (`categories.rs`). When a run has converged, another one
+//! starts (`restart.rs`).
 //!
-//! The state depends only on the events. It changes only when a trial is created. If enough results for a generation are available then,
-//! those of the trials with the lowest numbers update the distribution. No trial waits for a generation: trials are always drawn from the
-//! current distribution, and a result counts in the generation in which it arrives. If more trials are running than a generation has, the
-//! generation grows to their number. Values are also drawn and kept for inactive parameters, so that their distribution does not become
-//! narrower without results.
+//! The state depends only on the events. It changes only when a trial is created. If enough results
+//! for a generation are available then, those of the trials with the lowest numbers update the
+//! distribution. No trial waits for a generation: trials are always drawn from the current
+//! distribution, and a result counts in the generation in which it arrives. If more trials are
+//! running than a generation has, the generation grows to their number. Values are also drawn and
+//! kept for inactive parameters, so that their distribution does not become narrower without
+//! results.
 
 mod categories;
 mod covariance;
@@ -39,23 +43,29 @@ use members::Members;
 use restart::{Plan, Regime, Restarts};
 use run::Run;
 
-/// Maximum number of draws to find a new point for a trial, and the share by which each draw widens the distribution.
+/// Maximum number of draws to find a new point for a trial, and the share by which each draw widens
+/// the distribution.
 const DRAWS: (u32, f64) = (24, 0.25);
-/// The same if requirements can refuse points, which happens mostly near the border of the allowed region.
+/// The same if requirements can refuse points, which happens mostly near the border of the allowed
+/// region.
 const DRAWS_CONSTRAINED: (u32, f64) = (96, 1.0 / 32.0);
 
-/// The initial step size of a first run that starts after other samplers, relative to the usual one.
+/// The initial step size of a first run that starts after other samplers, relative to the usual
+/// one.
 const LATE_STEP_SIZE: f64 = 1.0 / 3.0;
 
-/// The state of CMA-ES. There is no run before the first trials have values, then one run follows another.
+/// The state of CMA-ES. There is no run before the first trials have values, then one run follows
+/// another.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Evolution {
-    /// Whether other samplers search first. The first run then starts later, near their best result.
+    /// Whether other samplers search first. The first run then starts later, near their best
+    /// result.
     starts_late: bool,
     members: Members,
     restarts: Restarts,
     run: Option<Run>,
-    /// Tried points whose continuous parameters are all at an end of their ranges. Other points hardly ever repeat.
+    /// Tried points whose continuous parameters are all at an end of their ranges. Other points
+    /// hardly ever repeat.
     corners: BTreeSet<Vec<u64>>,
 }
 
@@ -94,7 +104,8 @@ impl Evolution {
         }
     }
 
-    /// Updates the distribution with all reported results. Must be called before a trial is created.
+    /// Updates the distribution with all reported results. Must be called before a trial is
+    /// created.
     pub(super) fn advance(&mut self, context: &Context<'_>) {
         while self.step(context) {}
     }
@@ -126,6 +137,7 @@ impl Evolution {
         if !self.is_due(context) {
             return false;
         }
+
         let layout = Layout::of(context);
         let Some(run) = &mut self.run else {
             let plan = Plan {
@@ -143,6 +155,7 @@ impl Evolution {
             self.run = Some(Run::new(context, &layout, plan, start, 0));
             return true;
         };
+
         let size = run.generation_size(context);
         let generation = self.members.take(context.history.pending_count(), size);
         if run.learn(context, &layout, &generation) {
@@ -158,6 +171,7 @@ impl Evolution {
             self.members.clear();
             self.run = Some(Run::new(context, &layout, next, None, self.restarts.count));
         }
+
         true
     }
 
@@ -209,8 +223,8 @@ impl Evolution {
     }
 }
 
-/// The first new point of those drawn for a trial, or the last one that is not a tried corner if none is new. `None` if all are tried
-/// corners, or before the first run.
+/// The first new point of those drawn for a trial, or the last one that is not a tried corner if
+/// none is new. `None` if all are tried corners, or before the first run.
 pub(super) fn suggest(
     context: &Context<'_>,
     evolution: &Evolution,
@@ -288,7 +302,8 @@ fn decode(context: &Context<'_>, latent: &[f64]) -> Assignment {
         })
 }
 
-/// Whether a point can be the one with the values `latent`, judged by its continuous coordinates. This is cheaper than decoding them.
+/// Whether a point can be the one with the values `latent`, judged by its continuous coordinates.
+/// This is cheaper than decoding them.
 fn is_near(context: &Context<'_>, latent: &[f64], point: &[f64]) -> bool {
     let parameters = context.space.parameters().iter();
     let mut coordinates = latent.iter().zip(point).zip(parameters);
@@ -298,8 +313,8 @@ fn is_near(context: &Context<'_>, latent: &[f64], point: &[f64]) -> bool {
     })
 }
 
-/// Identifies a point whose continuous parameters are all at an end of their ranges. `None` for other points, and if no continuous
-/// parameter is active.
+/// Identifies a point whose continuous parameters are all at an end of their ranges. `None` for
+/// other points, and if no continuous parameter is active.
 fn corner(context: &Context<'_>, point: &[f64]) -> Option<Vec<u64>> {
     const NEAR: f64 = 1e-12;
     let mut continuous = 0;

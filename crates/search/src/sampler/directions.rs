@@ -1,23 +1,27 @@
-//! Joe and Kuo's direction numbers for Sobol's sequence: the first 128 dimensions of `new-joe-kuo-6.21201`
-//! (<https://web.maths.unsw.edu.au/~fkuo/sobol/>), from the copy in SciPy 1.17, `_sobol_direction_numbers.npz`.
+//! Joe and Kuo's direction numbers for Sobol's sequence: the first 128 dimensions of
+//! `new-joe-kuo-6.21201` (<https://web.maths.unsw.edu.au/~fkuo/sobol/>), from the copy in SciPy
+//! 1.17, `_sobol_direction_numbers.npz`.
 //!
-//! Source: Joe and Kuo 2008, Constructing Sobol sequences with better two-dimensional projections, SIAM J. Sci. Comput. 30, 2635-2654. The
-//! numbers are under the 3-clause BSD licence, which is in `crates/search/NOTICE`.
+//! Source: Joe and Kuo 2008, Constructing Sobol sequences with better two-dimensional projections,
+//! SIAM J. Sci. Comput. 30, 2635-2654. The numbers are under the 3-clause BSD licence, which is in
+//! `crates/search/NOTICE`.
 
 use super::sobol::BITS;
 
 /// Number of dimensions with direction numbers.
 pub(super) const DIMENSIONS_MAX: usize = 128;
 
-/// The direction numbers of a dimension, one for each bit of the point's index, as multiples of 2^-32. The first dimension is van der
-/// Corput's sequence, which is repeated beyond [`DIMENSIONS_MAX`].
+/// The direction numbers of a dimension, one for each bit of the point's index, as multiples of
+/// 2^-32. The first dimension is van der Corput's sequence, which is repeated beyond
+/// [`DIMENSIONS_MAX`].
 pub(super) fn direction_numbers(dimension: usize) -> [u32; BITS as usize] {
     let mut m = [1u32; BITS as usize];
     if let Some((polynomial, initial)) = dimension.checked_sub(1).and_then(|i| TABLE.get(i)) {
         let degree = initial.len();
         m[..degree].copy_from_slice(initial);
         for i in degree..m.len() {
-            // m_i = 2 a_1 m_(i-1) ^ ... ^ 2^s a_s m_(i-s) ^ m_(i-s), where the a's are the lower coefficients of the polynomial
+            // m_i = 2 a_1 m_(i-1) ^ ... ^ 2^s a_s m_(i-s) ^ m_(i-s), where the a's are the lower
+            // coefficients of the polynomial
             m[i] = (1..=degree).fold(m[i - degree], |sum, back| {
                 let coefficient = polynomial >> (degree - back) & 1;
                 sum ^ (coefficient * (m[i - back] << back))
@@ -31,8 +35,8 @@ pub(super) fn direction_numbers(dimension: usize) -> [u32; BITS as usize] {
     directions
 }
 
-/// For each dimension from the second on: the primitive polynomial over GF(2), with the highest coefficient first and both ends included,
-/// and as many initial numbers as its degree.
+/// For each dimension from the second on: the primitive polynomial over GF(2), with the highest
+/// coefficient first and both ends included, and as many initial numbers as its degree.
 #[rustfmt::skip]
 const TABLE: [(u32, &[u32]); DIMENSIONS_MAX - 1] = [
     (3, &[1]),
@@ -170,7 +174,8 @@ mod tests {
 
     use super::*;
 
-    /// The multiplicative order of x modulo the polynomial. For a primitive polynomial of degree s it is 2^s - 1.
+    /// The multiplicative order of x modulo the polynomial. For a primitive polynomial of degree s
+    /// it is 2^s - 1.
     fn order_of_x(polynomial: u32, degree: usize) -> u32 {
         let mut power = 1u32;
         for order in 1.. {

@@ -11,14 +11,15 @@ pub(super) struct Distances {
     count: usize,
     /// Squared distances, row by row.
     squared: Vec<f64>,
-    /// A position for each value in a Euclidean space, one after the other. Their distances are as close to the given ones as possible, and
-    /// their mean is 0.
+    /// A position for each value in a Euclidean space, one after the other. Their distances are as
+    /// close to the given ones as possible, and their mean is 0.
     positions: Vec<f64>,
     /// The number of coordinates of a position.
     pub(super) size: usize,
 }
 
-/// The squared distance between an inactive parameter and any value. As on ordered axes, the distance is half the range.
+/// The squared distance between an inactive parameter and any value. As on ordered axes, the
+/// distance is half the range.
 const INACTIVE_SQUARED: f64 = 0.25;
 /// Eigenvalues below this share of the largest one are rounding errors.
 const EIGENVALUE_MIN: f64 = 1e-9;
@@ -26,8 +27,8 @@ const EIGENVALUE_MIN: f64 = 1e-9;
 impl Distances {
     /// The distances must be valid.
     ///
-    /// Source: Torgerson 1952, Multidimensional scaling: I. Theory and method (classical scaling; the part that is not Euclidean is
-    /// dropped).
+    /// Source: Torgerson 1952, Multidimensional scaling: I. Theory and method (classical scaling;
+    /// the part that is not Euclidean is dropped).
     pub(super) fn of(distances: &[Vec<f64>]) -> Distances {
         let count = distances.len();
         let all = || distances.iter().flatten();
@@ -57,7 +58,8 @@ impl Distances {
             .map(move |x| if is_inactive(coordinate) { 0.0 } else { *x })
     }
 
-    /// The squared distance of two positions. It includes the distance between a value and an inactive parameter.
+    /// The squared distance of two positions. It includes the distance between a value and an
+    /// inactive parameter.
     pub(super) fn squared_difference(&self, a: f64, b: f64) -> f64 {
         let parts = self.position(a).zip(self.position(b));
         let squared: f64 = parts.map(|(a, b)| (a - b) * (a - b)).sum();
@@ -137,7 +139,8 @@ mod tests {
         check(&[&[0.0]], 0, &[(0, 0, 0.0)]);
     }
 
-    /// The distance between the second and the third value is larger than the sum of their distances to the first.
+    /// The distance between the second and the third value is larger than the sum of their
+    /// distances to the first.
     #[test]
     fn distances_that_are_not_euclidean_are_approximated() {
         let rows = [[0.0, 1.0, 1.0], [1.0, 0.0, 9.0], [1.0, 9.0, 0.0]];

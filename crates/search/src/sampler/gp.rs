@@ -1,15 +1,17 @@
 //! A Gaussian process: the next point is the one with the largest expected improvement.
 //!
-//! Its cost is limited: of a longer history, [`TRIALS_MAX`] trials are used (the best, and those near the best one), the covariance is
-//! fitted to [`FIT_MAX`] of those, and only the newest [`RUNNING_MAX`] running trials count. The model is fitted once for each batch of
-//! suggestions, because it depends only on the history, and is not kept afterwards.
+//! Its cost is limited: of a longer history, [`TRIALS_MAX`] trials are used (the best, and those
+//! near the best one), the covariance is fitted to [`FIT_MAX`] of those, and only the newest
+//! [`RUNNING_MAX`] running trials count. The model is fitted once for each batch of suggestions,
+//! because it depends only on the history, and is not kept afterwards.
 //!
-//! For running trials, [`FANTASIES`] samples of their possible results are used, so-called fantasies (`posterior.rs`). With several
-//! objectives, running trials are assumed to get the predicted results (Ginsbourger et al. 2010, the kriging believer). Failed trials show
-//! where others may fail (`failures.rs`).
+//! For running trials, [`FANTASIES`] samples of their possible results are used, so-called
+//! fantasies (`posterior.rs`). With several objectives, running trials are assumed to get the
+//! predicted results (Ginsbourger et al. 2010, the kriging believer). Failed trials show where
+//! others may fail (`failures.rs`).
 //!
-//! Source: Jones, Schonlau and Welch 1998, Efficient global optimization of expensive black-box functions. The other files name their own
-//! sources.
+//! Source: Jones, Schonlau and Welch 1998, Efficient global optimization of expensive black-box
+//! functions. The other files name their own sources.
 
 mod acquire;
 mod boxes;
@@ -39,14 +41,17 @@ use fit::KernelParameters;
 use posterior::Posterior;
 use region::Region;
 
-/// Maximum number of trials with a result that are used. Of a longer history, half of them are the best trials. The other half are the
-/// trials nearest to the best one, among the newest [`NEWEST_MAX`] others.
+/// Maximum number of trials with a result that are used. Of a longer history, half of them are the
+/// best trials. The other half are the trials nearest to the best one, among the newest
+/// [`NEWEST_MAX`] others.
 const TRIALS_MAX: usize = 200;
 const NEWEST_MAX: usize = 2_000;
-/// Maximum number of trials that are used although they have not reached the rung of comparison, because they were among the worst on a
-/// lower rung: the newest ones. They get the worst loss, so that the model does not suggest points near them.
+/// Maximum number of trials that are used although they have not reached the rung of comparison,
+/// because they were among the worst on a lower rung: the newest ones. They get the worst loss, so
+/// that the model does not suggest points near them.
 const BAD_MAX: usize = TRIALS_MAX / 4;
-/// Maximum number of trials to which the covariance is fitted: half of them are the best, the other half are taken evenly from the others.
+/// Maximum number of trials to which the covariance is fitted: half of them are the best, the other
+/// half are taken evenly from the others.
 const FIT_MAX: usize = 60;
 /// Maximum number of running trials that are used: the newest ones.
 pub(super) const RUNNING_MAX: usize = 64;
@@ -57,8 +62,9 @@ const FANTASIES: u32 = 16;
 /// The fitted model, which the suggestions of a batch share.
 #[derive(Clone, Debug)]
 pub(super) struct Model<'a> {
-    /// The trials that are used: those with a result, best first, then the failed ones whose failure the others predict, then the bad ones
-    /// from lower rungs. Empty with several objectives.
+    /// The trials that are used: those with a result, best first, then the failed ones whose
+    /// failure the others predict, then the bad ones from lower rungs. Empty with several
+    /// objectives.
     trials: Vec<EvaluatedTrial<'a>>,
     /// The points of these trials.
     points: Vec<&'a [f64]>,
@@ -74,7 +80,8 @@ pub(super) struct Model<'a> {
 #[derive(Clone, Debug)]
 struct Output {
     values: Vec<f64>,
-    /// For each value, a variance in addition to the noise of the kernel. It is 0 unless the value is a forecast.
+    /// For each value, a variance in addition to the noise of the kernel. It is 0 unless the value
+    /// is a forecast.
     variances: Vec<f64>,
     kernel: KernelParameters,
 }
@@ -89,8 +96,11 @@ impl<'a> Model<'a> {
         let predicted_failures = failures
             .as_ref()
             .map_or(&[][..], FailureModel::predicted_failures);
-        let bad = context.history.bad_on_lower_rungs(context.goal, NEWEST_MAX);
-        let bad: Vec<EvaluatedTrial<'a>> = bad.take(BAD_MAX).collect();
+        let bad: Vec<EvaluatedTrial<'a>> = context
+            .history
+            .bad_on_lower_rungs(context.goal, NEWEST_MAX)
+            .take(BAD_MAX)
+            .collect();
         let mut trials = select(context, TRIALS_MAX - predicted_failures.len() - bad.len());
         trials.extend_from_slice(predicted_failures);
         trials.extend(bad);
@@ -109,7 +119,8 @@ impl<'a> Model<'a> {
 
 impl Output {
     /// - `chosen`: indices of the trials to which the covariance is fitted.
-    /// - `acceptable`: with several objectives, a loss that is not bad, see [`output::limit_outliers`].
+    /// - `acceptable`: with several objectives, a loss that is not bad, see
+    ///   [`output::limit_outliers`].
     fn new(
         context: &Context<'_>,
         points: &[&[f64]],
@@ -147,10 +158,11 @@ impl Output {
     }
 }
 
-/// The new point with the largest expected improvement. `None` if none was found, if the model has no points, or if the covariance is
-/// degenerate.
+/// The new point with the largest expected improvement. `None` if none was found, if the model has
+/// no points, or if the covariance is degenerate.
 ///
-/// - `is_new`: whether a trial with these parameters, whose coordinates are also given, would be new.
+/// - `is_new`: whether a trial with these parameters, whose coordinates are also given, would be
+///   new.
 pub(super) fn suggest(
     context: &Context<'_>,
     model: &Model<'_>,
@@ -158,27 +170,34 @@ pub(super) fn suggest(
     is_new: impl Fn(&Assignment, &[f64]) -> bool,
 ) -> Option<Assignment> {
     let batch = context.batch.iter().rev().map(|point| &**point);
-    let running = batch.chain(context.history.pending());
-    let running: Vec<&[f64]> = running.take(RUNNING_MAX).collect();
+    let running: Vec<&[f64]> = batch
+        .chain(context.history.pending())
+        .take(RUNNING_MAX)
+        .collect();
+
     if model.points.is_empty() {
         return None;
     }
+
     let tried = [&model.points[..], &running].concat();
     let fantasy_draws = match &model.outputs[..] {
         [_] => fantasy_draws(context.seed, number, running.len()),
         _ => Vec::new(),
     };
-    let posteriors = model.outputs.iter();
-    let posteriors = posteriors.map(|output| {
-        Posterior::new(
-            context.axes,
-            &model.points,
-            output,
-            &running,
-            &fantasy_draws,
-        )
-    });
-    let posteriors: Vec<Posterior<'_>> = posteriors.collect::<Option<_>>()?;
+    let posteriors: Vec<Posterior<'_>> = model
+        .outputs
+        .iter()
+        .map(|output| {
+            Posterior::new(
+                context.axes,
+                &model.points,
+                output,
+                &running,
+                &fantasy_draws,
+            )
+        })
+        .collect::<Option<_>>()?;
+
     let failures = model.failures.as_ref();
     if let [posterior] = &posteriors[..] {
         let area = SearchArea {
@@ -191,13 +210,16 @@ pub(super) fn suggest(
         };
         return acquire::search(context, area, &acquisition, number, is_new);
     }
+
     front::suggest(context, &posteriors, failures, &tried, number, is_new)
 }
 
-/// Standard normal numbers from which the fantasies are computed: for each fantasy, one for each running trial. They come from Sobol
-/// points, so that the numbers of each trial are distributed evenly.
+/// Standard normal numbers from which the fantasies are computed: for each fantasy, one for each
+/// running trial. They come from Sobol points, so that the numbers of each trial are distributed
+/// evenly.
 fn fantasy_draws(seed: u64, number: u32, running: usize) -> Vec<Vec<f64>> {
-    // "beside", cut to 16 bytes. Another text would change the suggestions for a log (invariant I10).
+    // "beside", cut to 16 bytes. Another text would change the suggestions for a log (invariant
+    // I10).
     let mut rng = rng(b"bonfire:gp:besid", seed, u64::from(number));
     let keys: Vec<u64> = (0..running).map(|_| rng.next_u64()).collect();
     let normal = |(dimension, key): (usize, &u64), sample| {
@@ -214,11 +236,13 @@ fn fantasy_draws(seed: u64, number: u32, running: usize) -> Vec<Vec<f64>> {
     (0..FANTASIES).map(sample).collect()
 }
 
-/// A loss for each trial except the failed ones. An infeasible trial gets the worst loss of the feasible ones, plus a penalty that depends
-/// on its rank among the infeasible trials and on the range of the other losses.
+/// A loss for each trial except the failed ones. An infeasible trial gets the worst loss of the
+/// feasible ones, plus a penalty that depends on its rank among the infeasible trials and on the
+/// range of the other losses.
 ///
-/// Source: Deb 2000, An efficient constraint handling method for genetic algorithms, equation 4 (the worst feasible value plus the
-/// violation), <https://doi.org/10.1016/S0045-7825(99)00389-8>; by rank, because each metric has its own scale.
+/// Source: Deb 2000, An efficient constraint handling method for genetic algorithms, equation 4
+/// (the worst feasible value plus the violation), <https://doi.org/10.1016/S0045-7825(99)00389-8>;
+/// by rank, because each metric has its own scale.
 fn with_penalties(trials: &[EvaluatedTrial<'_>]) -> Vec<Option<f64>> {
     let losses = || trials.iter().filter_map(|trial| trial.loss);
     let best = losses().fold(f64::INFINITY, f64::min);
@@ -247,6 +271,7 @@ fn select<'a>(context: &Context<'a>, count: usize) -> Vec<EvaluatedTrial<'a>> {
     if context.history.comparable() <= count {
         return best().collect();
     }
+
     let mut chosen: Vec<EvaluatedTrial<'a>> = best().take(count / 2).collect();
     let mut numbers: Vec<u32> = chosen.iter().map(|trial| trial.number).collect();
     numbers.sort_unstable();
@@ -263,6 +288,7 @@ fn select<'a>(context: &Context<'a>, count: usize) -> Vec<EvaluatedTrial<'a>> {
         newest.take(NEWEST_MAX),
         count - chosen.len(),
     );
+
     let loss = |trial: &EvaluatedTrial<'_>| trial.loss.unwrap_or(f64::INFINITY);
     let violation = |trial: &EvaluatedTrial<'_>| match trial.loss {
         Some(_) => -1.0,
@@ -298,7 +324,8 @@ fn nearest<'a>(
     others.into_iter().map(|(_, trial)| trial).collect()
 }
 
-/// At most [`FIT_MAX`] of `count` indices: half of them are the first ones, the others are taken evenly from the rest.
+/// At most [`FIT_MAX`] of `count` indices: half of them are the first ones, the others are taken
+/// evenly from the rest.
 fn fit_indices(count: usize) -> Vec<usize> {
     if count <= FIT_MAX {
         return (0..count).collect();
@@ -342,8 +369,9 @@ mod tests {
     fn of_many_trials_the_best_and_those_near_the_best_one_are_used() {
         // Positions and values that are not related.
         let share = |i: u32, by: f64| f64::from(i) * by - libm::floor(f64::from(i) * by);
-        let trials = (0..2_300).map(|i| (share(i, 0.618_033_988), share(i, 0.754_877_666)));
-        let trials: Vec<(f64, f64)> = trials.collect();
+        let trials: Vec<(f64, f64)> = (0..2_300)
+            .map(|i| (share(i, 0.618_033_988), share(i, 0.754_877_666)))
+            .collect();
         let sampler = search(&trials);
         let selected = select(&sampler.context(), TRIALS_MAX);
         let found: Vec<u32> = selected.iter().map(|trial| trial.number).collect();
@@ -365,7 +393,8 @@ mod tests {
         assert_eq!(select(&few.context(), TRIALS_MAX).len(), TRIALS_MAX);
     }
 
-    /// Of the failed trials, only those whose failure the others predict are used, with one objective and with several.
+    /// Of the failed trials, only those whose failure the others predict are used, with one
+    /// objective and with several.
     #[test]
     fn failures_that_other_trials_do_not_predict_are_ignored() {
         let goals = [Goal::Minimize, Goal::Minimize];
@@ -410,13 +439,15 @@ mod tests {
 
     #[track_caller]
     fn check(results: &[(Option<f64>, Option<f64>)], expected: &[Option<f64>]) {
-        let trials = results.iter().map(|(loss, violation)| EvaluatedTrial {
-            number: 0,
-            point: &[],
-            loss: *loss,
-            violation: *violation,
-        });
-        let trials: Vec<EvaluatedTrial<'_>> = trials.collect();
+        let trials: Vec<EvaluatedTrial<'_>> = results
+            .iter()
+            .map(|(loss, violation)| EvaluatedTrial {
+                number: 0,
+                point: &[],
+                loss: *loss,
+                violation: *violation,
+            })
+            .collect();
         assert_eq!(with_penalties(&trials), expected);
     }
 

@@ -55,7 +55,8 @@ enum Class {
 pub(super) struct EvaluatedTrial<'a> {
     pub(super) number: u32,
     pub(super) point: &'a [f64],
-    /// The loss of the best finite value, up to the rung of comparison if there is one. Smaller is better, whatever the goal.
+    /// The loss of the best finite value, up to the rung of comparison if there is one. Smaller is
+    /// better, whatever the goal.
     pub(super) loss: Option<f64>,
     /// The violation of the requirements, if the trial is infeasible.
     pub(super) violation: Option<f64>,
@@ -70,12 +71,14 @@ const FIRST_INFEASIBLE: SortKey = SortKey {
 
 /// All trials by number, and those with a result sorted from best to worst.
 ///
-/// The value of a trial is its best finite one; other values are ignored. Trials are sorted as in Optuna: complete ones by value, then
-/// others with a value by amount of training and then by value, then infeasible ones by their violation (Deb 2000), then failed ones. An
-/// evaluation that does not meet the requirements counts only as a violation.
+/// The value of a trial is its best finite one; other values are ignored. Trials are sorted as in
+/// Optuna: complete ones by value, then others with a value by amount of training and then by
+/// value, then infeasible ones by their violation (Deb 2000), then failed ones. An evaluation that
+/// does not meet the requirements counts only as a violation.
 ///
-/// If the scheduler has rungs, trials are compared on one of them, the rung of comparison, see `rungs.rs`. Trials that have not reached it
-/// are not compared. A trial takes about 100 bytes, plus 8 per parameter and 25 per rung.
+/// If the scheduler has rungs, trials are compared on one of them, the rung of comparison, see
+/// `rungs.rs`. Trials that have not reached it are not compared. A trial takes about 100 bytes,
+/// plus 8 per parameter and 25 per rung.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct History {
     trials: BTreeMap<u32, Trial>,
@@ -108,8 +111,8 @@ impl History {
         }
     }
 
-    /// A history without rungs, in which each trial has its final value or a forecast of it. A trial that has not reached the first rung
-    /// has no value.
+    /// A history without rungs, in which each trial has its final value or a forecast of it. A
+    /// trial that has not reached the first rung has no value.
     pub(super) fn with_forecasts(&self, goal: Goal, curves: &Curves) -> History {
         let forecast = Forecast::fit(curves);
         let mut history = History::default();
@@ -139,6 +142,7 @@ impl History {
                 };
             });
         }
+
         history.forecasts = Some(forecasts);
         history
     }
@@ -309,22 +313,28 @@ impl History {
         numbers.filter_map(move |number| self.result_on_rung(goal, number, rung))
     }
 
-    /// All trials with a result, newest first, even if they have not reached the rung of comparison.
+    /// All trials with a result, newest first, even if they have not reached the rung of
+    /// comparison.
     pub(super) fn newest(&self, goal: Goal) -> impl Iterator<Item = EvaluatedTrial<'_>> {
         let numbers = self.trials.keys().rev();
         numbers.filter_map(move |number| self.result_of(goal, *number))
     }
 
-    /// Among the newest `count` trials, those that did not reach the rung of comparison and were among the worst [`BAD_SHARE`] on the
-    /// highest rung that they reached. Newest first, and returned like failed trials.
+    /// Among the newest `count` trials, those that did not reach the rung of comparison and were
+    /// among the worst [`BAD_SHARE`] on the highest rung that they reached. Newest first, and
+    /// returned like failed trials.
     pub(super) fn bad_on_lower_rungs(
         &self,
         goal: Goal,
         count: usize,
     ) -> impl Iterator<Item = EvaluatedTrial<'_>> {
-        let newest = self.trials.iter().rev().take(count);
-        let newest = newest.filter(|(_, trial)| trial.ending != Some(Ending::Failed));
-        let newest: Vec<(&u32, &Trial)> = newest.collect();
+        let newest: Vec<(&u32, &Trial)> = self
+            .trials
+            .iter()
+            .rev()
+            .take(count)
+            .filter(|(_, trial)| trial.ending != Some(Ending::Failed))
+            .collect();
         let threshold = |rung| {
             let values = newest.iter().filter_map(|(_, t)| t.at_rungs.get(rung));
             let mut losses: Vec<f64> = values.map(|value| goal.loss(*value)).collect();
@@ -375,7 +385,8 @@ impl History {
         self.trials.contains_key(&number)
     }
 
-    /// Same as [`History::result_of`], with the best value up to a rung. `None` if the trial has a value but has not reached the rung.
+    /// Same as [`History::result_of`], with the best value up to a rung. `None` if the trial has a
+    /// value but has not reached the rung.
     fn result_on_rung(
         &self,
         goal: Goal,
@@ -427,7 +438,8 @@ impl SortKey {
         self.class == Class::Complete
     }
 
-    /// The key without the value, so that trials that differ only in their values have the same one.
+    /// The key without the value, so that trials that differ only in their values have the same
+    /// one.
     pub(super) fn without_value(self) -> SortKey {
         SortKey { value: 0, ..self }
     }

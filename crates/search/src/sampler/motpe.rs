@@ -1,10 +1,13 @@
-//! TPE for several objectives (MOTPE): selects the good trials and their weights. The rest is in `tpe.rs`.
+//! TPE for several objectives (MOTPE): selects the good trials and their weights. The rest is in
+//! `tpe.rs`.
 //!
-//! The good trials are the first fronts. If a front does not fit completely, its points that together dominate the largest volume are
-//! selected. The weight of a point is the volume that it alone dominates.
+//! The good trials are the first fronts. If a front does not fit completely, its points that
+//! together dominate the largest volume are selected. The weight of a point is the volume that it
+//! alone dominates.
 //!
-//! Source: Ozaki et al. 2022, Multiobjective tree-structured Parzen estimator, sections 4.2 and 4.3,
-//! <https://doi.org/10.1613/jair.1.13188>; greedy selection as in Bader and Zitzler 2011, HypE, section 3.1.
+//! Source: Ozaki et al. 2022, Multiobjective tree-structured Parzen estimator, sections 4.2 and
+//! 4.3, <https://doi.org/10.1613/jair.1.13188>; greedy selection as in Bader and Zitzler 2011,
+//! HypE, section 3.1.
 
 use super::Context;
 use super::history::EvaluatedTrial;
@@ -14,11 +17,14 @@ use crate::volume::{Losses, volume};
 
 /// The share of good trials, as in the paper.
 pub(super) const GOOD_SHARE: f64 = 0.1;
-/// Maximum number of trials of a front from which the good ones are selected. The least crowded ones are used.
+/// Maximum number of trials of a front from which the good ones are selected. The least crowded
+/// ones are used.
 const CANDIDATES_MAX: usize = 100;
-/// How far the reference point lies beyond the worst value of each objective, relative to the range of its values.
+/// How far the reference point lies beyond the worst value of each objective, relative to the range
+/// of its values.
 const MARGIN: f64 = 0.1;
-/// The smallest weight of a good trial, where the mean is 1. A point that equals another one dominates nothing alone, but is still good.
+/// The smallest weight of a good trial, where the mean is 1. A point that equals another one
+/// dominates nothing alone, but is still good.
 const WEIGHT_MIN: f64 = 0.1;
 
 /// At most `count` good trials, and their weights with a mean of 1.
@@ -76,13 +82,15 @@ fn scaled(losses: &[Losses]) -> Vec<Losses> {
 /// The reference point for the volume of scaled losses.
 const REFERENCE: Losses = [1.0 + MARGIN; OBJECTIVES_MAX];
 
-/// The indices of `count` points, chosen one at a time: always the one that adds the largest volume, or the first one if there is a tie.
-/// The volume that a point adds can only decrease as others are chosen, so most need not be computed again.
+/// The indices of `count` points, chosen one at a time: always the one that adds the largest
+/// volume, or the first one if there is a tie. The volume that a point adds can only decrease as
+/// others are chosen, so most need not be computed again.
 fn most_dominating(points: &[Losses], count: usize) -> Vec<usize> {
     let mut chosen: Vec<usize> = Vec::new();
     let mut chosen_points: Vec<Losses> = Vec::new();
     let mut dominated = 0.0;
-    // The volume that each point would add, and how many points had been chosen when it was computed.
+    // The volume that each point would add, and how many points had been chosen when it was
+    // computed.
     let alone = points
         .iter()
         .map(|point| (volume(&[*point], &REFERENCE), 0));
@@ -108,11 +116,12 @@ fn most_dominating(points: &[Losses], count: usize) -> Vec<usize> {
 /// The weight of each point: the volume that no other point dominates, scaled to a mean of 1.
 fn weights(points: &[Losses]) -> Vec<f64> {
     let total = volume(points, &REFERENCE);
-    let alone = (0..points.len()).map(|i| {
-        let others = [&points[..i], &points[i + 1..]].concat();
-        (total - volume(&others, &REFERENCE)).max(0.0)
-    });
-    let alone: Vec<f64> = alone.collect();
+    let alone: Vec<f64> = (0..points.len())
+        .map(|i| {
+            let others = [&points[..i], &points[i + 1..]].concat();
+            (total - volume(&others, &REFERENCE)).max(0.0)
+        })
+        .collect();
     let mean = alone.iter().sum::<f64>() / alone.len() as f64;
     if mean <= 0.0 {
         return vec![1.0; points.len()];

@@ -1,11 +1,13 @@
-//! The additional state of a search with several objectives: the values of each trial, and the Pareto front of the complete ones.
+//! The additional state of a search with several objectives: the values of each trial, and the
+//! Pareto front of the complete ones.
 //!
-//! The result of a trial is its evaluation with the best first objective. Trials are compared as in `history`. Those that differ only in
-//! their values are sorted into fronts: the first front has the trials that no other trial dominates, the second one those that only trials
-//! of the first front dominate, and so on (nondominated sorting).
+//! The result of a trial is its evaluation with the best first objective. Trials are compared as in
+//! `history`. Those that differ only in their values are sorted into fronts: the first front has
+//! the trials that no other trial dominates, the second one those that only trials of the first
+//! front dominate, and so on (nondominated sorting).
 //!
-//! Source: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, sections III A and VI,
-//! <https://doi.org/10.1109/4235.996017>.
+//! Source: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, sections
+//! III A and VI, <https://doi.org/10.1109/4235.996017>.
 
 mod crowding;
 
@@ -20,11 +22,14 @@ use crate::volume::{Losses, losses};
 use crate::{Event, Goal};
 pub(super) use crowding::least_crowded_first;
 
-/// Maximum number of trials that are used from the front of the complete ones: the least crowded ones.
+/// Maximum number of trials that are used from the front of the complete ones: the least crowded
+/// ones.
 const FRONT_MAX: usize = 500;
-/// From a longer front, this many trials are taken at even distances along the first objective, before crowding is computed.
+/// From a longer front, this many trials are taken at even distances along the first objective,
+/// before crowding is computed.
 const THINNED_MAX: usize = 2_000;
-/// Maximum number of other trials that are used: the newest ones. All three limits bound the cost of a suggestion.
+/// Maximum number of other trials that are used: the newest ones. All three limits bound the cost
+/// of a suggestion.
 const NEWEST_MAX: usize = 1_000;
 
 /// Empty in a search with one objective.
@@ -75,12 +80,13 @@ impl MultiObjective {
         self.losses.get(&number)
     }
 
-    /// Updates the history and the front with a result. Results with the wrong number of values, with a value that is not finite, or of the
-    /// first objective only are ignored.
+    /// Updates the history and the front with a result. Results with the wrong number of values,
+    /// with a value that is not finite, or of the first objective only are ignored.
     pub(super) fn learn(&mut self, history: &mut History, event: &Event) {
         let Some(&goal) = self.goals.first() else {
             return;
         };
+
         let number = event.number();
         let before = self.losses_if_complete(history, number);
         match event {
@@ -108,6 +114,7 @@ impl MultiObjective {
             }
             Event::Ended { ending, .. } => history.end(goal, number, *ending),
         }
+
         let after = self.losses_if_complete(history, number);
         if before != after {
             self.update_front(history, number, before, after);
@@ -134,8 +141,8 @@ impl MultiObjective {
                 .binary_search_by(|kept| compare(kept, &(losses, number)))
         };
         if before.is_some_and(|losses| position(losses).is_ok()) {
-            // The changed trial may have dominated others that now belong to the front, so the whole front is computed again. This happens
-            // seldom.
+            // The changed trial may have dominated others that now belong to the front, so the
+            // whole front is computed again. This happens seldom.
             self.front.clear();
             let numbers: Vec<u32> = self.losses.keys().copied().collect();
             for number in numbers {
@@ -148,7 +155,8 @@ impl MultiObjective {
         }
     }
 
-    /// Adds a trial to the front unless another one dominates it. Takes time proportional to the length of the front.
+    /// Adds a trial to the front unless another one dominates it. Takes time proportional to the
+    /// length of the front.
     fn insert(&mut self, losses: Losses, number: u32) {
         let at = self
             .front
@@ -168,7 +176,8 @@ impl MultiObjective {
         self.front.insert(at, (losses, number));
     }
 
-    /// The best trials: whole fronts until there are at least `count` trials or none are left, then infeasible trials.
+    /// The best trials: whole fronts until there are at least `count` trials or none are left, then
+    /// infeasible trials.
     pub(super) fn sorted<'a>(context: &Context<'a>, count: usize) -> SortedTrials<'a> {
         let mut rest: Vec<(SortKey, Ranks, ScoredTrial<'a>)> = MultiObjective::used(context);
         rest.sort_unstable_by_key(|(sort_key, ranks, scored)| {
@@ -191,8 +200,10 @@ impl MultiObjective {
             sorted.fronts.push(front);
         }
         if found < count {
-            let infeasible = context.history.infeasible(context.goal);
-            let infeasible = infeasible.take_while(|trial| trial.violation.is_some());
+            let infeasible = context
+                .history
+                .infeasible(context.goal)
+                .take_while(|trial| trial.violation.is_some());
             sorted.infeasible = infeasible.take(count - found).collect();
         }
         sorted
@@ -225,8 +236,9 @@ impl MultiObjective {
     /// The numbers of the trials on the front, or of the least crowded ones if the front is long.
     fn least_crowded(&self) -> Vec<u32> {
         let count = self.front.len().min(THINNED_MAX);
-        let thinned = (0..count).map(|i| self.front[i * self.front.len() / count]);
-        let thinned: Vec<(Losses, u32)> = thinned.collect();
+        let thinned: Vec<(Losses, u32)> = (0..count)
+            .map(|i| self.front[i * self.front.len() / count])
+            .collect();
         if count <= FRONT_MAX {
             return thinned.into_iter().map(|(_, number)| number).collect();
         }

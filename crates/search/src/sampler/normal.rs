@@ -6,10 +6,11 @@ pub(super) const LN_SQRT_TAU: f64 = 0.918_938_533_204_672_7;
 /// ln sqrt(pi / 2).
 const LN_SQRT_HALF_PI: f64 = 0.225_791_352_644_727_44;
 
-/// ln(phi(z) + z Phi(z)), the logarithm of the expected improvement of a standard normal over -z, for any z.
+/// ln(phi(z) + z Phi(z)), the logarithm of the expected improvement of a standard normal over -z,
+/// for any z.
 ///
-/// Source: Ament et al. 2023, Unexpected improvements to expected improvement, equation 9 and appendix A,
-/// <https://arxiv.org/abs/2310.20708>.
+/// Source: Ament et al. 2023, Unexpected improvements to expected improvement, equation 9 and
+/// appendix A, <https://arxiv.org/abs/2310.20708>.
 pub(super) fn log_improvement(z: f64) -> f64 {
     if z > -1.0 {
         let density = libm::exp(-0.5 * z * z - LN_SQRT_TAU);
@@ -27,8 +28,8 @@ pub(super) fn log_improvement(z: f64) -> f64 {
     log_density - 2.0 * libm::log(-z) + libm::log1p(series)
 }
 
-/// For z = (best - mean) / deviation: the derivatives of `log(deviation) + log_improvement(z)` by the mean and by the deviation, both
-/// multiplied by the deviation.
+/// For z = (best - mean) / deviation: the derivatives of `log(deviation) + log_improvement(z)` by
+/// the mean and by the deviation, both multiplied by the deviation.
 pub(super) fn improvement_slopes(z: f64) -> (f64, f64) {
     let log_density = -0.5 * z * z - LN_SQRT_TAU;
     // phi / (phi + z Phi), and Phi / (phi + z Phi).
@@ -64,7 +65,8 @@ fn scaled_erfc(x: f64) -> f64 {
     if x < 2.0 {
         return libm::exp(x * x) * libm::erfc(x);
     }
-    // The continued fraction x + (1/2)/(x + 1/(x + (3/2)/(x + ...))), computed from the innermost term.
+    // The continued fraction x + (1/2)/(x + 1/(x + (3/2)/(x + ...))), computed from the innermost
+    // term.
     const TERMS: u32 = 120;
     const SQRT_PI: f64 = 1.772_453_850_905_516;
     let inner = (1..=TERMS)
@@ -73,9 +75,11 @@ fn scaled_erfc(x: f64) -> f64 {
     1.0 / (SQRT_PI * inner)
 }
 
-/// The quantile of the standard normal distribution for `p` in (0, 1), with an error of about 1e-7 in the probability.
+/// The quantile of the standard normal distribution for `p` in (0, 1), with an error of about 1e-7
+/// in the probability.
 ///
-/// Source: Acklam's rational approximation, <https://web.archive.org/web/20151030215612/http://home.online.no/~pjacklam/notes/invnorm/>.
+/// Source: Acklam's rational approximation,
+/// <https://web.archive.org/web/20151030215612/http://home.online.no/~pjacklam/notes/invnorm/>.
 pub(super) fn quantile(p: f64) -> f64 {
     const A: [f64; 6] = [
         -3.969683028665376e1,
@@ -93,6 +97,7 @@ pub(super) fn quantile(p: f64) -> f64 {
         -1.328068155288572e1,
         1.0,
     ];
+
     const C: [f64; 6] = [
         -7.784894002430293e-3,
         -3.223964580411365e-1,
@@ -108,6 +113,7 @@ pub(super) fn quantile(p: f64) -> f64 {
         3.754408661907416e0,
         1.0,
     ];
+
     const TAIL: f64 = 0.02425;
     let horner = |c: &[f64], x: f64| c.iter().fold(0.0, |sum, c| sum * x + c);
     if p < TAIL {

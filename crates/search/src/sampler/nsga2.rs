@@ -1,12 +1,14 @@
-//! NSGA-II: the parameters of a trial are a mix of those of two good trials, with small random changes.
+//! NSGA-II: the parameters of a trial are a mix of those of two good trials, with small random
+//! changes.
 //!
-//! There are no generations: the parents of each suggestion are the best [`POPULATION`] trials so far, so nothing has to wait. Parents are
-//! compared by their front, then by their distance to neighbours. Trials that do not meet a requirement come last, ordered by their
-//! violation.
+//! There are no generations: the parents of each suggestion are the best [`POPULATION`] trials so
+//! far, so nothing has to wait. Parents are compared by their front, then by their distance to
+//! neighbours. Trials that do not meet a requirement come last, ordered by their violation.
 //!
-//! Sources: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, sections III and VI,
-//! <https://doi.org/10.1109/4235.996017>; one child at a time as in Durillo et al. 2009, On the effect of the steady-state selection scheme
-//! in multi-objective genetic algorithms, <https://doi.org/10.1007/978-3-642-01020-0_18>; crossover and mutation from Deb and Agrawal 1995
+//! Sources: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, sections
+//! III and VI, <https://doi.org/10.1109/4235.996017>; one child at a time as in Durillo et al.
+//! 2009, On the effect of the steady-state selection scheme in multi-objective genetic algorithms,
+//! <https://doi.org/10.1007/978-3-642-01020-0_18>; crossover and mutation from Deb and Agrawal 1995
 //! (simulated binary crossover) and Deb and Goyal 1996, with limits as in Deb's code.
 
 use rand_chacha::ChaCha8Rng;
@@ -21,17 +23,20 @@ use crate::space::unit;
 
 /// Number of trials that can be parents. As many trials are needed before the first child.
 pub(super) const POPULATION: usize = 20;
-/// The probability that two parents are crossed, and the probability that a parameter then takes part.
+/// The probability that two parents are crossed, and the probability that a parameter then takes
+/// part.
 const CROSSOVER_PROBABILITY: f64 = 0.9;
 const PARAMETER_PROBABILITY: f64 = 0.5;
 /// Distribution indices: with larger values, children are closer to their parents.
 const ETA_CROSSOVER: f64 = 20.0;
 const ETA_MUTATION: f64 = 20.0;
-/// Maximum number of children that are drawn to find a new one, without and with requirements on parameters.
+/// Maximum number of children that are drawn to find a new one, without and with requirements on
+/// parameters.
 const DRAWS: u32 = 64;
 const DRAWS_CONSTRAINED: u32 = 1_024;
 
-/// The first child that is new and differs from both parents, or the last one drawn. `None` if no trial has a value.
+/// The first child that is new and differs from both parents, or the last one drawn. `None` if no
+/// trial has a value.
 pub(super) fn suggest(
     context: &Context<'_>,
     number: u32,
@@ -108,7 +113,8 @@ fn child(
     (point, coordinates)
 }
 
-/// Simulated binary crossover: one of its two children, at random. For a category, the value of a random parent.
+/// Simulated binary crossover: one of its two children, at random. For a category, the value of a
+/// random parent.
 fn cross(axis: &Axis, a: f64, b: f64, rng: &mut ChaCha8Rng) -> f64 {
     let lower_child = rng.next_u64() >> 63 == 0;
     if let Axis::Category { .. } = axis {
@@ -141,8 +147,8 @@ fn cross(axis: &Axis, a: f64, b: f64, rng: &mut ChaCha8Rng) -> f64 {
     axis.coordinate(position.clamp(0.0, 1.0))
 }
 
-/// Polynomial mutation. A category gets a random value. One of a few ordered values moves at least to a neighbour, since a smaller change
-/// would have no effect.
+/// Polynomial mutation. A category gets a random value. One of a few ordered values moves at least
+/// to a neighbour, since a smaller change would have no effect.
 fn mutate(axis: &Axis, x: f64, rng: &mut ChaCha8Rng) -> f64 {
     let draw = unit(rng.next_u64());
     if let Axis::Category { .. } = axis {
@@ -188,7 +194,8 @@ mod tests {
         }
     }
 
-    /// Draws children of two coordinates, and mutants of the first one. Checks that the axis has all of them.
+    /// Draws children of two coordinates, and mutants of the first one. Checks that the axis has
+    /// all of them.
     #[track_caller]
     fn check(axis: &Axis, a: f64, b: f64) -> (Vec<f64>, Vec<f64>) {
         let mut rng = rng(b"test:test:test:1", 2, 0);
@@ -229,7 +236,8 @@ mod tests {
         }
     }
 
-    /// As in the paper: the mean of the children is that of the parents, and half of them are between them, half outside.
+    /// As in the paper: the mean of the children is that of the parents, and half of them are
+    /// between them, half outside.
     #[test]
     fn children_are_spread_like_their_parents() {
         let (children, mutants) = check(&Axis::Continuous, 0.4, 0.6);

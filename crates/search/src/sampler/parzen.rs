@@ -1,13 +1,16 @@
-//! Parzen estimators (kernel density estimates) for mixed spaces: a mixture of one kernel per trial and a uniform prior.
+//! Parzen estimators (kernel density estimates) for mixed spaces: a mixture of one kernel per trial
+//! and a uniform prior.
 //!
-//! A kernel is a product over the axes: for a continuous axis a Gaussian truncated to [0, 1], for a few ordered values the same Gaussian
-//! integrated over their intervals, and for a category a peak at the trial's value. If a parameter was inactive in a trial, its kernel is
-//! uniform. So in conditional spaces, parameters that are active together are modelled together, and there is one density over all
-//! branches.
+//! A kernel is a product over the axes: for a continuous axis a Gaussian truncated to [0, 1], for a
+//! few ordered values the same Gaussian integrated over their intervals, and for a category a peak
+//! at the trial's value. If a parameter was inactive in a trial, its kernel is uniform. So in
+//! conditional spaces, parameters that are active together are modelled together, and there is one
+//! density over all branches.
 //!
-//! Sources: Bergstra et al. 2011, Algorithms for hyper-parameter optimization; Falkner et al. 2018 (BOHB),
-//! <https://arxiv.org/abs/1807.01774>, section 4 for the product kernel; the bandwidths and their lower limit ("magic clipping") as in
-//! Watanabe 2023, <https://arxiv.org/abs/2304.11127>, sections 3.3 and 4.
+//! Sources: Bergstra et al. 2011, Algorithms for hyper-parameter optimization; Falkner et al. 2018
+//! (BOHB), <https://arxiv.org/abs/1807.01774>, section 4 for the product kernel; the bandwidths and
+//! their lower limit ("magic clipping") as in Watanabe 2023, <https://arxiv.org/abs/2304.11127>,
+//! sections 3.3 and 4.
 
 use rand_chacha::rand_core::RngCore;
 
@@ -18,17 +21,20 @@ use crate::space::unit;
 
 /// The minimum probability of an ordered value, so that logarithms stay finite.
 const MASS_MIN: f64 = 1e-12;
-/// Maximum number of draws from a Gaussian to get a number in [0, 1]. If all are outside, the centre of the Gaussian is used.
+/// Maximum number of draws from a Gaussian to get a number in [0, 1]. If all are outside, the
+/// centre of the Gaussian is used.
 const DRAWS: u32 = 64;
 
 /// The width of the kernels.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Bandwidth {
-    /// Standard deviation on [0, 1] of a single kernel. For n kernels in d dimensions it is multiplied by n^(-1/(d+4)).
+    /// Standard deviation on [0, 1] of a single kernel. For n kernels in d dimensions it is
+    /// multiplied by n^(-1/(d+4)).
     pub(super) scale: f64,
     /// With n kernels, none is narrower than 1 / min(n + 1, inverse_min).
     pub(super) inverse_min: f64,
-    /// For categories: the total weight of the other values, relative to the value at the kernel's centre, which has 1. It is divided by n.
+    /// For categories: the total weight of the other values, relative to the value at the kernel's
+    /// centre, which has 1. It is divided by n.
     pub(super) category_floor: f64,
 }
 
@@ -47,8 +53,8 @@ pub(super) struct Parzen<'a> {
 enum Column<'a> {
     Category {
         count: usize,
-        /// The log probabilities of the value at the kernel's centre, of any other value, and of any value if the parameter is inactive in
-        /// the kernel.
+        /// The log probabilities of the value at the kernel's centre, of any other value, and of
+        /// any value if the parameter is inactive in the kernel.
         same: f64,
         other: f64,
         inactive: f64,
@@ -59,8 +65,8 @@ enum Column<'a> {
         axis: &'a Axis,
         sigma: f64,
         count: usize,
-        /// Row c has the log probability of each value under a kernel at value c. The last row is uniform, for kernels in which the
-        /// parameter is inactive.
+        /// Row c has the log probability of each value under a kernel at value c. The last row is
+        /// uniform, for kernels in which the parameter is inactive.
         table: Vec<f64>,
     },
     Continuous {
@@ -93,19 +99,25 @@ impl<'a> Parzen<'a> {
         weights.push(1.0);
         let total: f64 = weights.iter().sum();
         let mut sum = 0.0;
-        let cumulative = weights.iter().map(|weight| {
-            sum += weight;
-            sum
-        });
-        let cumulative = cumulative.collect();
+        let cumulative = weights
+            .iter()
+            .map(|weight| {
+                sum += weight;
+                sum
+            })
+            .collect();
+
         let log_weights = weights.iter().map(|w| libm::log(w / total)).collect();
-        let columns = axes.all().iter().enumerate();
-        let columns = columns
+        let columns = axes
+            .all()
+            .iter()
+            .enumerate()
             .map(|(d, axis)| {
                 let others_weight = bandwidth.category_floor / kernels.max(1.0);
                 column(axis, sigma, others_weight, centres.iter().map(|c| c[d]))
             })
             .collect();
+
         Parzen {
             centres,
             cumulative,
@@ -188,7 +200,8 @@ impl<'a> Parzen<'a> {
             Column::DistanceCategory { count, table } => {
                 let from = row(centre, *count) * count;
                 let mut remaining = unit(rng.next_u64());
-                let inner = &table[from..from + count - 1]; // the last value gets the rest, which includes rounding errors
+                // The last value gets the rest, which includes rounding errors.
+                let inner = &table[from..from + count - 1];
                 let passed = inner.iter().take_while(|log| {
                     remaining -= libm::exp(**log);
                     remaining >= 0.0
@@ -279,8 +292,8 @@ pub(super) fn log_sum(logs: &[f64]) -> f64 {
     largest + libm::log(sum)
 }
 
-/// The probability with which the value at the centre must be kept, if otherwise any value is drawn with equal probability, so that it has
-/// the log probability `same` in total.
+/// The probability with which the value at the centre must be kept, if otherwise any value is drawn
+/// with equal probability, so that it has the log probability `same` in total.
 fn keep_probability(same: f64, count: usize) -> f64 {
     // exp(same) = keep + (1 - keep) / count
     let count = count as f64;
@@ -299,11 +312,12 @@ fn row(centre: f64, count: usize) -> usize {
     }
 }
 
-/// The table for a category with distances. The value furthest from the kernel's centre has the weight that it would have without
-/// distances. Nearer values have more, depending on the square of their distance.
+/// The table for a category with distances. The value furthest from the kernel's centre has the
+/// weight that it would have without distances. Nearer values have more, depending on the square of
+/// their distance.
 ///
-/// Source: a discrete kernel of exponential form, as in Watanabe 2023, <https://arxiv.org/abs/2304.11127>, and Optuna's
-/// `categorical_distance_func`.
+/// Source: a discrete kernel of exponential form, as in Watanabe 2023,
+/// <https://arxiv.org/abs/2304.11127>, and Optuna's `categorical_distance_func`.
 fn distance_table(distances: &Distances, count: usize, others_weight: f64) -> Vec<f64> {
     let each = others_weight / count as f64;
     let farthest = libm::log(each / (1.0 + each));

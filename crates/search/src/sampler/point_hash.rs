@@ -1,14 +1,15 @@
 //! Hashes of points, to remember tried points that have no index with eight bytes each.
 //!
-//! Points that are too close to have different results usually have the same hash. Other points have the same hash with a probability of
-//! 2^-64. If one of two points with the same hash was tried, the other one counts as tried, too.
+//! Points that are too close to have different results usually have the same hash. Other points
+//! have the same hash with a probability of 2^-64. If one of two points with the same hash was
+//! tried, the other one counts as tried, too.
 
 use serde::{Deserialize, Serialize};
 
 use super::sobol::mix;
 
-/// Coordinates are rounded to multiples of this, because converting a value to a position and back causes rounding errors. In rare cases
-/// such an error still changes the hash.
+/// Coordinates are rounded to multiples of this, because converting a value to a position and back
+/// causes rounding errors. In rare cases such an error still changes the hash.
 const RESOLUTION: f64 = 1.0 / (1u64 << 40) as f64;
 
 /// A hash of a point's coordinates.

@@ -1,13 +1,15 @@
-//! Results of other searches (`search.from`). The trials of each search are ranked and divided into good and bad ones separately, so values
-//! are never compared between searches. They may be shifted, scaled or from another dataset.
+//! Results of other searches (`search.from`). The trials of each search are ranked and divided into
+//! good and bad ones separately, so values are never compared between searches. They may be
+//! shifted, scaled or from another dataset.
 //!
-//! The weight of a search depends on how well it predicts the ranking of the current sweep's trials. It decreases to 0 as the current sweep
-//! gets results.
+//! The weight of a search depends on how well it predicts the ranking of the current sweep's
+//! trials. It decreases to 0 as the current sweep gets results.
 //!
-//! Sources: ranks instead of values across searches, Bardenet et al. 2013, Collaborative hyperparameter tuning, section 3,
-//! <https://proceedings.mlr.press/v28/bardenet13.html>; a density per search, combined with that of the sweep, Watanabe et al. 2023,
-//! <https://arxiv.org/abs/2212.06751>; weights from the pairs of trials in the right order, Feurer et al. 2018 (RGPE),
-//! <https://arxiv.org/abs/1802.02219>, section 4.1.
+//! Sources: ranks instead of values across searches, Bardenet et al. 2013, Collaborative
+//! hyperparameter tuning, section 3, <https://proceedings.mlr.press/v28/bardenet13.html>; a density
+//! per search, combined with that of the sweep, Watanabe et al. 2023,
+//! <https://arxiv.org/abs/2212.06751>; weights from the pairs of trials in the right order, Feurer
+//! et al. 2018 (RGPE), <https://arxiv.org/abs/1802.02219>, section 4.1.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +23,8 @@ use crate::{Assignment, Space};
 const GOOD_SHARE: f64 = 0.15;
 /// Once the current sweep has this many trials with a value, other searches are ignored.
 const IGNORED_FROM: usize = 50;
-/// With fewer trials in the current sweep, their ranking says little. Other searches then have their full weight.
+/// With fewer trials in the current sweep, their ranking says little. Other searches then have
+/// their full weight.
 const TRUSTED_BELOW: usize = 4;
 
 /// A trial of another search.
@@ -32,7 +35,8 @@ pub struct PriorTrial {
     pub rank: f64,
 }
 
-/// The points of other searches' trials. A parameter that a trial does not have is treated as inactive.
+/// The points of other searches' trials. A parameter that a trial does not have is treated as
+/// inactive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Prior(Vec<SearchPoints>);
 
@@ -60,7 +64,8 @@ impl Prior {
         Prior(searches.filter(|search| !search.good.is_empty()).collect())
     }
 
-    /// The searches that help, each with the weight of its trials relative to those of the current sweep.
+    /// The searches that help, each with the weight of its trials relative to those of the current
+    /// sweep.
     pub(super) fn useful_searches(&self, context: &Context<'_>) -> Vec<(f64, &SearchPoints)> {
         let fade_factor = fade(context.history.valued());
         if self.0.is_empty() || fade_factor == 0.0 {
@@ -84,7 +89,8 @@ impl Prior {
     }
 }
 
-/// A factor for all weights, which decreases from 1 to 0 as the current sweep gets trials with values.
+/// A factor for all weights, which decreases from 1 to 0 as the current sweep gets trials with
+/// values.
 fn fade(valued: usize) -> f64 {
     IGNORED_FROM.saturating_sub(valued) as f64 / IGNORED_FROM as f64
 }
@@ -98,8 +104,9 @@ impl SearchPoints {
         self.bad.iter().map(|point| &**point)
     }
 
-    /// How well the search predicts the ranking of the current sweep's trials: the number of pairs in the right order minus the number in
-    /// the wrong order, divided by the number of all pairs (Kendall's tau). 0 if all losses are equal.
+    /// How well the search predicts the ranking of the current sweep's trials: the number of pairs
+    /// in the right order minus the number in the wrong order, divided by the number of all pairs
+    /// (Kendall's tau). 0 if all losses are equal.
     fn agreement(&self, axes: &Axes, current: &[(&[f64], f64)]) -> f64 {
         let all_inactive = vec![INACTIVE; axes.len()];
         let good: Vec<&[f64]> = self.good().collect();
@@ -109,11 +116,14 @@ impl SearchPoints {
         let good_density = Parzen::new(axes, good, good_weights, &all_inactive, GOOD_BANDWIDTH);
         let bad_density = Parzen::new(axes, bad, bad_weights, &all_inactive, BAD_BANDWIDTH);
         let mut scratch = Vec::new();
-        let scores = current.iter().map(|(point, _)| {
-            good_density.log_density(point, &mut scratch)
-                - bad_density.log_density(point, &mut scratch)
-        });
-        let scores: Vec<f64> = scores.collect();
+        let scores: Vec<f64> = current
+            .iter()
+            .map(|(point, _)| {
+                good_density.log_density(point, &mut scratch)
+                    - bad_density.log_density(point, &mut scratch)
+            })
+            .collect();
+
         let mut in_order = 0_i64;
         let mut pairs = 0_i64;
         for (i, (_, loss)) in current.iter().enumerate() {
@@ -130,6 +140,7 @@ impl SearchPoints {
                 };
             }
         }
+
         match pairs {
             0 => 0.0,
             pairs => in_order as f64 / pairs as f64,
@@ -137,16 +148,16 @@ impl SearchPoints {
     }
 }
 
-/// The coordinates of a point of another space, for the parameters that both spaces have. `None` if there are none, or if a value is
-/// outside its range in this space.
+/// The coordinates of a point of another space, for the parameters that both spaces have. `None` if
+/// there are none, or if a value is outside its range in this space.
 fn point_of(space: &Space, axes: &Axes, parameters: &Assignment) -> Option<Box<[f64]>> {
     let point = axes.coordinates(space, parameters)?;
     let has_common = point.iter().any(|coordinate| !is_inactive(*coordinate));
     has_common.then_some(point)
 }
 
-/// Whether a trial of another search can be used in this space: they have a common parameter, and the values of all common ones are in
-/// range.
+/// Whether a trial of another search can be used in this space: they have a common parameter, and
+/// the values of all common ones are in range.
 pub fn is_usable(space: &Space, parameters: &Assignment) -> bool {
     point_of(space, &Axes::of(space), parameters).is_some()
 }
@@ -204,7 +215,8 @@ mod tests {
         assert_eq!(fade_factor, [1.0, 0.8, 0.5, 0.0, 0.0]);
     }
 
-    /// Checks the agreement of a search whose good trials are near 0.1 with trials at these positions that have these losses.
+    /// Checks the agreement of a search whose good trials are near 0.1 with trials at these
+    /// positions that have these losses.
     #[track_caller]
     fn check_agreement(current: &[(f64, f64)], expected: f64) {
         let real = Range::Real {
@@ -224,9 +236,11 @@ mod tests {
             bad: [0.5, 0.6, 0.8, 0.9].map(at).to_vec(),
         };
         let points: Vec<Box<[f64]>> = current.iter().map(|(x, _)| at(*x)).collect();
-        let trials = points.iter().zip(current);
-        let trials: Vec<(&[f64], f64)> =
-            trials.map(|(point, (_, loss))| (&**point, *loss)).collect();
+        let trials: Vec<(&[f64], f64)> = points
+            .iter()
+            .zip(current)
+            .map(|(point, (_, loss))| (&**point, *loss))
+            .collect();
         assert_eq!(search.agreement(&axes, &trials), expected);
     }
 

@@ -7,10 +7,12 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use crate::{Assignment, Space};
 
-/// Maximum number of points that are drawn to find a new one. After that, the next untried point is as good.
+/// Maximum number of points that are drawn to find a new one. After that, the next untried point is
+/// as good.
 pub(super) const DRAWS: u32 = 16;
 
-/// The first new point among `draws` random ones, or the last one if none is new. The random numbers depend on (seed, number).
+/// The first new point among `draws` random ones, or the last one if none is new. The random
+/// numbers depend on (seed, number).
 ///
 /// - `given`: fixed values of some parameters.
 pub(super) fn draw(
@@ -52,7 +54,8 @@ mod tests {
     use super::*;
     use crate::{Parameter, Range};
 
-    /// Over many trials, all combinations of two parameters with ten values each are equally frequent.
+    /// Over many trials, all combinations of two parameters with ten values each are equally
+    /// frequent.
     #[test]
     fn points_are_uniform_and_parameters_independent() {
         let parameter = |name: &str| Parameter {

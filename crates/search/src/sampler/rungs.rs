@@ -1,10 +1,12 @@
-//! The rungs of a scheduler as models use them: for each rung, the trials that reached it, sorted by their value there.
+//! The rungs of a scheduler as models use them: for each rung, the trials that reached it, sorted
+//! by their value there.
 //!
-//! Models compare trials on a single rung, so that a value after one epoch is never compared with one after 27. They use the highest rung
-//! that enough trials have reached.
+//! Models compare trials on a single rung, so that a value after one epoch is never compared with
+//! one after 27. They use the highest rung that enough trials have reached.
 //!
-//! Source: Falkner, Klein and Hutter 2018, BOHB, <https://arxiv.org/abs/1807.01774>, section 4 (the largest budget with at least `N_min +
-//! 2` observations, where `N_min` is the number of dimensions plus one).
+//! Source: Falkner, Klein and Hutter 2018, BOHB, <https://arxiv.org/abs/1807.01774>, section 4 (the
+//! largest budget with at least `N_min + 2` observations, where `N_min` is the number of dimensions
+//! plus one).
 
 use std::collections::BTreeSet;
 
@@ -63,8 +65,8 @@ impl Rungs {
         }
     }
 
-    /// The rung on which trials are compared: the highest one with enough trials for this number of dimensions, or the lowest. `None` if
-    /// there are no rungs.
+    /// The rung on which trials are compared: the highest one with enough trials for this number of
+    /// dimensions, or the lowest. `None` if there are no rungs.
     pub(super) fn rung_of_comparison(&self, dimensions: usize) -> Option<usize> {
         let has_enough_trials = |rung: &RungRanking| rung.has_enough(dimensions);
         let highest = self.rungs.iter().rposition(has_enough_trials);
@@ -95,7 +97,8 @@ impl Rungs {
 mod tests {
     use super::*;
 
-    /// Checks the rung of comparison if the rungs have this many trials. In two dimensions, five trials are enough.
+    /// Checks the rung of comparison if the rungs have this many trials. In two dimensions, five
+    /// trials are enough.
     #[track_caller]
     fn check(counts: &[u32], expected: Option<usize>) {
         let targets: Vec<u64> = (0..counts.len() as u32).map(|i| 3u64.pow(i)).collect();

@@ -1,10 +1,11 @@
-//! Sobol's low-discrepancy sequence with Owen's nested uniform scrambling. Trial `number` gets the point with this index, with one
-//! dimension per parameter.
+//! Sobol's low-discrepancy sequence with Owen's nested uniform scrambling. Trial `number` gets the
+//! point with this index, with one dimension per parameter.
 //!
-//! Sources: Sobol 1967; the direction numbers in `directions.rs`; scrambling by Owen 1995 (Randomly permuted (t,m,s)-nets and
-//! (t,s)-sequences), with random bit flips from a hash, as in Laine and Karras 2011 and Burley 2020
-//! (<https://jcgt.org/published/0009/04/01/>). Here each flip hashes all bits above it, so all flips are independent, which the faster bit
-//! mixing in these papers only approximates.
+//! Sources: Sobol 1967; the direction numbers in `directions.rs`; scrambling by Owen 1995 (Randomly
+//! permuted (t,m,s)-nets and (t,s)-sequences), with random bit flips from a hash, as in Laine and
+//! Karras 2011 and Burley 2020 (<https://jcgt.org/published/0009/04/01/>). Here each flip hashes
+//! all bits above it, so all flips are independent, which the faster bit mixing in these papers
+//! only approximates.
 
 use rand_chacha::rand_core::RngCore;
 
@@ -12,7 +13,8 @@ use super::directions::direction_numbers;
 use super::random::rng;
 use crate::{Assignment, Space};
 
-/// The number of bits that come from the sequence, enough for all trial numbers. The lower bits are random.
+/// The number of bits that come from the sequence, enough for all trial numbers. The lower bits are
+/// random.
 pub(super) const BITS: u32 = 32;
 
 /// - `given`: fixed values of some parameters.
@@ -30,8 +32,8 @@ pub(super) fn point(
     })
 }
 
-/// The scrambled coordinate, as a multiple of 2^-64. `key` selects the scrambling. `dimension` must be below
-/// [`super::SOBOL_DIMENSIONS_MAX`].
+/// The scrambled coordinate, as a multiple of 2^-64. `key` selects the scrambling. `dimension` must
+/// be below [`super::SOBOL_DIMENSIONS_MAX`].
 pub(super) fn scrambled(dimension: usize, number: u32, key: u64) -> u64 {
     scramble(coordinate(dimension, number), key)
 }
@@ -46,7 +48,8 @@ pub(super) fn coordinate(dimension: usize, number: u32) -> u32 {
     set_bits.fold(0, |sum, (_, direction)| sum ^ direction)
 }
 
-/// Flips each of the upper 32 bits depending on a hash of the bits above it, and fills the lower 32 with a hash of all of them.
+/// Flips each of the upper 32 bits depending on a hash of the bits above it, and fills the lower 32
+/// with a hash of all of them.
 fn scramble(coordinate: u32, key: u64) -> u64 {
     let coordinate_bits = u64::from(coordinate);
     let mut upper = 0;

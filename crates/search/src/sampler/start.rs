@@ -4,7 +4,8 @@ use super::allowed::DRAWS_MAX;
 use super::{SOBOL_DIMENSIONS_MAX, random, sobol};
 use crate::{Assignment, Condition, Requirements, Space, Value};
 
-/// Maximum number of Sobol points that are tried to complete a start point, before random ones are tried.
+/// Maximum number of Sobol points that are tried to complete a start point, before random ones are
+/// tried.
 const ROUNDS: u64 = 64;
 
 /// Why a point cannot be used as a start point.
@@ -31,9 +32,11 @@ pub enum StartError {
     Twice { first: usize },
 }
 
-/// Completes the given points. Point i takes its missing values from point i of the scrambled Sobol sequence, as in a search without start
-/// points (or from a random point if there are too many parameters). If `require` refuses the result, or the point was given before,
-/// further Sobol and random points are tried. If given parameters need a parent, it gets the first value for which they are active.
+/// Completes the given points. Point i takes its missing values from point i of the scrambled Sobol
+/// sequence, as in a search without start points (or from a random point if there are too many
+/// parameters). If `require` refuses the result, or the point was given before, further Sobol and
+/// random points are tried. If given parameters need a parent, it gets the first value for which
+/// they are active.
 ///
 /// # Errors
 /// The first problem, and the point that has it.
@@ -74,30 +77,38 @@ fn add_parents(space: &Space, point: &Assignment) -> Result<Assignment, StartErr
             return Err(StartError::Outside { parameter, value });
         }
     }
-    // In reverse order parents come after their children, so a parent that is set here is checked later.
+
+    // In reverse order parents come after their children, so a parent that is set here is checked
+    // later.
     for parameter in space.parameters().iter().rev() {
         if !assignment.contains_key(&parameter.name) {
             continue;
         }
+
         for condition in &parameter.when {
             let parent = condition.parameter.clone();
             if !assignment.contains_key(&parent) {
-                let given = space.parameters().iter();
-                let given = given.filter(|other| assignment.contains_key(&other.name));
-                let conditions = given.flat_map(|other| &other.when);
-                let conditions = conditions.filter(|other| other.parameter == parent);
-                let conditions: Vec<&Condition> = conditions.collect();
+                let given = space
+                    .parameters()
+                    .iter()
+                    .filter(|other| assignment.contains_key(&other.name));
+                let conditions: Vec<&Condition> = given
+                    .flat_map(|other| &other.when)
+                    .filter(|other| other.parameter == parent)
+                    .collect();
                 let suits_all = |value: &&Value| conditions.iter().all(|c| c.allows(value));
                 let values = &condition.any_of;
                 let value = values.iter().find(suits_all).or(values.first());
                 assignment.extend(value.map(|value| (parent.clone(), value.clone())));
             }
+
             let Some(value) = assignment.get(&parent) else {
                 continue;
             };
             if condition.allows(value) {
                 continue;
             }
+
             let wanted: Vec<String> = condition.any_of.iter().map(Value::to_string).collect();
             return Err(StartError::NotActive {
                 parameter: parameter.name.clone(),
@@ -107,6 +118,7 @@ fn add_parents(space: &Space, point: &Assignment) -> Result<Assignment, StartErr
             });
         }
     }
+
     Ok(assignment)
 }
 

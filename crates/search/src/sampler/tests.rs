@@ -30,8 +30,8 @@ fn integer(max: i64) -> Range {
 
 #[track_caller]
 fn check(kind: SamplerKind, space: Space, expected: Result<(SamplerKind, Option<u128>), &str>) {
-    let found = Sampler::new(kind, space, Goal::Minimize, 1);
-    let found = found.map(|sampler| (sampler.kind, sampler.points()));
+    let found = Sampler::new(kind, space, Goal::Minimize, 1)
+        .map(|sampler| (sampler.kind, sampler.points()));
     assert_eq!(
         found.map_err(|error| error.to_string()),
         expected.map_err(str::to_owned)

@@ -1,4 +1,5 @@
-//! The indices of the points that were already tried, stored as ranges: a nearly exhausted space needs few of them.
+//! The indices of the points that were already tried, stored as ranges: a nearly exhausted space
+//! needs few of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
-//! ASHA with promotions: a trial pauses at each rung and continues only if it is among the best there.
+//! ASHA with promotions: a trial pauses at each rung and continues only if it is among the best
+//! there.
 //!
-//! Source: Li et al. 2020, A system for massively parallel hyperparameter tuning, Algorithm 2, <https://arxiv.org/abs/1810.05934>.
-//! `get_job` is divided into a query (`promotable`) and a decision (`promote`). The random configuration in its last line comes from the
-//! sampler.
+//! Source: Li et al. 2020, A system for massively parallel hyperparameter tuning, Algorithm 2,
+//! <https://arxiv.org/abs/1810.05934>. `get_job` is divided into a query (`promotable`) and a
+//! decision (`promote`). The random configuration in its last line comes from the sampler.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +102,8 @@ impl Asha {
         }
     }
 
-    /// See [`crate::Scheduler::promotable`]. Here and in the following functions, only the `open` lowest rungs promote trials.
+    /// See [`crate::Scheduler::promotable`]. Here and in the following functions, only the `open`
+    /// lowest rungs promote trials.
     pub(super) fn promotable(&self, open: usize) -> Option<Promotion> {
         let (rung, best) = self
             .rungs
@@ -153,7 +155,8 @@ impl Asha {
         self.rung_of(number).is_some_and(|(_, waits)| waits)
     }
 
-    /// Trials above the limit for promotion on the last rung that they reached, which were never promoted from it.
+    /// Trials above the limit for promotion on the last rung that they reached, which were never
+    /// promoted from it.
     pub(super) fn unpromoted(&self) -> Vec<u32> {
         let rungs = self.rungs.iter().enumerate();
         let is_last_rung = |rung: usize, number: &u32| {
@@ -209,7 +212,8 @@ impl Asha {
             .collect()
     }
 
-    /// At the first value at or beyond its target, the trial is recorded on the rung with its best value so far.
+    /// At the first value at or beyond its target, the trial is recorded on the rung with its best
+    /// value so far.
     fn take_value(&mut self, number: u32, at: u64, rank: u64) -> Verdict {
         let last_rung = self.targets.len() - 1;
         let track = self.trials.entry(number).or_default();
@@ -263,8 +267,8 @@ mod tests {
         }
     }
 
-    /// One worker asks for jobs until `values.len()` trials have started and none can be promoted. Trial i always reports `values[i]`.
-    /// Checks the jobs in order, as `trial@units`.
+    /// One worker asks for jobs until `values.len()` trials have started and none can be promoted.
+    /// Trial i always reports `values[i]`. Checks the jobs in order, as `trial@units`.
     #[track_caller]
     fn check(goal: Goal, max: u64, eta: u32, values: &[f64], expected: &str) {
         let mut asha = scheduler(goal, 1, max, eta);
@@ -296,8 +300,9 @@ mod tests {
         assert_eq!(jobs.join(" "), expected);
     }
 
-    /// Computed by hand with Algorithm 2 for r = 1, R = 9 and eta = 3. Trial 1 is promoted as soon as it is the best of three. Trial 3 is
-    /// promoted to the last rung as soon as rung 1 has three trials.
+    /// Computed by hand with Algorithm 2 for r = 1, R = 9 and eta = 3. Trial 1 is promoted as soon
+    /// as it is the best of three. Trial 3 is promoted to the last rung as soon as rung 1 has three
+    /// trials.
     #[test]
     fn one_worker_follows_algorithm_2() {
         let losses = [5.0, 3.0, 8.0, 1.0, 9.0, 7.0, 2.0, 6.0, 4.0];

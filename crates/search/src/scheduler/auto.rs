@@ -1,7 +1,9 @@
-//! The scheduler `auto`: successive halving that compares forecasts of final results instead of the values so far.
+//! The scheduler `auto`: successive halving that compares forecasts of final results instead of the
+//! values so far.
 //!
-//! The best trials of a rung continue, and so does every trial that the forecast cannot tell from them. So if early results turn out to
-//! mislead, more and more trials get a full training. docs/contributing/decisions/0029 has the reasons.
+//! The best trials of a rung continue, and so does every trial that the forecast cannot tell from
+//! them. So if early results turn out to mislead, more and more trials get a full training.
+//! docs/contributing/decisions/0029 has the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +18,13 @@ use crate::{Event, Goal};
 
 /// The earliest rung. It takes two values to see how fast a trial improves.
 const FIRST_RUNG: u64 = 2;
-/// Each rung is this many times as long as the one before, and the best `1 / ETA` of its trials continue.
+/// Each rung is this many times as long as the one before, and the best `1 / ETA` of its trials
+/// continue.
 const ETA: f64 = 2.5;
 /// A full training is at least this many times as long as the last rung before it.
 const LAST_STEP_MIN: f64 = 1.5;
-/// A trial also continues if its forecast misses those of the best by less than this share of the forecasts' error.
+/// A trial also continues if its forecast misses those of the best by less than this share of the
+/// forecasts' error.
 const MARGIN: f64 = 0.25;
 
 /// `auto` for trials that pause at rungs.
@@ -33,12 +37,13 @@ pub(super) struct Auto {
     training: BTreeSet<u32>,
     /// False if the sweep has created its last trial.
     expects_trials: bool,
-    /// The trials that were chosen when a trial last reached a rung, each with its rung: the highest rung first, then the best. Some may
-    /// have been promoted or have ended since.
+    /// The trials that were chosen when a trial last reached a rung, each with its rung: the
+    /// highest rung first, then the best. Some may have been promoted or have ended since.
     chosen: Vec<(usize, u32)>,
 }
 
-/// `auto` for trials that cannot pause. A trial that is not chosen when it reaches a rung is stopped.
+/// `auto` for trials that cannot pause. A trial that is not chosen when it reaches a rung is
+/// stopped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct AutoStopping {
     curves: Curves,
@@ -47,7 +52,8 @@ pub(super) struct AutoStopping {
     ended: BTreeSet<u32>,
 }
 
-/// The recent trials of a rung, sorted by their forecasts. Trials that do not meet a requirement come after all others.
+/// The recent trials of a rung, sorted by their forecasts. Trials that do not meet a requirement
+/// come after all others.
 struct Ranking<'a> {
     curves: &'a Curves,
     forecast: &'a Forecast,
@@ -109,13 +115,17 @@ impl Auto {
         Some(promotion.target)
     }
 
-    /// Chooses among the recent trials of each rung, those that were chosen before, and the one that has `arrived` at a rung.
+    /// Chooses among the recent trials of each rung, those that were chosen before, and the one
+    /// that has `arrived` at a rung.
     fn choose(&mut self, arrived: Option<u32>) {
-        // Waiting for more trials on a rung saves epochs. But with several slots it delays the first full training, and at the end of a
-        // sweep there would be none.
+        // Waiting for more trials on a rung saves epochs. But with several slots it delays the
+        // first full training, and at the end of a sweep there would be none.
         let best_continues = !self.training.is_empty() || !self.expects_trials;
-        let others = self.candidates().map(|next| next.number).chain(arrived);
-        let others: Vec<u32> = others.collect();
+        let others: Vec<u32> = self
+            .candidates()
+            .map(|next| next.number)
+            .chain(arrived)
+            .collect();
         let forecast = Forecast::fit(&self.curves);
         self.chosen.clear();
         for rung in (0..self.curves.targets().len() - 1).rev() {
@@ -225,7 +235,8 @@ impl<'a> Ranking<'a> {
         (self.entries.len() as f64 / ETA) as usize
     }
 
-    /// - `best_continues`: whether the best trial continues even if the rung has too few trials to keep one.
+    /// - `best_continues`: whether the best trial continues even if the rung has too few trials to
+    ///   keep one.
     fn continues(&self, entry: Entry, best_continues: bool) -> bool {
         if entry.rank == u64::MAX {
             return false;
@@ -240,16 +251,17 @@ impl<'a> Ranking<'a> {
     }
 }
 
-/// The units of training at each rung. They grow from `min`, so that a larger `max` only adds rungs.
+/// The units of training at each rung. They grow from `min`, so that a larger `max` only adds
+/// rungs.
 fn targets(min: u64, max: u64) -> Vec<u64> {
     let next = |target: &u64| Some((*target as f64 * ETA) as u64);
-    let targets = std::iter::successors(Some(min.max(FIRST_RUNG)), next);
-    let targets = targets.take_while(|target| *target as f64 * LAST_STEP_MIN <= max as f64);
+    let targets = std::iter::successors(Some(min.max(FIRST_RUNG)), next)
+        .take_while(|target| *target as f64 * LAST_STEP_MIN <= max as f64);
     targets.chain([max]).collect()
 }
 
-/// The expected number of trials on each rung. About half of them go on, not only `1 / ETA`, because later trials tend to be better than
-/// those before them.
+/// The expected number of trials on each rung. About half of them go on, not only `1 / ETA`,
+/// because later trials tend to be better than those before them.
 pub(super) fn plan(targets: &[u64], trials: u32) -> Vec<RungPlan> {
     let expected = std::iter::successors(Some(trials), |trials| Some(trials.div_ceil(2)));
     let rungs = targets.iter().zip(expected);

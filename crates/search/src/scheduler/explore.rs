@@ -1,7 +1,8 @@
 //! Changes the parameters of a fork in population based training.
 //!
-//! Source: Jaderberg et al. 2017, Population based training of neural networks, section 4 (explore: perturb and resample),
-//! <https://arxiv.org/abs/1711.09846>. The paper covers only continuous hyperparameters; the others are treated similarly.
+//! Source: Jaderberg et al. 2017, Population based training of neural networks, section 4 (explore:
+//! perturb and resample), <https://arxiv.org/abs/1711.09846>. The paper covers only continuous
+//! hyperparameters; the others are treated similarly.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +13,21 @@ use crate::sampler::rng;
 use crate::space::unit;
 use crate::{Assignment, Range, Space, Value};
 
-/// The parameters of trial `number`, which continues from a checkpoint of a trial with the parameters `parent`. `None` for schedulers
-/// without a population. If `parent` is a point of the space, so is the result.
+/// The parameters of trial `number`, which continues from a checkpoint of a trial with the
+/// parameters `parent`. `None` for schedulers without a population. If `parent` is a point of the
+/// space, so is the result.
 ///
-/// Each parameter is drawn again from its range with the probability `resample`. Otherwise it is perturbed:
+/// Each parameter is drawn again from its range with the probability `resample`. Otherwise it is
+/// perturbed:
 ///
-/// - real: multiplied by `1 + perturb` or `1 - perturb` with equal probability, and kept in its range. No factor changes 0, so the share
-///   `perturb` of the range is added or subtracted;
+/// - real: multiplied by `1 + perturb` or `1 - perturb` with equal probability, and kept in its
+///   range. No factor changes 0, so the share `perturb` of the range is added or subtracted;
 /// - integer: the same and rounded, but changed by at least 1 if the range allows it;
 /// - ordered values: to a neighbour on either side, if there is one;
 /// - values without an order: not at all, so they change only when they are drawn again.
 ///
-/// Parameters for which `is_kept` is true must fit the checkpoint, so they do not change, nor do the parameters on which they depend.
-/// Parameters that become active are drawn from their range.
+/// Parameters for which `is_kept` is true must fit the checkpoint, so they do not change, nor do
+/// the parameters on which they depend. Parameters that become active are drawn from their range.
 pub fn explore(
     kind: SchedulerKind,
     space: &Space,
@@ -39,11 +42,13 @@ pub fn explore(
     else {
         return None;
     };
+
     let kept = kept_names(space, is_kept);
     let mut rng = rng(b"bonfire:explore1", seed, u64::from(number));
     let mut fork = Assignment::new();
     for parameter in space.parameters() {
-        // Random numbers are drawn for each parameter, active or not, so that the value of one does not depend on which others are active.
+        // Random numbers are drawn for each parameter, active or not, so that the value of one does
+        // not depend on which others are active.
         let resample_draw = rng.next_u64();
         let direction = rng.next_u64();
         let new_value = rng.next_u64();
@@ -62,6 +67,7 @@ pub fn explore(
         };
         fork.insert(name.clone(), value);
     }
+
     Some(fork)
 }
 
@@ -166,6 +172,7 @@ mod tests {
             Value::Real(0.5),
             &[Value::Real(0.5 * down), Value::Real(0.5 * up)],
         );
+
         check(
             real(0.0, 1.0),
             Value::Real(0.9),
@@ -181,6 +188,7 @@ mod tests {
             Value::Real(0.0),
             &[Value::Real(0.0), Value::Real(0.2)],
         );
+
         check(
             real(-1.0, 1.0),
             Value::Real(0.0),
@@ -201,6 +209,7 @@ mod tests {
             Value::Int(50),
             &[Value::Int(40), Value::Int(60)],
         );
+
         check(
             integer(0, 99),
             Value::Int(1),
@@ -216,6 +225,7 @@ mod tests {
             Value::Int(3),
             &[Value::Int(2), Value::Int(3)],
         );
+
         check(
             integer(i64::MIN, i64::MAX),
             Value::Int(-1),
@@ -277,6 +287,7 @@ mod tests {
             max: 2.0,
             log: false,
         };
+
         let child = |name: &str, parent: &str, value: &str| Parameter {
             when: vec![Condition {
                 parameter: parent.to_owned(),
@@ -284,6 +295,7 @@ mod tests {
             }],
             ..parameter(name, real.clone())
         };
+
         let space = Space::new(vec![
             parameter("free", choice(&["a", "b"])),
             parameter("tied", choice(&["a", "b"])),
@@ -298,6 +310,7 @@ mod tests {
             ("kept".to_owned(), Value::Real(1.25)),
             ("tied".to_owned(), text("b")),
         ]);
+
         let is_kept = |name: &str| name == "kept";
         let mut changed = 0;
         for number in 0..64 {
@@ -309,6 +322,7 @@ mod tests {
             );
             changed += u32::from(fork.contains_key("free.b"));
         }
+
         assert!((16..48).contains(&changed), "{changed} of 64");
         assert_eq!(
             explore(SchedulerKind::None, &space, is_kept, &parent, 7, 1),

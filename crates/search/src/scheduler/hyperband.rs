@@ -1,9 +1,11 @@
 //! Asynchronous Hyperband: brackets that start at different rungs, each of which is an ASHA.
 //!
-//! Source: Li et al. 2018, Hyperband: a novel bandit-based approach to hyperparameter optimization, JMLR 18(185), Algorithm 1 (s_max, n and
-//! r of a bracket), <https://jmlr.org/papers/v18/16-558.html>; asynchronous brackets as in Li et al. 2020,
-//! <https://arxiv.org/abs/1810.05934>, section 3. In the paper one bracket follows another. Here trials are distributed to all brackets in
-//! proportion to their sizes, and all brackets run at the same time.
+//! Source: Li et al. 2018, Hyperband: a novel bandit-based approach to hyperparameter optimization,
+//! JMLR 18(185), Algorithm 1 (s_max, n and r of a bracket),
+//! <https://jmlr.org/papers/v18/16-558.html>; asynchronous brackets as in Li et al. 2020,
+//! <https://arxiv.org/abs/1810.05934>, section 3. In the paper one bracket follows another. Here
+//! trials are distributed to all brackets in proportion to their sizes, and all brackets run at the
+//! same time.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,8 @@ use crate::Goal;
 
 /// 2^64 divided by the golden ratio. Its multiples modulo 2^64 are distributed evenly.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
-/// Up to this many trials, the trials of each bracket are counted for a plan. For more, the counts are estimated from the sizes.
+/// Up to this many trials, the trials of each bracket are counted for a plan. For more, the counts
+/// are estimated from the sizes.
 const COUNTED_MAX: u32 = 1 << 20;
 
 /// A bracket in a round of Hyperband.
@@ -61,8 +64,8 @@ impl Hyperband {
         }
     }
 
-    /// The bracket of a trial, which depends only on its number. For each n, the first n trials are distributed almost exactly in
-    /// proportion to the sizes.
+    /// The bracket of a trial, which depends only on its number. For each n, the first n trials are
+    /// distributed almost exactly in proportion to the sizes.
     pub(super) fn bracket(&self, number: u32) -> usize {
         let total: u64 = self.sizes.iter().fold(0, |sum, n| sum.saturating_add(*n));
         let uniform = u64::from(number).wrapping_mul(GOLDEN);
@@ -212,7 +215,8 @@ mod tests {
     fn the_plan_sums_over_brackets() {
         let plan = hyperband(1, 9, 3).plan(17);
         let plan: Vec<(u64, u32)> = plan.iter().map(|rung| (rung.target, rung.trials)).collect();
-        // The brackets have 9, 5 and 3 trials: 9 + 5 + 3 reach 1, 3 + 5 + 3 reach 3, and 1 + 1 + 3 reach 9.
+        // The brackets have 9, 5 and 3 trials: 9 + 5 + 3 reach 1, 3 + 5 + 3 reach 3, and 1 + 1 + 3
+        // reach 9.
         assert_eq!(plan, [(1, 17), (3, 11), (9, 5)]);
     }
 
@@ -231,6 +235,7 @@ mod tests {
                 .collect()
         };
         let wide = in_bracket(0);
+
         let narrow = in_bracket(1);
         for number in wide.iter().take(2).chain(narrow.iter().take(2)) {
             scheduler.observe(&Event::Created {
@@ -246,6 +251,7 @@ mod tests {
             };
             assert_eq!(scheduler.observe(&event), Verdict::Pause);
         }
+
         assert_eq!(scheduler.promotable(), None);
         for (number, target) in [(wide[2], 3), (narrow[2], 9)] {
             let at = scheduler.first_target(number);
@@ -256,6 +262,7 @@ mod tests {
             });
             assert_eq!(scheduler.promotable(), Some(Promotion { number, target }));
         }
+
         assert_eq!(scheduler.promote(narrow[2]), Some(9));
         assert_eq!(scheduler.promote(wide[2]), Some(3));
         assert_eq!(scheduler.promotable(), None);

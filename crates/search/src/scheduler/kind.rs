@@ -7,27 +7,31 @@ use serde::{Deserialize, Serialize};
 pub enum SchedulerKind {
     /// Each trial trains for its whole budget.
     None,
-    /// The median stopping rule. It applies after `min` units of a trial, and when `startup` trials have completed.
+    /// The median stopping rule. It applies after `min` units of a trial, and when `startup` trials
+    /// have completed.
     Median { min: u64, startup: u32 },
-    /// Asynchronous successive halving: rungs at `min`, `min * eta`, ... and `max`. The best `1 / eta` of a rung continue. A trial that is
-    /// promoted from all rungs ends at `max`.
+    /// Asynchronous successive halving: rungs at `min`, `min * eta`, ... and `max`. The best
+    /// `1 / eta` of a rung continue. A trial that is promoted from all rungs ends at `max`.
     Asha { min: u64, max: u64, eta: u32 },
-    /// Brackets of asynchronous successive halving that start at each of the rungs `max / eta^s`, but not below `min`.
+    /// Brackets of asynchronous successive halving that start at each of the rungs `max / eta^s`,
+    /// but not below `min`.
     Hyperband { min: u64, max: u64, eta: u32 },
-    /// Asynchronous successive halving with the rungs of `Asha`. The third and higher rungs open only while the ranking of trials still
-    /// changes.
+    /// Asynchronous successive halving with the rungs of `Asha`. The third and higher rungs open
+    /// only while the ranking of trials still changes.
     Pasha { min: u64, max: u64, eta: u32 },
-    /// Each value of a trial is its result on an instance (a fold or a seed), and its overall value is their mean. A trial that is worse
-    /// than the best completed trial on their common instances is stopped, if the probability that this is due to chance is below
-    /// `threshold`. Applies from `startup` common instances on, but at least two.
+    /// Each value of a trial is its result on an instance (a fold or a seed), and its overall value
+    /// is their mean. A trial that is worse than the best completed trial on their common instances
+    /// is stopped, if the probability that this is due to chance is below `threshold`. Applies from
+    /// `startup` common instances on, but at least two.
     Wilcoxon { threshold: f64, startup: u32 },
-    /// A trial that has not improved by more than `delta` for `patience` units is complete. Applies after `min` units.
+    /// A trial that has not improved by more than `delta` for `patience` units is complete. Applies
+    /// after `min` units.
     Plateau { min: u64, patience: u64, delta: f64 },
     /// Same as `Hyperband`, but the sampler is TPE, with a share of random suggestions.
     Bohb { min: u64, max: u64, eta: u32 },
-    /// Population based training: after each `interval` units, a member among the worst `quantile` is replaced by a fork of one of the
-    /// best. Each parameter of the fork is drawn again with the probability `resample`, otherwise multiplied by `1 + perturb` or `1 -
-    /// perturb`.
+    /// Population based training: after each `interval` units, a member among the worst `quantile`
+    /// is replaced by a fork of one of the best. Each parameter of the fork is drawn again with the
+    /// probability `resample`, otherwise multiplied by `1 + perturb` or `1 - perturb`.
     Pbt {
         population: u32,
         interval: u64,
@@ -35,12 +39,14 @@ pub enum SchedulerKind {
         resample: f64,
         perturb: f64,
     },
-    /// Same as `Asha`, for trials that cannot pause: a trial that is not among the best `1 / eta` of a rung is stopped there.
+    /// Same as `Asha`, for trials that cannot pause: a trial that is not among the best `1 / eta`
+    /// of a rung is stopped there.
     Stopping { min: u64, max: u64, eta: u32 },
-    /// Successive halving by forecasts of the final values, with rungs of its own between `min` and `max`. The less reliable the forecasts
-    /// are, the more trials continue.
+    /// Successive halving by forecasts of the final values, with rungs of its own between `min` and
+    /// `max`. The less reliable the forecasts are, the more trials continue.
     Auto { min: u64, max: u64 },
-    /// Same as `Auto`, for trials that cannot pause: a trial that does not continue at a rung is stopped there.
+    /// Same as `Auto`, for trials that cannot pause: a trial that does not continue at a rung is
+    /// stopped there.
     AutoStopping { min: u64, max: u64 },
 }
 
@@ -150,7 +156,8 @@ impl SchedulerKind {
         )
     }
 
-    /// Whether the overall value of a trial is the mean of its reported values, and not the best of them.
+    /// Whether the overall value of a trial is the mean of its reported values, and not the best of
+    /// them.
     pub fn averages(self) -> bool {
         matches!(self, SchedulerKind::Wilcoxon { .. })
     }
@@ -161,6 +168,7 @@ impl SchedulerKind {
         if budget == 0 {
             return Err(SchedulerError::BudgetZero);
         }
+
         match self {
             SchedulerKind::Wilcoxon { threshold, .. } if !(threshold > 0.0 && threshold < 1.0) => {
                 Err(SchedulerError::ThresholdOutside { threshold })

@@ -1,8 +1,9 @@
-//! The median stopping rule: a trial is stopped if its best value so far is worse than the median of the completed trials' averages after
-//! the same amount of training.
+//! The median stopping rule: a trial is stopped if its best value so far is worse than the median
+//! of the completed trials' averages after the same amount of training.
 //!
-//! Source: Golovin et al. 2017, Google Vizier, section 3.2.2, <https://doi.org/10.1145/3097983.3098043>. As there, only completed trials
-//! are used. Each of their averages may become the median later, so all of them are kept.
+//! Source: Golovin et al. 2017, Google Vizier, section 3.2.2,
+//! <https://doi.org/10.1145/3097983.3098043>. As there, only completed trials are used. Each of
+//! their averages may become the median later, so all of them are kept.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,8 +14,8 @@ use super::running_median::RunningMedian;
 use super::{StopReason, Verdict};
 use crate::{Ending, Event, Goal};
 
-/// Maximum number of amounts of training for which the median is kept up to date. For others, it is computed from all completed trials at
-/// each value.
+/// Maximum number of amounts of training for which the median is kept up to date. For others, it is
+/// computed from all completed trials at each value.
 const MEDIANS_MAX: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,8 +31,8 @@ pub(super) struct Median {
     medians: Medians,
 }
 
-/// For an amount of training, the median of the completed trials' averages. The medians can be computed from these trials, so they are
-/// neither saved nor compared.
+/// For an amount of training, the median of the completed trials' averages. The medians can be
+/// computed from these trials, so they are neither saved nor compared.
 #[derive(Debug, Default)]
 struct Medians(BTreeMap<u64, RunningMedian>);
 
@@ -56,8 +57,8 @@ struct Track {
     stopped: Option<StopReason>,
 }
 
-/// The values of a trial as (units, sum of the values so far), with ascending units. From the first NaN on, the sum is `None`, which counts
-/// as the worst average.
+/// The values of a trial as (units, sum of the values so far), with ascending units. From the first
+/// NaN on, the sum is `None`, which counts as the worst average.
 type Series = Vec<(u64, Option<f64>)>;
 
 impl Median {
@@ -88,7 +89,8 @@ impl Median {
                 self.end(*number, *ending);
                 Verdict::Continue
             }
-            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue, // `Scheduler::observe` replaces them by `Observed`
+            // `Scheduler::observe` replaces them by `Observed`.
+            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue,
         }
     }
 
@@ -122,6 +124,7 @@ impl Median {
         let Some(track) = self.track_of(number) else {
             return Verdict::Continue;
         };
+
         if let Some(reason) = &track.stopped
             && let StopReason::WorseThanMedian { at: stopped_at, .. } = reason
             && at >= *stopped_at
@@ -130,10 +133,12 @@ impl Median {
                 reason: reason.clone(),
             };
         }
+
         let last = track.series.last().copied();
         if last.is_some_and(|(last, _)| at <= last) {
             return Verdict::Continue;
         }
+
         let value = (!value.is_nan()).then_some(value);
         let last_sum = last.map_or(Some(0.0), |(_, sum)| sum);
         let sum = last_sum.zip(value).map(|(sum, value)| sum + value);
@@ -143,6 +148,7 @@ impl Median {
         {
             track.best = Some(value);
         }
+
         let best = track.best;
         if at < self.min || at >= budget || self.completed < self.startup {
             return Verdict::Continue;
@@ -153,20 +159,24 @@ impl Median {
         if !goal.better(median, best.unwrap_or(f64::NAN)) {
             return Verdict::Continue;
         }
+
         let reason = StopReason::WorseThanMedian {
             at,
             best,
             median,
             trials,
         };
+
         if let Some(track) = self.live.get_mut(&number) {
             track.stopped = Some(reason.clone());
         }
+
         Verdict::Stop { reason }
     }
 
-    /// The median of the averages after that amount of training, and the number of trials that have one. NaN if the average of the middle
-    /// trial is NaN. For an even number of trials, it is the mean of the middle two, or the worse one if not both are finite.
+    /// The median of the averages after that amount of training, and the number of trials that have
+    /// one. NaN if the average of the middle trial is NaN. For an even number of trials, it is the
+    /// mean of the middle two, or the worse one if not both are finite.
     fn median_at(&mut self, at: u64) -> Option<(f64, u32)> {
         let goal = self.goal;
         let compute = || {
@@ -225,7 +235,8 @@ mod tests {
     fn history(goal: Goal, min: u64, startup: u32, completed: &[&[f64]]) -> Scheduler {
         let kind = SchedulerKind::Median { min, startup };
         let mut scheduler = Scheduler::new(kind, goal, 4).unwrap();
-        // All trials report their values before the first one completes, so that none is compared with another.
+        // All trials report their values before the first one completes, so that none is compared
+        // with another.
         for (values, number) in completed.iter().zip(0..) {
             observe_all(&mut scheduler, number, values);
         }
@@ -236,8 +247,8 @@ mod tests {
         scheduler
     }
 
-    /// Checks when, and with which median, a new trial with these values is stopped. The goal is to minimise, the budget is 4, and values
-    /// are reported at 1, 2, ...
+    /// Checks when, and with which median, a new trial with these values is stopped. The goal is to
+    /// minimise, the budget is 4, and values are reported at 1, 2, ...
     #[track_caller]
     fn check(completed: &[&[f64]], values: &[f64], expected: Option<(u64, f64)>) {
         let mut scheduler = history(Goal::Minimize, 1, 1, completed);

@@ -1,7 +1,9 @@
-//! PASHA: ASHA with two open rungs at first. Another one opens only if the two highest open rungs rank trials differently.
+//! PASHA: ASHA with two open rungs at first. Another one opens only if the two highest open rungs
+//! rank trials differently.
 //!
-//! Source: Bohdal et al. 2023, PASHA: efficient HPO and NAS with progressive resource allocation, Algorithm 1, with soft ranking and
-//! epsilon as in section 4.2, <https://arxiv.org/abs/2207.06940>.
+//! Source: Bohdal et al. 2023, PASHA: efficient HPO and NAS with progressive resource allocation,
+//! Algorithm 1, with soft ranking and epsilon as in section 4.2,
+//! <https://arxiv.org/abs/2207.06940>.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +16,8 @@ use crate::{Event, Goal};
 
 /// Maximum number of distances from which epsilon is computed: the newest ones.
 const DISTANCES_MAX: usize = 1_024;
-/// Maximum number of earlier trials on the highest rung with which a new one is compared: the newest ones.
+/// Maximum number of earlier trials on the highest rung with which a new one is compared: the
+/// newest ones.
 const COMPARED_MAX: usize = 64;
 /// Epsilon is this percentile of the distances.
 const PERCENTILE: f64 = 0.9;
@@ -27,19 +30,22 @@ pub(super) struct Pasha {
     pub(super) top: usize,
     /// Losses that differ by at most this count as equal.
     epsilon: f64,
-    /// The distances between trials on the highest rung whose learning curves cross repeatedly, see [`noise_distance`].
+    /// The distances between trials on the highest rung whose learning curves cross repeatedly, see
+    /// [`noise_distance`].
     distances: VecDeque<f64>,
     trials: BTreeMap<u32, Track>,
     /// The trials on the highest rung, in the order in which they reached it.
     on_top: Vec<u32>,
-    /// The rankings of `on_top`. They are not saved, so they are empty after a restart, until another trial reaches the rung.
+    /// The rankings of `on_top`. They are not saved, so they are empty after a restart, until
+    /// another trial reaches the rung.
     #[serde(skip)]
     rankings: Rankings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Track {
-    /// The learning curve as (units, loss), with ascending units. Losses that are not finite are left out.
+    /// The learning curve as (units, loss), with ascending units. Losses that are not finite are
+    /// left out.
     curve: Vec<(u64, f64)>,
     /// The units of its last value.
     last: Option<u64>,
@@ -111,7 +117,8 @@ impl Pasha {
         }
     }
 
-    /// Processes a trial that has reached a rung and waits there. Opens the next rung if the rankings differ.
+    /// Processes a trial that has reached a rung and waits there. Opens the next rung if the
+    /// rankings differ.
     fn reach_rung(&mut self, number: u32, rung: usize) {
         if !self.store_score(number, rung) || rung != self.top {
             return;
@@ -135,7 +142,8 @@ impl Pasha {
         true
     }
 
-    /// Adds a trial that has reached the highest rung to the rankings of this rung and the one below.
+    /// Adds a trial that has reached the highest rung to the rankings of this rung and the one
+    /// below.
     fn add_to_rankings(&mut self, number: u32) {
         if self.rankings.len() != self.on_top.len() {
             self.rankings = Rankings::default();
@@ -188,7 +196,8 @@ impl Pasha {
     }
 }
 
-/// The distance between two learning curves at their last common units, if they cross at least twice. Then their order is taken for noise.
+/// The distance between two learning curves at their last common units, if they cross at least
+/// twice. Then their order is taken for noise.
 fn noise_distance(a: &[(u64, f64)], b: &[(u64, f64)]) -> Option<f64> {
     let mut i = 0;
     let mut j = 0;

@@ -1,12 +1,14 @@
-//! Population based training: after each interval, forks of the best members of a population with changed parameters replace the worst
-//! ones.
+//! Population based training: after each interval, forks of the best members of a population with
+//! changed parameters replace the worst ones.
 //!
-//! A member is a trial, and the parameters of a trial never change. In the paper a member is overwritten. Here its trial ends, and a new
-//! trial replaces it, which continues from a checkpoint of the better one. As in the paper this is asynchronous: a member that has finished
-//! an interval is compared with the latest results of the others, however long they have trained.
+//! A member is a trial, and the parameters of a trial never change. In the paper a member is
+//! overwritten. Here its trial ends, and a new trial replaces it, which continues from a checkpoint
+//! of the better one. As in the paper this is asynchronous: a member that has finished an interval
+//! is compared with the latest results of the others, however long they have trained.
 //!
-//! Source: Jaderberg et al. 2017, Population based training of neural networks, Algorithm 1, with the truncation selection of section
-//! 4.1.1, <https://arxiv.org/abs/1711.09846>. For the changes of a fork see [`super::explore`].
+//! Source: Jaderberg et al. 2017, Population based training of neural networks, Algorithm 1, with
+//! the truncation selection of section 4.1.1, <https://arxiv.org/abs/1711.09846>. For the changes
+//! of a fork see [`super::explore`].
 
 use std::collections::BTreeMap;
 
@@ -34,11 +36,12 @@ struct PopulationMember {
     target: u64,
     /// Its last value.
     last: Option<Score>,
-    /// Its value at the end of its last finished interval. It has a checkpoint there, and this value is compared with those of other
-    /// members.
+    /// Its value at the end of its last finished interval. It has a checkpoint there, and this
+    /// value is compared with those of other members.
     finished: Option<Score>,
-    /// The value of the member that it replaced. It is used in the ranking until this member has finished an interval. Without it, the next
-    /// member would immediately count as one of the worst, and too many would be replaced.
+    /// The value of the member that it replaced. It is used in the ranking until this member has
+    /// finished an interval. Without it, the next member would immediately count as one of the
+    /// worst, and too many would be replaced.
     inherited: Option<Score>,
     phase: Phase,
 }
@@ -81,7 +84,8 @@ impl Pbt {
         }
     }
 
-    /// Trials that were not created for the population, such as a user's fork, or that have left it are ignored.
+    /// Trials that were not created for the population, such as a user's fork, or that have left it
+    /// are ignored.
     pub(super) fn observe(&mut self, event: &Event) -> Verdict {
         if let Some((at, rank)) = event.rank(self.goal) {
             return self.take_value(event.number(), at, rank);
@@ -142,23 +146,28 @@ impl Pbt {
         }
     }
 
-    /// Failed members are replaced first. Otherwise the waiting member with the least training is next. If it is among the worst members,
-    /// and one of the best members that can be forked is better, a fork replaces it. If not, it continues.
+    /// Failed members are replaced first. Otherwise the waiting member with the least training is
+    /// next. If it is among the worst members, and one of the best members that can be forked is
+    /// better, a fork replaces it. If not, it continues.
     ///
-    /// `seed` and `next` (the number of the fork) select one of the best at random. If `may_fork` is false, no member is replaced.
+    /// `seed` and `next` (the number of the fork) select one of the best at random. If `may_fork`
+    /// is false, no member is replaced.
     pub(super) fn slot_action(&self, seed: u64, next: u32, may_fork: bool) -> Option<SlotAction> {
         let ranked = self.ranked();
         let selection_size = self.selection_size(ranked.len());
         let fork_for = |number: u32, worse_than: u64| {
             let best = ranked.iter().take(selection_size.max(1));
-            let better = best.filter(|(score, parent)| {
-                score.rank < worse_than && self.fork_point(*parent).is_some()
-            });
-            let better: Vec<(Score, u32)> = better.copied().collect();
+            let better: Vec<(Score, u32)> = best
+                .filter(|(score, parent)| {
+                    score.rank < worse_than && self.fork_point(*parent).is_some()
+                })
+                .copied()
+                .collect();
             let (score, parent) = pick(&better, seed, next)?;
             let at = score.at;
             Some(SlotAction::Exploit(Exploit { number, parent, at }))
         };
+
         let members_in = |phase| self.members.iter().filter(move |(_, m)| m.phase == phase);
         if may_fork
             && let Some((number, _)) = members_in(Phase::Failed).next()
@@ -166,6 +175,7 @@ impl Pbt {
         {
             return Some(fork);
         }
+
         let waiting = members_in(Phase::Waiting);
         let (number, member) = waiting.min_by_key(|(number, m)| (m.target, **number))?;
         let worst = ranked.iter().rev().take(selection_size);
@@ -176,6 +186,7 @@ impl Pbt {
         {
             return Some(fork);
         }
+
         Some(SlotAction::Promote(Promotion {
             number: *number,
             target: self.interval_end(member.target),
@@ -199,8 +210,9 @@ impl Pbt {
         matches!(phase, Some(Phase::Waiting | Phase::Failed))
     }
 
-    /// Replaces member `number` by the trial `next`, which starts from a checkpoint after `at` units. Returns the target of `next`. If the
-    /// member may not be replaced, returns `None` and changes nothing.
+    /// Replaces member `number` by the trial `next`, which starts from a checkpoint after `at`
+    /// units. Returns the target of `next`. If the member may not be replaced, returns `None` and
+    /// changes nothing.
     pub(super) fn replace(&mut self, number: u32, next: u32, at: u64) -> Option<u64> {
         if !self.can_be_replaced(number) {
             return None;
@@ -217,7 +229,8 @@ impl Pbt {
         Some(target)
     }
 
-    /// The units of training at the checkpoint from which a member can be forked. `None` if it has no checkpoint, or has ended.
+    /// The units of training at the checkpoint from which a member can be forked. `None` if it has
+    /// no checkpoint, or has ended.
     pub(super) fn fork_point(&self, number: u32) -> Option<u64> {
         let member = self.members.get(&number).filter(|m| m.is_live())?;
         member.finished.map(|score| score.at)
@@ -256,8 +269,8 @@ impl Pbt {
         ranked
     }
 
-    /// How many of the members count as the best, and how many as the worst: the quantile rounded down, but at least one and at most half
-    /// of them.
+    /// How many of the members count as the best, and how many as the worst: the quantile rounded
+    /// down, but at least one and at most half of them.
     fn selection_size(&self, members: usize) -> usize {
         let selection_size = libm::floor(members as f64 * self.quantile) as usize;
         selection_size.max(1).min(members / 2)

@@ -1,10 +1,10 @@
 //! Plateau rule: a trial that no longer improves is complete.
 //!
-//! It counts like a trial that has trained for its whole budget, because more training would not have changed its value. A trial without
-//! any valid value is pruned instead.
+//! It counts like a trial that has trained for its whole budget, because more training would not
+//! have changed its value. A trial without any valid value is pruned instead.
 //!
-//! Source: Prechelt 1998, Early stopping, but when?, <https://doi.org/10.1007/3-540-49430-8_3>; patience and the smallest improvement as in
-//! Keras' `EarlyStopping`.
+//! Source: Prechelt 1998, Early stopping, but when?, <https://doi.org/10.1007/3-540-49430-8_3>;
+//! patience and the smallest improvement as in Keras' `EarlyStopping`.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub(super) struct Plateau {
 struct Track {
     /// The units of its last value.
     last: Option<u64>,
-    /// The value that must be improved, and the units at which it was reached (0 if there is none yet).
+    /// The value that must be improved, and the units at which it was reached (0 if there is none
+    /// yet).
     best: Option<f64>,
     since: u64,
     /// After how many units it was stopped, and why.
@@ -65,7 +66,8 @@ impl Plateau {
                 };
                 self.trials.insert(*number, ended);
             }
-            Event::Violated { .. } | Event::ObservedAll { .. } => {} // `Scheduler::observe` replaces them by `Observed`
+            // `Scheduler::observe` replaces them by `Observed`.
+            Event::Violated { .. } | Event::ObservedAll { .. } => {}
         }
         Verdict::Continue
     }
@@ -77,23 +79,28 @@ impl Plateau {
         if track.ended {
             return Verdict::Continue;
         }
+
         if let Some((stopped_at, reason)) = &track.stopped
             && at >= *stopped_at
         {
             return track.verdict(reason.clone());
         }
+
         if track.stopped.is_some() || track.last.is_some_and(|last| at <= last) {
             return Verdict::Continue;
         }
+
         track.last = Some(at);
         let improvement = |best| goal.loss(best) - goal.loss(value);
         if !value.is_nan() && track.best.is_none_or(|best| improvement(best) > delta) {
             track.best = Some(value);
             track.since = at;
         }
+
         if at < self.min || at >= budget || at - track.since < self.patience {
             return Verdict::Continue;
         }
+
         let reason = StopReason::Plateau {
             at,
             best: track.best,
@@ -120,7 +127,8 @@ mod tests {
     const NAN: f64 = f64::NAN;
     const INF: f64 = f64::INFINITY;
 
-    /// Checks when a trial with these values at 1, 2, ... is stopped, and its best value then, for both goals.
+    /// Checks when a trial with these values at 1, 2, ... is stopped, and its best value then, for
+    /// both goals.
     #[track_caller]
     fn check(min: u64, patience: u64, delta: f64, losses: &[f64], expected: Option<(u64, f64)>) {
         for goal in [Goal::Minimize, Goal::Maximize] {

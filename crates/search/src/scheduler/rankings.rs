@@ -1,12 +1,13 @@
 //! Compares the ranking of trials on a rung with that on the next lower rung.
 //!
-//! A position holds a pair of trials: one from each ranking. A new trial changes only the pairs between its positions in the two rankings,
-//! so all others need not be compared again.
+//! A position holds a pair of trials: one from each ranking. A new trial changes only the pairs
+//! between its positions in the two rankings, so all others need not be compared again.
 
-/// The two rankings. They are computed from the state of the scheduler, so they are neither saved nor compared.
+/// The two rankings. They are computed from the state of the scheduler, so they are neither saved
+/// nor compared.
 ///
-/// The best trials come last: samplers find better ones over time, so a new trial usually belongs near the end, and few
-/// others have to be moved.
+/// The best trials come last: samplers find better ones over time, so a new trial usually belongs
+/// near the end, and few others have to be moved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rankings {
     /// The trials, sorted by their score on the higher rung.
@@ -53,7 +54,8 @@ impl Rankings {
         self.distance_max = self.distance_max.max(changed);
     }
 
-    /// Whether the rankings agree: the scores of each pair on the lower rung differ by at most `epsilon`.
+    /// Whether the rankings agree: the scores of each pair on the lower rung differ by at most
+    /// `epsilon`.
     pub(super) fn agree_within(&mut self, epsilon: f64) -> bool {
         if self.distance_max > epsilon {
             self.distance_max = self.largest_distance(0, self.len());
@@ -112,7 +114,8 @@ mod tests {
         ]
     }
 
-    /// Four trials that change their order on the higher rung: first the last two, then the second and the fourth.
+    /// Four trials that change their order on the higher rung: first the last two, then the second
+    /// and the fourth.
     #[test]
     fn trials_with_similar_lower_scores_may_swap_positions() {
         let check = |higher: [f64; 4], epsilon: f64, expected: bool| {

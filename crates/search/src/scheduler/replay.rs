@@ -1,13 +1,16 @@
-//! Rebuilds a scheduler from the history of its trials with changed settings, when a sweep gets larger limits or continues after its end.
+//! Rebuilds a scheduler from the history of its trials with changed settings, when a sweep gets
+//! larger limits or continues after its end.
 
 use super::{Scheduler, SchedulerError, SchedulerKind};
 use crate::{Event, Goal};
 
 impl Scheduler {
-    /// The state after the history of a sweep, in log order, as if these settings had applied from the start.
+    /// The state after the history of a sweep, in log order, as if these settings had applied from
+    /// the start.
     ///
-    /// A value beyond a trial's target means that the trial was promoted, whatever its rank is now. This does not apply to trials for which
-    /// `early` is true: they continued speculatively, see [`Scheduler::likely_promotions`], and still wait for their promotion.
+    /// A value beyond a trial's target means that the trial was promoted, whatever its rank is now.
+    /// This does not apply to trials for which `early` is true: they continued speculatively, see
+    /// [`Scheduler::likely_promotions`], and still wait for their promotion.
     ///
     /// A population (PBT) cannot be rebuilt, because its members are only known while it runs.
     ///
@@ -45,7 +48,8 @@ mod tests {
     use super::*;
     use crate::{Assignment, Ending, Promotion};
 
-    /// One worker runs a search with this many trials to its end, where trial i has the value i. Returns the history.
+    /// One worker runs a search with this many trials to its end, where trial i has the value i.
+    /// Returns the history.
     fn search(scheduler: &mut Scheduler, trials: u32) -> Vec<Event> {
         let mut history = Vec::new();
         let mut next = 0;

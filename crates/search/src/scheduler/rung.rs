@@ -1,4 +1,5 @@
-//! A rung: the values of the trials that reached it, best first, and the trials that may be promoted.
+//! A rung: the values of the trials that reached it, best first, and the trials that may be
+//! promoted.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,8 @@ pub(super) struct Entry {
     pub(super) number: u32,
 }
 
-/// The entries in two parts: those above the limit for promotion, which are the best `1 / eta`, and the rest. So adding and reading take
-/// O(log n).
+/// The entries in two parts: those above the limit for promotion, which are the best `1 / eta`, and
+/// the rest. So adding and reading take O(log n).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rung {
     /// The best floor(n / eta).
@@ -21,8 +22,8 @@ pub(super) struct Rung {
     rest: BTreeSet<Entry>,
     /// The entries of `top` that may be promoted.
     candidates: BTreeSet<Entry>,
-    /// The entries of `rest` that may not be promoted, even if the limit moves below them: they ended while waiting, or were promoted
-    /// before they fell below the limit.
+    /// The entries of `rest` that may not be promoted, even if the limit moves below them: they
+    /// ended while waiting, or were promoted before they fell below the limit.
     closed: BTreeSet<Entry>,
 }
 
@@ -59,13 +60,15 @@ impl Rung {
         self.candidates.len()
     }
 
-    /// How many entries of `rest` would be above the limit if `more` trials reached the rung with worse values.
+    /// How many entries of `rest` would be above the limit if `more` trials reached the rung with
+    /// worse values.
     pub(super) fn joining_top(&self, more: usize, eta: u32) -> usize {
         let top_size = (self.top.len() + self.rest.len() + more) / eta as usize;
         top_size.saturating_sub(self.top.len())
     }
 
-    /// Of the best `count` entries of `rest`, those that would become candidates above the limit, best first.
+    /// Of the best `count` entries of `rest`, those that would become candidates above the limit,
+    /// best first.
     pub(super) fn below(&self, count: usize) -> impl Iterator<Item = Entry> {
         let first = self.rest.iter().take(count);
         let open = first.filter(|entry| entry.rank != u64::MAX && !self.closed.contains(entry));
@@ -86,8 +89,8 @@ impl Rung {
         }
     }
 
-    /// Restores the order between `top` and `rest` after an insertion into `rest`, by swapping the worst entry of `top` and the best one of
-    /// `rest`.
+    /// Restores the order between `top` and `rest` after an insertion into `rest`, by swapping the
+    /// worst entry of `top` and the best one of `rest`.
     fn swap_misplaced(&mut self) {
         let (Some(worst), Some(best)) = (self.top.last().copied(), self.rest.first().copied())
         else {
@@ -98,7 +101,8 @@ impl Rung {
             self.add_to_top(best);
             self.top.remove(&worst);
             self.rest.insert(worst);
-            // An entry that leaves `top` and was not a candidate must not become one when it returns.
+            // An entry that leaves `top` and was not a candidate must not become one when it
+            // returns.
             if !self.candidates.remove(&worst) {
                 self.closed.insert(worst);
             }

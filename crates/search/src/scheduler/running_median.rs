@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The ranks in two halves, so that the middle two are available at once and adding one takes O(log n).
+/// The ranks in two halves, so that the middle two are available at once and adding one takes O(log
+/// n).
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunningMedian {
     /// The floor(n / 2) smallest ranks.
@@ -35,8 +36,8 @@ impl RunningMedian {
         self.lower.len() + self.upper.len()
     }
 
-    /// The two middle ranks: the largest one of the lower half and the smallest one of the upper half. If the number of ranks is odd, the
-    /// latter is the median.
+    /// The two middle ranks: the largest one of the lower half and the smallest one of the upper
+    /// half. If the number of ranks is odd, the latter is the median.
     pub(super) fn middle(&self) -> (Option<u64>, Option<u64>) {
         let upper = self.upper.peek().map(|Reverse(rank)| *rank);
         (self.lower.peek().copied(), upper)

@@ -1,16 +1,19 @@
 //! Wilcoxon's signed-rank test.
 //!
-//! Source: Wilcoxon 1945, Individual comparisons by ranking methods, <https://doi.org/10.2307/3001968>. Differences of zero are treated as
-//! in Pratt 1959: they are ranked and then left out.
+//! Source: Wilcoxon 1945, Individual comparisons by ranking methods,
+//! <https://doi.org/10.2307/3001968>. Differences of zero are treated as in Pratt 1959: they are
+//! ranked and then left out.
 
 /// Up to this many differences the exact distribution is used.
 const EXACT_MAX: usize = 50;
 
-/// The p-value of the one-sided test: the probability that random signs of the differences give a sum of positive ranks at least as large
-/// as the observed one. 1 if all differences are zero or there are none.
+/// The p-value of the one-sided test: the probability that random signs of the differences give a
+/// sum of positive ranks at least as large as the observed one. 1 if all differences are zero or
+/// there are none.
 ///
-/// Equal absolute values share their mean rank. Up to 50 differences the result is exact for these ranks. For more, the sum is approximated
-/// by a normal distribution with the same mean and variance, without a continuity correction. `differences` must not contain NaN.
+/// Equal absolute values share their mean rank. Up to 50 differences the result is exact for these
+/// ranks. For more, the sum is approximated by a normal distribution with the same mean and
+/// variance, without a continuity correction. `differences` must not contain NaN.
 pub(super) fn p_greater(differences: &[f64]) -> f64 {
     let mut sorted: Vec<f64> = differences.to_vec();
     sorted.sort_by(|a, b| a.abs().total_cmp(&b.abs()));
@@ -77,7 +80,8 @@ mod tests {
         assert!((p - expected).abs() < 1e-12, "{p} {expected}");
     }
 
-    /// Darwin's maize, the example of scipy's `wilcoxon`: W = 24, p = 0.041259765625 for both sides.
+    /// Darwin's maize, the example of scipy's `wilcoxon`: W = 24, p = 0.041259765625 for both
+    /// sides.
     #[test]
     fn darwins_maize() {
         let differences = [
@@ -87,7 +91,8 @@ mod tests {
         check(&differences, 0.041_259_765_625 / 2.0);
     }
 
-    /// The critical values of the one-sided test at 5 % (McCornack 1965): sums of ranks up to these are significant, larger ones are not.
+    /// The critical values of the one-sided test at 5 % (McCornack 1965): sums of ranks up to these
+    /// are significant, larger ones are not.
     #[test]
     fn critical_values_at_five_percent() {
         for (n, critical) in [

@@ -7,29 +7,34 @@ use serde::{Deserialize, Serialize};
 /// Why a trial was stopped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StopReason {
-    /// Up to `at` units, its best value (`None` if it has none) was worse than the median of the averages of `trials` completed trials.
+    /// Up to `at` units, its best value (`None` if it has none) was worse than the median of the
+    /// averages of `trials` completed trials.
     WorseThanMedian {
         at: u64,
         best: Option<f64>,
         median: f64,
         trials: u32,
     },
-    /// Worse than trial `best` on their common instances. `p` is the probability of such a difference by chance.
+    /// Worse than trial `best` on their common instances. `p` is the probability of such a
+    /// difference by chance.
     WorseThanBest { best: u32, instances: u32, p: f64 },
-    /// Up to `at` units, no value was sufficiently better than `best`, which it reached after `since` units. `None` if it has no value.
+    /// Up to `at` units, no value was sufficiently better than `best`, which it reached after
+    /// `since` units. `None` if it has no value.
     Plateau {
         at: u64,
         best: Option<f64>,
         since: u64,
     },
-    /// On the rung after `at` units, its best value (`None` if it has none) was not among the best `kept` of `trials` trials.
+    /// On the rung after `at` units, its best value (`None` if it has none) was not among the best
+    /// `kept` of `trials` trials.
     BelowRung {
         at: u64,
         best: Option<f64>,
         kept: u32,
         trials: u32,
     },
-    /// On the rung after `at` units, the forecast of its final value was not among the best `kept` of `trials` trials, nor close to them.
+    /// On the rung after `at` units, the forecast of its final value was not among the best `kept`
+    /// of `trials` trials, nor close to them.
     Unpromising { at: u64, kept: u32, trials: u32 },
 }
 

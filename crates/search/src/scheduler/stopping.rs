@@ -1,8 +1,9 @@
-//! Successive halving for trials that cannot pause: a trial continues at a rung if it is among the best `1 / eta` of all trials that have
-//! reached this rung so far. Otherwise it is stopped.
+//! Successive halving for trials that cannot pause: a trial continues at a rung if it is among the
+//! best `1 / eta` of all trials that have reached this rung so far. Otherwise it is stopped.
 //!
-//! Source: Li et al. 2020, A system for massively parallel hyperparameter tuning, <https://arxiv.org/abs/1810.05934>, in the variant
-//! without promotions, which Ray Tune and Syne Tune call stopping.
+//! Source: Li et al. 2020, A system for massively parallel hyperparameter tuning,
+//! <https://arxiv.org/abs/1810.05934>, in the variant without promotions, which Ray Tune and Syne
+//! Tune call stopping.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,8 +44,7 @@ impl Stopping {
     /// Rungs at `min`, `min * eta`, ... below `max`.
     pub(super) fn new(goal: Goal, min: u64, max: u64, eta: u32) -> Stopping {
         let units = std::iter::successors(Some(min), |at| at.checked_mul(eta.into()));
-        let rungs = units.take_while(|at| *at < max);
-        let rungs = rungs.map(|at| StoppingRung {
+        let rungs = units.take_while(|at| *at < max).map(|at| StoppingRung {
             at,
             ranks: Vec::new(),
         });
@@ -61,7 +61,8 @@ impl Stopping {
         self.live.contains_key(&number)
     }
 
-    /// The expected number of trials on each rung, if good and bad trials come in random order. Trials end after `budget` units.
+    /// The expected number of trials on each rung, if good and bad trials come in random order.
+    /// Trials end after `budget` units.
     pub(super) fn plan(&self, mut trials: u32, budget: u64) -> Vec<RungPlan> {
         let mut plan = Vec::new();
         for target in self.rungs.iter().map(|rung| rung.at).chain([budget]) {
@@ -86,7 +87,8 @@ impl Stopping {
                 self.ended.insert(*number);
                 Verdict::Continue
             }
-            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue, // `Scheduler::observe` replaces them by `Observed`
+            // `Scheduler::observe` replaces them by `Observed`.
+            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue,
         }
     }
 
@@ -94,15 +96,18 @@ impl Stopping {
         if self.ended.contains(&number) {
             return Verdict::Continue;
         }
+
         let track = self.live.entry(number).or_default();
         if let Some(reason) = &track.stopped {
             return Verdict::Stop {
                 reason: reason.clone(),
             };
         }
+
         if track.last.is_some_and(|last| at <= last) {
             return Verdict::Continue;
         }
+
         track.last = Some(at);
         let rank = self.goal.rank(value);
         let best = track.best.map_or(rank, |best| best.min(rank));
@@ -128,6 +133,7 @@ impl Stopping {
                 return Verdict::Stop { reason };
             }
         }
+
         Verdict::Continue
     }
 }
@@ -137,7 +143,8 @@ mod tests {
     use super::*;
     use crate::Ending;
 
-    /// Checks which trials are stopped if they report these values after `at` units, one after the other.
+    /// Checks which trials are stopped if they report these values after `at` units, one after the
+    /// other.
     #[track_caller]
     fn check(at: u64, values: &[f64], stopped: &[u32]) {
         let mut scheduler = Stopping::new(Goal::Minimize, 1, 9, 3);

@@ -1,9 +1,10 @@
-//! Wilcoxon pruning: a value is the result of a trial on one instance (a fold or a seed). A trial is stopped if it is significantly worse
-//! than the best one on their common instances.
+//! Wilcoxon pruning: a value is the result of a trial on one instance (a fold or a seed). A trial
+//! is stopped if it is significantly worse than the best one on their common instances.
 //!
-//! The best trial is the completed one with the best mean. A trial whose mean on the common instances is not worse is never stopped.
-//! (Optuna compares the means over all instances of each trial, which says less if one trial has more instances.) Instances may come in any
-//! order. Values that are not finite are ignored.
+//! The best trial is the completed one with the best mean. A trial whose mean on the common
+//! instances is not worse is never stopped. (Optuna compares the means over all instances of each
+//! trial, which says less if one trial has more instances.) Instances may come in any order. Values
+//! that are not finite are ignored.
 //!
 //! Source: the rule of Optuna's `WilcoxonPruner` (version 4), with the test of Wilcoxon 1945.
 
@@ -65,7 +66,8 @@ impl Wilcoxon {
             }
             Event::Observed { number, at, value } => return self.take_value(*number, *at, *value),
             Event::Ended { number, ending } => self.end(*number, *ending),
-            Event::Violated { .. } | Event::ObservedAll { .. } => {} // `Scheduler::observe` replaces them by `Observed`
+            // `Scheduler::observe` replaces them by `Observed`.
+            Event::Violated { .. } | Event::ObservedAll { .. } => {}
         }
         Verdict::Continue
     }
@@ -173,8 +175,8 @@ mod tests {
         })
     }
 
-    /// Checks after how many common instances a trial is stopped, with a threshold of 0.1. The slices have the losses of the best trial and
-    /// of this one on instances 0, 1, ...
+    /// Checks after how many common instances a trial is stopped, with a threshold of 0.1. The
+    /// slices have the losses of the best trial and of this one on instances 0, 1, ...
     #[track_caller]
     fn check(startup: u32, best: &[f64], other: &[f64], expected: Option<u32>) {
         for goal in [Goal::Minimize, Goal::Maximize] {

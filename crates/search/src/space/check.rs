@@ -9,7 +9,8 @@ use super::{
 };
 use crate::Value;
 
-/// All problems in the order of `parameters`, with cycles last. If there are too many parameters, only that is reported.
+/// All problems in the order of `parameters`, with cycles last. If there are too many parameters,
+/// only that is reported.
 pub(super) fn find_problems(parameters: &[Parameter]) -> Vec<SpaceError> {
     let mut by_name: BTreeMap<&str, &Parameter> = BTreeMap::new();
     if let Some(parameter) = parameters.get(PARAMETERS_MAX) {
@@ -21,6 +22,7 @@ pub(super) fn find_problems(parameters: &[Parameter]) -> Vec<SpaceError> {
             problem,
         }];
     }
+
     let mut errors = Vec::new();
     for parameter in parameters {
         let mut problems = Vec::new();
@@ -35,11 +37,13 @@ pub(super) fn find_problems(parameters: &[Parameter]) -> Vec<SpaceError> {
         problems.extend(range_problems(&parameter.range));
         errors.push((parameter, problems));
     }
+
     for (parameter, problems) in &mut errors {
         for condition in &parameter.when {
             problems.extend(condition_problems(condition, &by_name));
         }
     }
+
     let mut errors: Vec<SpaceError> = errors
         .into_iter()
         .flat_map(|(parameter, problems)| {
@@ -144,6 +148,7 @@ fn distance_problem(values: &[Value], rows: &[Vec<f64>]) -> Option<SpaceProblem>
         let max = DISTANCE_VALUES_MAX;
         return Some(SpaceProblem::TooManyForDistances { max });
     }
+
     let wrong_count = |row, found| SpaceProblem::WrongDistanceCount {
         row,
         found,
@@ -155,6 +160,7 @@ fn distance_problem(values: &[Value], rows: &[Vec<f64>]) -> Option<SpaceProblem>
     if let Some(i) = rows.iter().position(|row| row.len() != expected) {
         return Some(wrong_count(Some(i + 1), rows[i].len()));
     }
+
     for (i, row) in rows.iter().enumerate() {
         for (j, distance) in row.iter().enumerate() {
             let from = values[i].clone();
@@ -170,6 +176,7 @@ fn distance_problem(values: &[Value], rows: &[Vec<f64>]) -> Option<SpaceProblem>
             }
         }
     }
+
     None
 }
 
@@ -204,7 +211,8 @@ fn condition_problems(
         .collect()
 }
 
-/// The sorted names, and those that cannot be sorted: they are in a cycle or depend on one. Unknown parents are ignored.
+/// The sorted names, and those that cannot be sorted: they are in a cycle or depend on one. Unknown
+/// parents are ignored.
 fn sort_parents_first<'a>(
     by_name: &BTreeMap<&'a str, &'a Parameter>,
 ) -> (Vec<&'a str>, BTreeSet<&'a str>) {
@@ -221,7 +229,8 @@ fn sort_parents_first<'a>(
     (sorted, unsorted)
 }
 
-/// Reports cycles until none is left, each for its smallest name. Cycles that share a parameter with a reported one are skipped.
+/// Reports cycles until none is left, each for its smallest name. Cycles that share a parameter
+/// with a reported one are skipped.
 fn find_cycles(by_name: &BTreeMap<&str, &Parameter>) -> Vec<SpaceError> {
     let mut errors = Vec::new();
     let mut remaining = by_name.clone();
@@ -231,7 +240,8 @@ fn find_cycles(by_name: &BTreeMap<&str, &Parameter>) -> Vec<SpaceError> {
             return errors;
         };
         remaining.retain(|name, _| unsorted.contains(name));
-        // Each remaining parameter has a parent that remains, too. So following the parents leads to a cycle.
+        // Each remaining parameter has a parent that remains, too. So following the parents leads
+        // to a cycle.
         let mut path = vec![start];
         let cycle = loop {
             let conditions = remaining[path[path.len() - 1]].when.iter();
@@ -298,7 +308,8 @@ mod tests {
         integer(0, 3, false)
     }
 
-    /// Checks the texts of the errors, or the names of the sorted parameters if there are no errors.
+    /// Checks the texts of the errors, or the names of the sorted parameters if there are no
+    /// errors.
     #[track_caller]
     fn check(parameters: &[Parameter], expected: &[&str]) {
         let found: Vec<String> = match Space::new(parameters.to_vec()) {

@@ -1,16 +1,19 @@
-//! Counts the points of a space that have no active continuous parameter, and converts between a point and its index, without listing the
-//! points. In a finite space these are all points.
+//! Counts the points of a space that have no active continuous parameter, and converts between a
+//! point and its index, without listing the points. In a finite space these are all points.
 //!
-//! Parameters connected by conditions form a component. Components are independent, so the index of a point is a number with one digit for
-//! each component. Within a component, the parameters are visited in order. Earlier values affect later parameters only by making some of
-//! them inactive, so the number of ways to choose the later values (completions) is computed once for each set of inactive parameters.
+//! Parameters connected by conditions form a component. Components are independent, so the index of
+//! a point is a number with one digit for each component. Within a component, the parameters are
+//! visited in order. Earlier values affect later parameters only by making some of them inactive,
+//! so the number of ways to choose the later values (completions) is computed once for each set of
+//! inactive parameters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Parameter, SpaceError, SpaceProblem};
 use crate::{Assignment, Value};
 
-/// Maximum number of cases that are counted. A case is a parameter together with the set of later parameters that are inactive.
+/// Maximum number of cases that are counted. A case is a parameter together with the set of later
+/// parameters that are inactive.
 const CASES_MAX: usize = 1 << 16;
 
 /// The parameters of a component, from the current one on, that can no longer become active.
@@ -25,7 +28,8 @@ pub(super) struct Points {
 #[derive(Clone, Debug, PartialEq)]
 struct Component {
     nodes: Vec<ParameterNode>,
-    /// For each parameter, the number of ways to choose its value and all later ones, at most `u128::MAX`.
+    /// For each parameter, the number of ways to choose its value and all later ones, at most
+    /// `u128::MAX`.
     completions: Vec<BTreeMap<RuledOut, u128>>,
     size: u128,
 }
@@ -36,9 +40,11 @@ struct ParameterNode {
     /// Its index in the parameters of the space.
     parameter: usize,
     cardinality: u128,
-    /// The parameters with a condition on this one: their index in the component, and the indices of the values that make them active.
+    /// The parameters with a condition on this one: their index in the component, and the indices
+    /// of the values that make them active.
     children: Vec<(usize, BTreeSet<u128>)>,
-    /// The indices of all values that are in conditions. All other values have the same effect on the children.
+    /// The indices of all values that are in conditions. All other values have the same effect on
+    /// the children.
     condition_values: BTreeSet<u128>,
 }
 
@@ -97,7 +103,8 @@ impl Points {
 }
 
 impl Component {
-    /// The number of ways to choose the values of the parameters from `at` on. `None` if there are too many cases.
+    /// The number of ways to choose the values of the parameters from `at` on. `None` if there are
+    /// too many cases.
     fn count(&mut self, at: usize, ruled_out: RuledOut, cases: &mut usize) -> Option<u128> {
         if at == self.nodes.len() {
             return Some(1);
@@ -125,8 +132,8 @@ impl Component {
         Some(completions)
     }
 
-    /// The parameters that can no longer become active once the parameter at `at` has the value with that index. `None` means that it is
-    /// inactive, or has a value that is in no condition.
+    /// The parameters that can no longer become active once the parameter at `at` has the value
+    /// with that index. `None` means that it is inactive, or has a value that is in no condition.
     fn after(&self, at: usize, index: Option<u128>, ruled_out: &RuledOut) -> RuledOut {
         let mut next = ruled_out.clone();
         next.remove(&at);
@@ -192,7 +199,8 @@ impl Component {
         }
     }
 
-    /// Extracts the index of the parameter's value from the index of the point, and leaves the rest for the following parameters.
+    /// Extracts the index of the parameter's value from the index of the point, and leaves the rest
+    /// for the following parameters.
     fn take_value(&self, at: usize, ruled_out: &RuledOut, point_index: &mut u128) -> u128 {
         let with_other_value = self.completions(at + 1, &self.after(at, None, ruled_out));
         let mut next = 0;
@@ -255,6 +263,7 @@ fn find_nodes(parameters: &[Parameter], members: &[usize]) -> Vec<ParameterNode>
             .filter_map(|value| parent.range.index_of(value))
             .collect()
     };
+
     let mut nodes = Vec::new();
     for &member in members {
         let parent = &parameters[member];
@@ -278,6 +287,7 @@ fn find_nodes(parameters: &[Parameter], members: &[usize]) -> Vec<ParameterNode>
             condition_values,
         });
     }
+
     nodes
 }
 
@@ -304,7 +314,8 @@ mod tests {
         }
     }
 
-    /// Checks all points in the order of their indices, each as a line of values with `-` for absent ones.
+    /// Checks all points in the order of their indices, each as a line of values with `-` for
+    /// absent ones.
     #[track_caller]
     fn check(parameters: &[Parameter], expected: &[&str]) {
         let space = Space::new(parameters.to_vec()).unwrap();

@@ -10,7 +10,8 @@ pub struct SpaceError {
     pub problem: SpaceProblem,
 }
 
-/// The texts do not name the parameter, because the caller shows its path and its position in the file.
+/// The texts do not name the parameter, because the caller shows its path and its position in the
+/// file.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SpaceProblem {
     #[error("the name is empty")]
@@ -35,7 +36,8 @@ pub enum SpaceProblem {
     DuplicateValue { value: Value },
     #[error("distance supports at most {max} values")]
     TooManyForDistances { max: usize },
-    /// `row`: the first row with the wrong number of entries, from 1. `None` if the number of rows is wrong.
+    /// `row`: the first row with the wrong number of entries, from 1. `None` if the number of rows
+    /// is wrong.
     #[error(
         "distance must have {expected} rows of {expected} numbers, one for each value, but {}",
         describe_count(*.row, *.found)
@@ -67,7 +69,8 @@ pub enum SpaceProblem {
     },
     #[error("when: {parent} never has the value {value}")]
     NotAValueOfParent { parent: String, value: Value },
-    /// Each parameter in the list has a condition on the next one, and the last has one on the first.
+    /// Each parameter in the list has a condition on the next one, and the last has one on the
+    /// first.
     #[error("circular conditions: {}", join_cycle(.parameters))]
     Cycle { parameters: Vec<String> },
     #[error(

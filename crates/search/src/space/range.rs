@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Value;
 
-/// The possible values of a parameter. Ranges include both ends, and no two values of a choice are equal by value.
+/// The possible values of a parameter. Ranges include both ends, and no two values of a choice are
+/// equal by value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Range {
     Real {
@@ -19,16 +20,16 @@ pub enum Range {
     },
     Choice {
         values: Vec<Value>,
-        /// Whether neighbours in the list are similar, so that the result of one value also says something about the next. Otherwise all
-        /// values are equally different.
+        /// Whether neighbours in the list are similar, so that the result of one value also says
+        /// something about the next. Otherwise all values are equally different.
         ordered: bool,
     },
     /// A choice in which some values are more similar than others.
     #[serde(rename = "Apart")]
     ChoiceWithDistances {
         values: Vec<Value>,
-        /// The distance of each pair of values, row by row: symmetric, 0 from a value to itself and above 0 to all others. Only the ratios
-        /// of distances matter.
+        /// The distance of each pair of values, row by row: symmetric, 0 from a value to itself and
+        /// above 0 to all others. Only the ratios of distances matter.
         distance: Vec<Vec<f64>>,
     },
 }
@@ -104,8 +105,9 @@ impl Range {
         }
     }
 
-    /// The value at the position `fraction` * 2^-64. Values are distributed evenly over [0, 1], on a logarithmic scale if `log` is set. On
-    /// a logarithmic scale, an integer n covers the interval from n - 1/2 to n + 1/2.
+    /// The value at the position `fraction` * 2^-64. Values are distributed evenly over [0, 1], on
+    /// a logarithmic scale if `log` is set. On a logarithmic scale, an integer n covers the
+    /// interval from n - 1/2 to n + 1/2.
     pub(crate) fn value_at_fraction(&self, fraction: u64) -> Value {
         match self {
             Range::Real { .. } | Range::Integer { log: true, .. } => self.value_at(unit(fraction)),
@@ -158,7 +160,8 @@ impl Range {
         }
     }
 
-    /// The position of a value in [0, 1]: for a discrete value, the middle of its interval. `None` if it is not in the range.
+    /// The position of a value in [0, 1]: for a discrete value, the middle of its interval. `None`
+    /// if it is not in the range.
     pub(crate) fn position_of(&self, value: &Value) -> Option<f64> {
         let position = match self {
             Range::Real { min, max, .. } if min == max => 0.5,
@@ -198,7 +201,8 @@ fn log_limits(min: i64, max: i64) -> (f64, f64) {
     (libm::log(min as f64 - 0.5), libm::log(max as f64 + 0.5))
 }
 
-/// Converts 64 bits to a float in [0, 1), a multiple of 2^-53. If the bits are random, it is distributed uniformly.
+/// Converts 64 bits to a float in [0, 1), a multiple of 2^-53. If the bits are random, it is
+/// distributed uniformly.
 pub(crate) fn unit(fraction: u64) -> f64 {
     const ULP: f64 = 1.0 / (1u64 << 53) as f64;
     (fraction >> 11) as f64 * ULP

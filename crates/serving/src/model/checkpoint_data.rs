@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::{Client, Error, cannot_write};
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::{
     CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX, ORIGIN_FILE,
 };
-use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::blobs::signed::{piece_count, piece_range};
 use bonfire_proto::client::ClientError;
@@ -41,14 +41,19 @@ pub async fn manifest(
     };
     let digest =
         Digest::parse(hex).ok_or_else(|| Error::failed(format!("{hex} is not a digest")))?;
-    let bytes = client.fleet.blobs().get(digest, MANIFEST_BYTES_MAX).await;
-    let bytes = bytes.map_err(|e| {
-        download_failure(e, digest, &document.trial).context(format!("manifest of {name}"))
-    })?;
+    let bytes = client
+        .fleet
+        .blobs()
+        .get(digest, MANIFEST_BYTES_MAX)
+        .await
+        .map_err(|e| {
+            download_failure(e, digest, &document.trial).context(format!("manifest of {name}"))
+        })?;
     CheckpointManifest::parse(&bytes).map_err(|e| Error::failed(format!("manifest of {name}: {e}")))
 }
 
-/// Describes why a part of a checkpoint cannot be downloaded. A missing blob has exit code 1 and not 3, because the checkpoint exists.
+/// Describes why a part of a checkpoint cannot be downloaded. A missing blob has exit code 1 and
+/// not 3, because the checkpoint exists.
 fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Error {
     let failure = match error {
         ClientError::NotFound(_) => Error::failed(format!(
@@ -62,7 +67,8 @@ fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Error {
     ))
 }
 
-/// The metrics of an evaluation in a manifest, without the sums that are only needed to resume within an epoch.
+/// The metrics of an evaluation in a manifest, without the sums that are only needed to resume
+/// within an epoch.
 pub fn metrics(manifest: &CheckpointManifest) -> impl Iterator<Item = &(String, f64)> {
     let is_state = |key: &str| key.starts_with("epoch_");
     manifest
@@ -73,7 +79,8 @@ pub fn metrics(manifest: &CheckpointManifest) -> impl Iterator<Item = &(String, 
 
 /// Reads a part in order and checks the digest of each chunk. `trial` is only used for errors.
 ///
-/// Large chunks are read in pieces and checked at their end. So after an error, the consumer must discard all that it got.
+/// Large chunks are read in pieces and checked at their end. So after an error, the consumer must
+/// discard all that it got.
 ///
 /// # Errors
 /// A chunk is missing or damaged, the part has a wrong length, or the consumer fails.
@@ -93,6 +100,7 @@ pub async fn read_part(
     let mut ahead = pieces.iter();
     let mut downloads = VecDeque::new();
     let mut hash = blake3::Hasher::new();
+
     for &(chunk, index) in &pieces {
         let free = blobs.transfers_max() - downloads.len();
         for &(BlobRef { digest, bytes }, index) in ahead.by_ref().take(free) {
@@ -105,14 +113,18 @@ pub async fn read_part(
             });
             downloads.push_back(AbortOnDropHandle::new(download));
         }
+
         let Some(download) = downloads.pop_front() else {
             break;
         };
+
         let failed = |error| {
             download_failure(error, chunk.digest, trial).context(format!("part {}", part.name))
         };
-        let received = download.await.map_err(|e| Error::failed(e.to_string()))?;
-        let received = received.map_err(failed)?;
+        let received = download
+            .await
+            .map_err(|e| Error::failed(e.to_string()))?
+            .map_err(failed)?;
         if let count @ 2.. = piece_count(chunk.bytes) {
             hash.update(&received);
             if index + 1 == count
@@ -122,16 +134,19 @@ pub async fn read_part(
                 return Err(failed(ClientError::Damaged(text)));
             }
         }
+
         bytes += received.len() as u64;
         consume(&received)?;
         transfer.update(bytes, Some(part.bytes));
     }
+
     if bytes != part.bytes {
         return Err(Error::failed(format!(
             "part {} has {bytes} bytes, its manifest says {}",
             part.name, part.bytes
         )));
     }
+
     Ok(())
 }
 
@@ -140,7 +155,8 @@ pub fn files_part(manifest: &CheckpointManifest) -> Option<&CheckpointPart> {
     manifest.parts.iter().find(|part| part.name == FILES)
 }
 
-/// The ending of the file that a program has saved, such as `.pth.tar`. Libraries choose their loader by it.
+/// The ending of the file that a program has saved, such as `.pth.tar`. Libraries choose their
+/// loader by it.
 pub async fn ending_of(client: &Client, document: &CheckpointDocument) -> Option<String> {
     let chunk = *files_part(&manifest(client, document).await.ok()?)?
         .chunks
@@ -182,7 +198,8 @@ pub async fn export(
     move_entry(&unpacked, to)
 }
 
-/// Like [`export`], but writes a folder that also has the files of the further patterns of `checkpoint.files`.
+/// Like [`export`], but writes a folder that also has the files of the further patterns of
+/// `checkpoint.files`.
 ///
 /// # Errors
 /// As there.
@@ -283,8 +300,9 @@ fn folder_beside(to: &Path) -> Result<TempDir, Error> {
 /// It is empty or cannot be read.
 pub fn only_entry(folder: &Path) -> io::Result<PathBuf> {
     let mut entries = fs::read_dir(folder)?;
-    let first = entries.next();
-    let first = first.ok_or_else(|| io::Error::other("it is empty"))??;
+    let first = entries
+        .next()
+        .ok_or_else(|| io::Error::other("it is empty"))??;
     Ok(match entries.next() {
         None => first.path(),
         Some(_) => folder.to_owned(),

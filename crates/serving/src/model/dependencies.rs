@@ -1,4 +1,5 @@
-//! What a model needs besides its weights: feature views, and for a program its variables, secrets and image.
+//! What a model needs besides its weights: feature views, and for a program its variables, secrets
+//! and image.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -109,8 +110,9 @@ impl TrainedModel {
         let Some(path) = self.image_path() else {
             return Ok(());
         };
-        let file = tokio::fs::File::open(&path).await;
-        let file = file.map_err(|e| Error::failed(format!("cannot read the image: {e}")))?;
+        let file = tokio::fs::File::open(&path)
+            .await
+            .map_err(|e| Error::failed(format!("cannot read the image: {e}")))?;
         let frames = ReaderStream::with_capacity(file, 1 << 20).map(|read| read.map(Frame::data));
         let to = artifact_path(&format!("{folder}/{IMAGE}"));
         let sent = api.send_body(Method::PUT, &to, StreamBody::new(frames));

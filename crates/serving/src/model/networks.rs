@@ -1,5 +1,5 @@
-//! The pretrained networks of `data.embed`. A model needs no other file than its weights, so these have the files of the networks at their
-//! end, each as a tensor of bytes.
+//! The pretrained networks of `data.embed`. A model needs no other file than its weights, so these
+//! have the files of the networks at their end, each as a tensor of bytes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +34,12 @@ pub async fn attach(client: &Client, data: &DataSpec, weights: &[u8]) -> Result<
     }
     let mut all = join(header, values);
     for blob in blobs {
-        let content = client.fleet.blobs().get(blob.digest, blob.bytes).await;
-        let content = content.map_err(|e| Error::from(e).context("the pretrained network"))?;
+        let content = client
+            .fleet
+            .blobs()
+            .get(blob.digest, blob.bytes)
+            .await
+            .map_err(|e| Error::from(e).context("the pretrained network"))?;
         all.extend_from_slice(&content);
     }
     Ok(all)
@@ -57,7 +61,8 @@ pub fn detach(weights: &[u8]) -> Cow<'_, [u8]> {
     detached().map_or(Cow::Borrowed(weights), Cow::Owned)
 }
 
-/// The network of each column that has one. Columns with the same network and input share its weights.
+/// The network of each column that has one. Columns with the same network and input share its
+/// weights.
 ///
 /// # Errors
 /// The weights lack a file, or it is damaged.
@@ -81,6 +86,7 @@ pub fn open(
             .get(column)
             .and_then(|one| one.network.as_deref());
         let (network, shape) = network.zip(input.input()).ok_or_else(lacks)?;
+
         let key = (network, shape);
         let body: Arc<Frozen> = match bodies.iter().find(|(other, _)| *other == key) {
             Some((_, body)) => Arc::clone(body),
@@ -97,17 +103,20 @@ pub fn open(
             }
         };
         bodies.push((key, Arc::clone(&body)));
+
         let tokenizer = match &**input {
             Encoding::Tokens {
                 context, tokenizer, ..
             } => Some(Tokenizer::new(file(*tokenizer)?, *context).map_err(|e| e.to_string())?),
             _ => None,
         };
+
         let compute = Arc::new(move |input: &BatchInput, rows: usize| {
             body.features(input, rows).map_err(|e| e.to_string())
         });
         networks.insert(column.to_owned(), ColumnNetwork { tokenizer, compute });
     }
+
     Ok(networks)
 }
 
@@ -115,7 +124,8 @@ fn name_of(digest: Digest) -> String {
     format!("{PREFIX}{}", digest.hex())
 }
 
-/// The header of a safetensors file, and the values of its tensors. The library would write the header back in a random order.
+/// The header of a safetensors file, and the values of its tensors. The library would write the
+/// header back in a random order.
 fn split(file: &[u8]) -> Option<(Map<String, Value>, &[u8])> {
     let (length, rest) = file.split_first_chunk::<8>()?;
     let (header, values) =

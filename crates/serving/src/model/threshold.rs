@@ -1,4 +1,5 @@
-//! Which class a model predicts: the most probable one, or the positive one of two from a threshold on.
+//! Which class a model predicts: the most probable one, or the positive one of two from a threshold
+//! on.
 
 use bonfire_client::dataset::prepared::Parts;
 use bonfire_client::{Client, Error, text};
@@ -89,6 +90,7 @@ impl TrainedModel {
         let Some(threshold) = threshold else {
             return Ok(());
         };
+
         let output = self.columns()?.output;
         let names = output.classes();
         let positive = self.positive(&output).filter(|_| names.len() == 2);
@@ -106,6 +108,7 @@ impl TrainedModel {
             );
             return Err(Error::invalid(text));
         };
+
         let (probability, validation) = match threshold {
             Threshold::Probability(probability) => (probability, None),
             Threshold::BestF1 => {
@@ -125,6 +128,7 @@ impl TrainedModel {
                 (best.threshold, Some(scores))
             }
         };
+
         self.description.threshold = Some(ClassThreshold {
             class: names[positive].clone(),
             probability,
@@ -177,9 +181,9 @@ impl TrainedModel {
     /// A sentence about the threshold, if there is one.
     pub fn threshold_note(&self) -> Option<String> {
         let stored = self.description.threshold.as_ref()?;
-        let whose =
-            refit_of(&self.description).map(|trial| format!(" of the original trial {trial}"));
-        let whose = whose.unwrap_or_default();
+        let whose = refit_of(&self.description)
+            .map(|trial| format!(" of the original trial {trial}"))
+            .unwrap_or_default();
         let metrics = stored.validation.map(|ThresholdScores { f1, precision, recall }| {
             format!("; on the validation rows{whose}: f1 {f1:.3}, precision {precision:.3}, recall {recall:.3}")
         });
@@ -191,8 +195,9 @@ impl TrainedModel {
         ))
     }
 
-    /// For each validation row, the probability of the positive class, whether the row has it, and its weight. A model that was trained
-    /// again on all rows has no validation rows, so the trial that it repeats is used.
+    /// For each validation row, the probability of the positive class, whether the row has it, and
+    /// its weight. A model that was trained again on all rows has no validation rows, so the trial
+    /// that it repeats is used.
     async fn validation_scores(
         &self,
         client: Option<&Client>,
@@ -217,8 +222,9 @@ impl TrainedModel {
         let model = original.as_ref().unwrap_or(self);
         let rows = model
             .prepared_rows(client, Parts::Validation, u64::MAX)
-            .await?;
-        let rows = rows.ok_or_else(missing)?;
+            .await?
+            .ok_or_else(missing)?;
+
         let mut predictor = model.predictor(&model.columns()?)?;
         let mut scores = Vec::new();
         for batch in rows.validation() {
@@ -233,6 +239,7 @@ impl TrainedModel {
                 ));
             }
         }
+
         Ok(scores)
     }
 }
@@ -247,11 +254,15 @@ struct BestF1 {
     recall: f64,
 }
 
-/// The threshold with the highest F1 score; the highest one of equally good ones. `None` if no row is positive.
+/// The threshold with the highest F1 score; the highest one of equally good ones. `None` if no row
+/// is positive.
 fn best_f1(mut scores: Vec<(f32, bool, f64)>) -> Option<BestF1> {
     scores.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    let positives = scores.iter().filter(|(_, is_positive, _)| *is_positive);
-    let positives: f64 = positives.map(|(_, _, weight)| weight).sum();
+    let positives: f64 = scores
+        .iter()
+        .filter(|(_, is_positive, _)| *is_positive)
+        .map(|(_, _, weight)| weight)
+        .sum();
     let mut best: Option<BestF1> = None;
     let mut found = 0.0;
     let mut predicted = 0.0;
@@ -272,7 +283,8 @@ fn best_f1(mut scores: Vec<(f32, bool, f64)>) -> Option<BestF1> {
     best
 }
 
-/// A number with few digits near the middle, above `low` and at most `high`. Users can type it and get the same predictions.
+/// A number with few digits near the middle, above `low` and at most `high`. Users can type it and
+/// get the same predictions.
 fn short_between(low: f32, high: f32) -> f64 {
     let middle = f64::midpoint(low.into(), high.into());
     let rounded = (1..9).filter_map(|digits| format!("{middle:.digits$e}").parse().ok());

@@ -72,8 +72,8 @@ impl TrainedModel {
         PreparedRows::fetch(client, &self.spec()?, version.as_deref(), parts, bytes_max).await
     }
 
-    /// Reads an exported model. `name` is its folder or one of its two files; if it is neither, returns `None`. Another folder may have the
-    /// name of a registered model.
+    /// Reads an exported model. `name` is its folder or one of its two files; if it is neither,
+    /// returns `None`. Another folder may have the name of a registered model.
     pub fn from_files(name: &str) -> Result<Option<TrainedModel>, Error> {
         let path = Path::new(name);
         let weights = match path.extension().and_then(|e| e.to_str()) {
@@ -92,6 +92,7 @@ impl TrainedModel {
             let failure = Error::invalid(format!("{name} was exported for PyTorch"));
             return Err(failure.hint("export it without --format pytorch"));
         }
+
         let trained = TrainedModel {
             name: weights
                 .file_stem()
@@ -175,7 +176,8 @@ impl TrainedModel {
         }
     }
 
-    /// How its classes differ from those of an earlier version, if they do. Their order does not matter to clients, who get names.
+    /// How its classes differ from those of an earlier version, if they do. Their order does not
+    /// matter to clients, who get names.
     pub fn classes_unlike(&self, earlier: &TrainedModel) -> Option<String> {
         let [new, old] = [self, earlier].map(|model| {
             let classes = model
@@ -219,11 +221,13 @@ impl TrainedModel {
             return Err(Error::invalid(text)
                 .hint("bonfire serve starts it, if its spec has serve: { command: [...] }"));
         }
+
         let description = &self.description;
         let (Some(input), Some(output)) = (&description.input, &description.output) else {
             let text = format!("{} has no description of its input", self.name);
             return Err(Error::failed(text));
         };
+
         let mut columns = ModelColumns::new(
             description.preprocessing.clone(),
             input.clone(),
@@ -234,10 +238,12 @@ impl TrainedModel {
             let json = tokenizer_of(&self.weights).unwrap_or_default();
             columns.tokenizer = Some(Tokenizer::new(json.as_bytes(), context)?);
         }
+
         if let Some(data) = self.data()? {
             columns.networks = networks::open(&data, &columns.encodings, &self.weights)
                 .map_err(|e| Error::failed(format!("{} cannot be used: {e}", self.name)))?;
         }
+
         let written = self.spec()?.data.and_then(|data| data.reading.day_first);
         columns.is_order_assumed = columns.reading.day_first != written;
         columns.default_decimal = description.decimal.clone().flatten();
@@ -245,7 +251,8 @@ impl TrainedModel {
         Ok(columns)
     }
 
-    /// The data settings of the spec. If they do not say whether dates begin with the day, the training data decides.
+    /// The data settings of the spec. If they do not say whether dates begin with the day, the
+    /// training data decides.
     fn data(&self) -> Result<Option<DataSpec>, Error> {
         let mut data = self.spec()?.data;
         if let Some(data) = &mut data
@@ -272,7 +279,8 @@ impl TrainedModel {
         Ok(columns)
     }
 
-    /// The settings with which the model's feature views are joined to a file. `None` if it has no views, or the file has all columns.
+    /// The settings with which the model's feature views are joined to a file. `None` if it has no
+    /// views, or the file has all columns.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -300,7 +308,8 @@ impl TrainedModel {
         Ok(Some(data))
     }
 
-    /// Joins the model's feature views to the rows of a file. Returns a new file and its temporary folder, and sets `columns` to read it.
+    /// Joins the model's feature views to the rows of a file. Returns a new file and its temporary
+    /// folder, and sets `columns` to read it.
     ///
     /// - `data`: from [`TrainedModel::needed_join`].
     ///
@@ -352,7 +361,8 @@ pub fn read_as_written(columns: &mut ModelColumns) {
 
 /// Reads and describes a checkpoint.
 ///
-/// - `has_notes`: whether to say how the model differs from its trial. That would mislead if the user has asked for another model.
+/// - `has_notes`: whether to say how the model differs from its trial. That would mislead if the
+///   user has asked for another model.
 ///
 /// # Errors
 /// There is no such checkpoint, or it is damaged.
@@ -372,12 +382,14 @@ pub(super) async fn fetch(
         );
         return Err(Error::invalid(text));
     }
+
     let mut description = weights::describe(client, &document, &manifest, &trial).await?;
     if has_notes {
         let value = value_note(&document, &trial).filter(|_| best);
         client.reporter.notices(value.as_slice());
         client.reporter.notices(fold_note(&description).as_slice());
     }
+
     let (part, files) = match checkpoint_data::files_part(&manifest) {
         Some(part) => {
             description.format = Some(ModelFormat::Program);
@@ -385,6 +397,7 @@ pub(super) async fn fetch(
         }
         None => (weights::weights_part(&manifest, &document)?, None),
     };
+
     let weights = match weights::read_pretrained(client, &document, part, &trial).await? {
         Some(weights) => weights,
         None => weights::read(client, &document, part).await?,

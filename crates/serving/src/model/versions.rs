@@ -22,7 +22,8 @@ pub async fn registered(api: &Api, name: &str) -> Result<TrainedModel, Error> {
     })
 }
 
-/// The newest version of a registered model, if it has one. MLflow's documents contain the newest one of each stage.
+/// The newest version of a registered model, if it has one. MLflow's documents contain the newest
+/// one of each stage.
 pub fn newest_version(model: &RegisteredModel) -> Option<&Version> {
     let number = |version: &&Version| version.version.parse::<u64>().ok();
     model.latest_versions.iter().max_by_key(number)
@@ -53,14 +54,16 @@ pub async fn find_version(api: &Api, model: &str, version: &str) -> Result<Optio
             api::escape(version)
         ),
     };
-    let found = api.get::<VersionResponse>(&mlflow_path(&path)).await;
-    let found = found.map_err(|mut failure| {
-        // MLflow's API reports a missing alias as an invalid parameter.
-        if failure.kind == ErrorKind::Invalid {
-            failure.kind = ErrorKind::NotFound;
-        }
-        failure
-    })?;
+    let found = api
+        .get::<VersionResponse>(&mlflow_path(&path))
+        .await
+        .map_err(|mut failure| {
+            // MLflow's API reports a missing alias as an invalid parameter.
+            if failure.kind == ErrorKind::Invalid {
+                failure.kind = ErrorKind::NotFound;
+            }
+            failure
+        })?;
     Ok(Some(found.model_version))
 }
 
@@ -83,7 +86,8 @@ pub fn folder_of(version: &Version) -> &str {
     version.source.trim_start_matches("mlflow-artifacts:/")
 }
 
-/// The number and the description of a version, without its weights. `None`: there is no such version, or bonfire has not registered it.
+/// The number and the description of a version, without its weights. `None`: there is no such
+/// version, or bonfire has not registered it.
 ///
 /// - `version`: as for [`find_version`].
 ///
@@ -140,12 +144,14 @@ pub async fn read_version(
     } else {
         (read(WEIGHTS).await?, None)
     };
+
     // The name of the folder is a digest of its content.
     let digest = Digest::of(&[&text[..], &weights[..]].concat());
     if folder.starts_with(REGISTERED) && !folder.ends_with(&digest.short()) {
         let failure = Error::failed(format!("the files of {model} are damaged"));
         return Err(failure.hint("register the model again"));
     }
+
     Ok(TrainedModel {
         name: model.to_owned(),
         version: Some(version.version.clone()),

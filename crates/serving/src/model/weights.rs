@@ -3,8 +3,8 @@
 mod describe;
 
 use bonfire_client::{Client, Error, documents};
-use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use bonfire_engine::pretrained;
 
@@ -16,8 +16,8 @@ pub use self::describe::describe;
 /// Name of the part of a checkpoint with the weights, in safetensors format.
 const WEIGHTS: &str = "weights";
 
-/// The weights of a pretrained model in one file with its network and its tokenizer, or those of a model with `data.embed` with
-/// its networks. `None` for other models.
+/// The weights of a pretrained model in one file with its network and its tokenizer, or those of a
+/// model with `data.embed` with its networks. `None` for other models.
 ///
 /// # Errors
 /// A file is missing or damaged.

@@ -1,4 +1,5 @@
-//! Decides which requests a server answers: those with its token or, if it has none, all that do not come from a foreign web page.
+//! Decides which requests a server answers: those with its token or, if it has none, all that do
+//! not come from a foreign web page.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,8 +30,10 @@ impl Access {
                 Ok(())
             };
         };
-        let sent = text(headers, header::AUTHORIZATION.as_str()).strip_prefix("Bearer ");
-        let sent = sent.unwrap_or_default().as_bytes();
+        let sent = text(headers, header::AUTHORIZATION.as_str())
+            .strip_prefix("Bearer ")
+            .unwrap_or_default()
+            .as_bytes();
         if path.starts_with("/v2/health/") || token.as_bytes().ct_eq(sent).into() {
             Ok(())
         } else {
@@ -41,8 +44,8 @@ impl Access {
         }
     }
 
-    /// Whether a browser makes the request for a page of another origin. Programs send no `Origin`. Behind a reverse proxy, the origin of
-    /// the server is that of the proxy.
+    /// Whether a browser makes the request for a page of another origin. Programs send no `Origin`.
+    /// Behind a reverse proxy, the origin of the server is that of the proxy.
     fn is_foreign(&self, headers: &HeaderMap) -> bool {
         if !headers.contains_key(header::ORIGIN) {
             return false;
@@ -54,7 +57,8 @@ impl Access {
             Some((name, port)) if !port.ends_with(']') => (name, port.parse::<u16>().ok()),
             _ => (origin, None),
         };
-        // A foreign name that resolves to this machine (DNS rebinding): the browser takes the server for a part of that site.
+        // A foreign name that resolves to this machine (DNS rebinding): the browser takes the
+        // server for a part of that site.
         if port == Some(self.port) && !is_loopback(name) {
             return true;
         }

@@ -20,7 +20,8 @@ use crate::model::{ClassRule, TrainedModel, width};
 
 /// Maximum number of waiting requests.
 const QUEUE_MAX: usize = 1_024;
-/// Maximum number of requests whose images are decoded at the same time. A small one may need hundreds of megabytes.
+/// Maximum number of requests whose images are decoded at the same time. A small one may need
+/// hundreds of megabytes.
 const ENCODING_MAX: usize = 4;
 /// Maximum number of notes in a response.
 const NOTES_MAX: usize = 20;
@@ -29,7 +30,8 @@ const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The thread of each model holds this for reading.
 static THREADS: RwLock<()> = RwLock::const_new(());
 
-/// Waits a moment until the threads of dropped models have ended their programs, and deleted their files and images.
+/// Waits a moment until the threads of dropped models have ended their programs, and deleted their
+/// files and images.
 pub async fn wait_for_threads() {
     let _ = tokio::time::timeout(Duration::from_secs(3), THREADS.write()).await;
 }
@@ -65,8 +67,9 @@ impl ModelMetadata {
                 .collect();
         };
         let row = |row: &[f64]| {
-            let probabilities = names.iter().zip(row);
-            let probabilities: Map<_, _> = probabilities
+            let probabilities: Map<_, _> = names
+                .iter()
+                .zip(row)
                 .map(|(name, p)| (name.clone(), json!(p)))
                 .collect();
             json!({ "class": names[self.rule.class(row)], "probabilities": probabilities })
@@ -134,8 +137,10 @@ impl ServedModel {
             let columns = trained.labelled_columns()?;
             (Engine::Weights(trained.predictor(&columns)?), columns)
         };
+
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
-        // The spec of a program may not be readable, because its command contains names of parameters.
+        // The spec of a program may not be readable, because its command contains names of
+        // parameters.
         let data = trained.spec().ok().and_then(|spec| spec.data);
         let model = Arc::new(ModelMetadata {
             id: trained.entry.as_ref().map(VersionId::of),
@@ -157,6 +162,7 @@ impl ServedModel {
             columns,
             version,
         });
+
         let quick = match &engine {
             Engine::Weights(predictor) => predictor.fast(),
             Engine::Program(_) => None,
@@ -170,6 +176,7 @@ impl ServedModel {
                 run_batches(engine, width, queue, limits);
             })
             .map_err(|e| Error::failed(format!("cannot start a thread: {e}")))?;
+
         Ok(ServedModel {
             requests,
             quick,
@@ -190,6 +197,7 @@ impl ServedModel {
             let more = notes.split_off(NOTES_MAX).len();
             notes.push(format!("and {more} more notes like these"));
         }
+
         let bins = model.monitor.find_bins(&rows);
         let input = match &model.encoder {
             None => {
@@ -243,11 +251,13 @@ impl ServedModel {
     }
 }
 
-/// Decodes images, divides texts into tokens and applies the networks of `data.embed` on another thread, so that the server stays responsive.
+/// Decodes images, divides texts into tokens and applies the networks of `data.embed` on another
+/// thread, so that the server stays responsive.
 async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch, Problem> {
     static TURNS: Semaphore = Semaphore::const_new(ENCODING_MAX);
-    let turn = tokio::time::timeout(PREDICT_TIMEOUT, TURNS.acquire()).await;
-    let turn = turn.map_err(|_| PredictError::Timeout)?;
+    let turn = tokio::time::timeout(PREDICT_TIMEOUT, TURNS.acquire())
+        .await
+        .map_err(|_| PredictError::Timeout)?;
     let encoded = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         encoder.encode(rows)
@@ -280,11 +290,13 @@ fn run_batches(
                 Err(_) => break,
             }
         }
+
         let sizes: Vec<usize> = requests.iter().map(|request| request.rows).collect();
         let (inputs, replies): (Vec<_>, Vec<_>) = requests
             .into_iter()
             .map(|request| (request.input, request.reply))
             .unzip();
+
         match engine.predict(&inputs) {
             Ok(predictions) => {
                 let mut rest = &predictions[..];
@@ -296,7 +308,8 @@ fn run_batches(
                 }
             }
             Err(text) => {
-                // Only one of the requests may be invalid. A program that has ended would have to start again for each of them.
+                // Only one of the requests may be invalid. A program that has ended would have to
+                // start again for each of them.
                 let tries_each = inputs.len() > 1
                     && matches!(&engine, Engine::Program(program) if program.is_running());
                 for (input, reply) in inputs.iter().zip(replies) {

@@ -10,7 +10,8 @@ use http::{StatusCode, header};
 
 use super::{BODY_BYTES_MAX, Problem, Server};
 
-/// Maximum number of bodies that are unpacked at the same time. A small one may fill the whole limit.
+/// Maximum number of bodies that are unpacked at the same time. A small one may fill the whole
+/// limit.
 pub const UNPACKING_MAX: usize = 4;
 
 /// A body of at most [`BODY_BYTES_MAX`], both as it was sent and unpacked.
@@ -20,8 +21,10 @@ impl FromRequest<Server> for Unpacked {
     type Rejection = Problem;
 
     async fn from_request(request: Request, server: &Server) -> Result<Unpacked, Problem> {
-        let encoding = request.headers().get(header::CONTENT_ENCODING);
-        let encoding = encoding.map_or(&[][..], |value| value.as_bytes());
+        let encoding = request
+            .headers()
+            .get(header::CONTENT_ENCODING)
+            .map_or(&[][..], |value| value.as_bytes());
         let encoding = String::from_utf8_lossy(encoding).to_ascii_lowercase();
         let body = Bytes::from_request(request, server).await;
         let body = body.map_err(|refused| match refused.status() {
@@ -37,9 +40,9 @@ impl FromRequest<Server> for Unpacked {
             let _permit = permit;
             unpack(&encoding, &body, BODY_BYTES_MAX)
         });
-        let unpacked = unpacked.await;
-        let unpacked =
-            unpacked.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
+        let unpacked = unpacked
+            .await
+            .map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
         Ok(Unpacked(unpacked?.into()))
     }
 }

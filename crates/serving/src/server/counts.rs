@@ -53,6 +53,7 @@ impl Counts {
             "Duration of requests",
             self.duration.clone(),
         );
+
         registry
             .sub_registry_with_label(("version".into(), escape_label(version).into()))
             .register(
@@ -63,7 +64,9 @@ impl Counts {
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = encode_registry(&mut text, &registry);
-        // The library writes OpenMetrics, which describes a counter without its suffix, and has another label for a whole number.
+
+        // The library writes OpenMetrics, which describes a counter without its suffix, and has
+        // another label for a whole number.
         text.replace(
             "# HELP bonfire_inference_requests ",
             "# HELP bonfire_inference_requests_total ",

@@ -20,8 +20,8 @@ use crate::model::TrainedModel;
 /// The definitions of views are read again after this time.
 const VIEWS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Adds missing features to rows that name their entity, such as a customer. Existing values are kept. Unknown entities get missing values,
-/// as in training.
+/// Adds missing features to rows that name their entity, such as a customer. Existing values are
+/// kept. Unknown entities get missing values, as in training.
 ///
 /// - `fleet`: has the features. `None`: the rows stay as they are.
 ///
@@ -58,7 +58,8 @@ pub struct JoinedViews {
     /// The name of the model.
     model: String,
     description: ModelDescription,
-    /// The definitions of the views, in the order of `data.join`. With the time at which they were read.
+    /// The definitions of the views, in the order of `data.join`. With the time at which they were
+    /// read.
     views: Mutex<Option<(Instant, Arc<[View]>)>>,
 }
 
@@ -73,7 +74,8 @@ impl JoinedViews {
         })
     }
 
-    /// The definitions of the views, if they are those of the training. Those of a version without an alias or a deployment may change.
+    /// The definitions of the views, if they are those of the training. Those of a version without
+    /// an alias or a deployment may change.
     async fn views(&self, api: &Api) -> Result<Arc<[View]>, Error> {
         let lock = || self.views.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lock().clone();
@@ -82,8 +84,10 @@ impl JoinedViews {
         {
             return Ok(views);
         }
-        let views = feature::unchanged_definitions(api, &self.model, &self.description);
-        let views: Arc<[View]> = views.await?.into();
+        let views: Arc<[View]> =
+            feature::unchanged_definitions(api, &self.model, &self.description)
+                .await?
+                .into();
         *lock() = Some((Instant::now(), views.clone()));
         Ok(views)
     }
@@ -106,11 +110,13 @@ impl JoinedViews {
                 .or_default()
                 .push(view.name.clone());
         }
+
         // For each entity column, the rows that have it, each with its features by view.
         let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (column, views) in by_entity {
-            let named = incomplete.iter();
-            let named = named.filter_map(|row| Some((*row, rows[*row].get(&column)?.clone())));
+            let named = incomplete
+                .iter()
+                .filter_map(|row| Some((*row, rows[*row].get(&column)?.clone())));
             let (named, entities): (Vec<usize>, Vec<Value>) = named.unzip();
             if !named.is_empty() {
                 let query = FeatureQuery { views, entities };
@@ -118,6 +124,7 @@ impl JoinedViews {
                 found.insert(column, named.into_iter().zip(features).collect());
             }
         }
+
         for view in views {
             for (row, features) in found.get(&entity(view)).into_iter().flatten() {
                 if let Some(features) = features.get(&view.name) {
@@ -125,6 +132,7 @@ impl JoinedViews {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -132,7 +140,8 @@ impl JoinedViews {
     fn add(&self, view: &View, features: &Value, columns: &[&str], row: &mut Map<String, Value>) {
         let features = features.as_object().into_iter().flatten();
         for (name, value) in features.filter(|(name, _)| view.is_feature(name)) {
-            // If the rows or an earlier view have a column with the same name, that of the feature is VIEW.FEATURE.
+            // If the rows or an earlier view have a column with the same name, that of the feature
+            // is VIEW.FEATURE.
             let long = format!("{}.{name}", view.name);
             let is_renamed = columns.contains(&long.as_str()) || self.data.drop.contains(&long);
             let name = if is_renamed { &long } else { name };

@@ -1,4 +1,5 @@
-//! Keeps a server at the version of an alias, takes part in rollouts, and reports statistics of requests and predictions.
+//! Keeps a server at the version of an alias, takes part in rollouts, and reports statistics of
+//! requests and predictions.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,8 +20,8 @@ use crate::model::{find_description, find_version, read_version, rollout};
 
 /// Time between two requests to the fleet.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
-/// After this many failed requests in a row, only the current version is served until the fleet answers again, because nobody compares
-/// the versions.
+/// After this many failed requests in a row, only the current version is served until the fleet
+/// answers again, because nobody compares the versions.
 const FAILURES_MAX: u32 = 10;
 /// Time between two reports.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
@@ -188,6 +189,7 @@ impl Follower {
             self.set(Versions::only(served));
             return Ok(());
         }
+
         let is_active =
             |found: &RolloutDocument| found.share > 0 && found.rollout.alias == self.alias;
         let Some(document) = rollout.filter(is_active) else {
@@ -196,6 +198,7 @@ impl Follower {
             }
             return Ok(());
         };
+
         let started = start_time(&document);
         let RolloutDocument { rollout, share, .. } = document;
         let version = rollout.version.to_string();
@@ -205,9 +208,11 @@ impl Follower {
             candidate.share.store(share, Ordering::Relaxed);
             return Ok(());
         }
+
         let Some(found) = find_version(&self.api, &self.model, &version).await? else {
             return Ok(());
         };
+
         if let Some(served) = self.start(&versions, &found).await? {
             tracing::info!(
                 model = self.model,
@@ -229,6 +234,7 @@ impl Follower {
             // This has ended the rollout. Another one tries again.
             self.rejected = None;
         }
+
         Ok(())
     }
 
@@ -246,7 +252,8 @@ impl Follower {
         self.api.change(Method::POST, &path, &announcement).await
     }
 
-    /// Waits for `work`, which may take long. Meanwhile, the coordinator must not regard this server as dead.
+    /// Waits for `work`, which may take long. Meanwhile, the coordinator must not regard this
+    /// server as dead.
     async fn announce_during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
@@ -287,7 +294,8 @@ impl Follower {
                     Ok(())
                 }
             };
-            // Nobody needs the counts of a deleted version, and they must not prevent the change to another one.
+            // Nobody needs the counts of a deleted version, and they must not prevent the change to
+            // another one.
             if let Err(failure) = sent.await
                 && failure.kind != ErrorKind::NotFound
             {
@@ -298,7 +306,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Reports the comparison with the new version, and returns the state of the rollout, if there is one.
+    /// Reports the comparison with the new version, and returns the state of the rollout, if there
+    /// is one.
     async fn rollout(
         &self,
         candidate: Option<&Candidate>,
@@ -344,10 +353,12 @@ impl Follower {
         {
             return Ok(Some(candidate.served.clone()));
         }
+
         let rejected = self.rejected.as_ref().filter(|rejected| rejected.id == id);
         if rejected.is_some_and(|rejected| !rejected.is_for_view) {
             return Ok(None);
         }
+
         let found = find_description(&self.api, &self.model, number);
         if let Some((_, description)) = self.announce_during(found).await? {
             let name = format!("{}@{number}", self.model);
@@ -363,6 +374,7 @@ impl Follower {
                 checked => checked?,
             }
         }
+
         let read = async {
             let mut trained = read_version(&self.api, &self.model, version).await?;
             trained.fetch_image(&self.api, None).await.map(|()| trained)
@@ -379,7 +391,8 @@ impl Follower {
             .await;
         match started.map_err(|e| Error::failed(e.to_string()))? {
             Ok(served) => {
-                // The counts of a deleted version would be added to those of the new one with its number.
+                // The counts of a deleted version would be added to those of the new one with its
+                // number.
                 let is_deleted =
                     |old: &ModelMetadata| old.version == *number && old.id != served.model.id;
                 self.models.retain(|old| !is_deleted(old));

@@ -91,8 +91,10 @@ fn read(request: ModelInferRequest, model: &ModelColumns) -> Result<InferRequest
             Some(ParameterChoice::StringParam(text)) => Some(text.as_str()),
             _ => None,
         };
-        let data = data.and_then(|data| decode_content(content_type, data));
-        let data = data.map_err(|e| format!("the input {}: {e}", input.name))?;
+        let data = data
+            .and_then(|data| decode_content(content_type, data))
+            .map_err(|e| format!("the input {}: {e}", input.name))?;
+
         inputs.push(Tensor {
             name: input.name,
             datatype: input.datatype,
@@ -100,6 +102,7 @@ fn read(request: ModelInferRequest, model: &ModelColumns) -> Result<InferRequest
             data,
         });
     }
+
     Ok(InferRequest {
         id: Some(request.id),
         inputs,
@@ -169,6 +172,7 @@ impl GrpcInferenceService for Server {
                 .filter_map(Value::as_i64)
                 .collect(),
         };
+
         let tensors = |direction: &str| {
             metadata[direction]
                 .as_array()
@@ -177,6 +181,7 @@ impl GrpcInferenceService for Server {
                 .map(tensor)
                 .collect()
         };
+
         Ok(Response::new(ModelMetadataResponse {
             name: self.name.to_string(),
             versions: vec![model.version.clone()],
@@ -202,9 +207,11 @@ impl GrpcInferenceService for Server {
             values,
             notes,
         } = versions.predict(rows).await?;
+
         if let Some(id) = infer.id.as_ref().filter(|id| !id.is_empty()) {
             self.recent.put(id, &model, &values);
         }
+
         let tensors = infer
             .outputs(&model, &values)
             .map_err(Problem::bad_request)?;
@@ -213,6 +220,7 @@ impl GrpcInferenceService for Server {
             .iter()
             .map(|(tensor, _)| tensors::encode(tensor).into())
             .collect();
+
         let output = |(tensor, _): (Tensor, bool)| InferOutputTensor {
             name: tensor.name,
             datatype: tensor.datatype,
@@ -223,11 +231,13 @@ impl GrpcInferenceService for Server {
                 .collect(),
             ..InferOutputTensor::default()
         };
+
         let mut parameters = BTreeMap::new();
         if !notes.is_empty() {
             let parameter_choice = Some(ParameterChoice::StringParam(notes.join("\n")));
             parameters.insert("notes".to_owned(), InferParameter { parameter_choice });
         }
+
         Ok(Response::new(ModelInferResponse {
             model_name: self.name.to_string(),
             model_version: model.version.clone(),

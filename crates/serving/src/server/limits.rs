@@ -1,4 +1,5 @@
-//! Limits of requests. They are checked while the body is parsed, since parsed values take many times the memory of their text.
+//! Limits of requests. They are checked while the body is parsed, since parsed values take many
+//! times the memory of their text.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -24,8 +25,8 @@ pub struct Limited<T>(pub Vec<T>);
 #[derive(Default)]
 pub struct RequestId(pub Option<String>);
 
-/// Replaces the numbers that Python writes, but JSON does not have. `NaN` becomes a missing value. Infinite numbers become texts, which
-/// a model refuses with their row and column.
+/// Replaces the numbers that Python writes, but JSON does not have. `NaN` becomes a missing value.
+/// Infinite numbers become texts, which a model refuses with their row and column.
 pub fn standard_json(body: &[u8]) -> Cow<'_, [u8]> {
     // Searching is much faster than replacing.
     let text = std::str::from_utf8(body).unwrap_or_default();
@@ -145,8 +146,8 @@ mod tests {
 
     #[track_caller]
     fn check(body: &str, expected: Result<(Option<usize>, usize), &str>) {
-        let found = parse::<Body>(body.as_bytes());
-        let found = found.map(|body| (body.id.0.map(|id| id.len()), body.rows.0.len()));
+        let found = parse::<Body>(body.as_bytes())
+            .map(|body| (body.id.0.map(|id| id.len()), body.rows.0.len()));
         match (found, expected) {
             (Err(error), Err(start)) => {
                 assert!(error.starts_with(start) && error.len() < 200, "{error}");

@@ -10,8 +10,8 @@ use tokio::net::TcpListener;
 /// Opens a port, and returns its address.
 ///
 /// - `listen`: the address that the user gave.
-/// - `host`: for a server of a deployment, the host at which the coordinator reaches it. Such a server gets a free port of `ports`, or else
-///   any.
+/// - `host`: for a server of a deployment, the host at which the coordinator reaches it. Such a
+///   server gets a free port of `ports`, or else any.
 ///
 /// # Errors
 /// The port cannot be opened.
@@ -37,9 +37,11 @@ pub async fn open(
 
 fn on_free_port(ip: IpAddr, ports: Option<PortRange>) -> io::Result<TcpListener> {
     let bind = |port| std::net::TcpListener::bind((ip, port));
-    // The listener keeps the port without the claim. If the range is full, another port may be reachable all the same.
-    let listener = ports::listen(ports, bind).map(|(listener, _)| listener);
-    let listener = listener.or_else(|_| bind(0))?;
+    // The listener keeps the port without the claim. If the range is full, another port may be
+    // reachable all the same.
+    let listener = ports::listen(ports, bind)
+        .map(|(listener, _)| listener)
+        .or_else(|_| bind(0))?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
 }

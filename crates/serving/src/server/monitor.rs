@@ -16,7 +16,8 @@ use crate::model::ClassRule;
 const COLUMNS_MAX: usize = 512;
 /// Instead of a bin, if a row has no value in the column.
 const MISSING: u8 = 0xff;
-/// This bit is set for a value that the training data did not have. Columns have fewer bins than this.
+/// This bit is set for a value that the training data did not have. Columns have fewer bins than
+/// this.
 const UNKNOWN: u8 = 0x80;
 
 /// A report in which all counts are 0, still without the version.
@@ -50,7 +51,8 @@ struct InputCategories {
 }
 
 pub struct Monitor {
-    /// The monitored input columns, and then the predictions, if the training data has their distribution.
+    /// The monitored input columns, and then the predictions, if the training data has their
+    /// distribution.
     columns: Vec<BaselineColumn>,
     /// For each input column.
     categories: Vec<InputCategories>,
@@ -68,6 +70,7 @@ impl Monitor {
                 .find(|baseline| baseline.name == name)
                 .cloned()
         };
+
         let mut columns = Vec::new();
         let mut categories = Vec::new();
         for encoding in &model.encodings {
@@ -86,6 +89,7 @@ impl Monitor {
                 columns.push(baseline);
             }
         }
+
         let predictions = match &model.output {
             OutputShape::Classes { names, counts } if !counts.is_empty() => {
                 Some(BaselineColumn::of_classes(PREDICTIONS, names, counts))
@@ -100,6 +104,7 @@ impl Monitor {
             _ => None,
         };
         columns.extend(predictions);
+
         Monitor {
             null_values: model.reading.null_values.clone().unwrap_or_default(),
             report: Mutex::new(empty_report(&columns)),
@@ -123,8 +128,10 @@ impl Monitor {
         for row in rows {
             let columns = self.columns.iter().zip(&self.categories);
             for ((baseline, categories), example) in columns.zip(&mut found.examples) {
-                let value = row.get(&baseline.name).filter(|value| !is_null(value));
-                let value = value.unwrap_or(&Value::Null);
+                let value = row
+                    .get(&baseline.name)
+                    .filter(|value| !is_null(value))
+                    .unwrap_or(&Value::Null);
                 let bin = value_bin(baseline, categories, value);
                 if bin != MISSING && bin & UNKNOWN != 0 {
                     example.get_or_insert_with(|| beginning(canonical(&exact(value))));
@@ -263,6 +270,7 @@ mod tests {
             names: vec!["no".to_owned(), "yes".to_owned()],
             counts: vec![1, 3],
         };
+
         let encodings = serde_json::from_value(encodings).unwrap();
         let mut columns = ModelColumns::new(encodings, InputShape::Features(4), output, None);
         columns.reading.null_values = Some(vec!["-999".to_owned()]);
@@ -279,6 +287,7 @@ mod tests {
             ClassRule::default(),
             &[0.1, 0.9, 0.8, 0.2],
         );
+
         let report = monitor.take().unwrap();
         let find = |at: usize| {
             let seen = &report.counts[at];

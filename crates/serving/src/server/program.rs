@@ -92,11 +92,13 @@ impl Program {
         let saved = unpack(trained, folder.path()).map_err(failed("unpack the model"))?;
         let [work, home, params] =
             ["files", "home", "params.json"].map(|name| folder.path().join(name));
+
         install_module(&home).map_err(failed("write the Python module"))?;
-        let environment = inputs::provide(model, &saved, &params);
-        let mut environment = environment.map_err(failed("write the parameters"))?;
+        let mut environment =
+            inputs::provide(model, &saved, &params).map_err(failed("write the parameters"))?;
         let secrets = inputs::secrets(model);
         let mut container = None;
+
         if let Some(program) = inputs::in_image(model, &command, &environment, &secrets) {
             let image = trained.image_path();
             let folders = [folder.path(), &work, &home];
@@ -116,6 +118,7 @@ impl Program {
                 environment.insert("PATH".to_owned(), path);
             }
         }
+
         let mut program = Program {
             command,
             environment,
@@ -127,6 +130,7 @@ impl Program {
             columns: columns(&Description::default()),
             reporter,
         };
+
         let description = program.launch().map_err(|text| {
             let text = inputs::hide(text, &program.secrets);
             Error::failed(format!("the program of {} {text}", trained.name))
@@ -149,6 +153,7 @@ impl Program {
                 command
             }
         };
+
         command
             .current_dir(self.folder.path().join("files"))
             .stdin(Stdio::piped())
@@ -159,14 +164,17 @@ impl Program {
         let input = child.stdin.take();
         let output = child.stdout.take();
         let (send, lines) = channel();
+
         if let Some(output) = output {
             std::thread::spawn(move || {
                 let read = BufReader::new(output).lines().map_while(Result::ok);
-                // This thread also ends after a restart of the program, because nobody receives these lines any more.
+                // This thread also ends after a restart of the program, because nobody receives
+                // these lines any more.
                 read.take_while(|line| send.send(line.clone()).is_ok())
                     .for_each(drop);
             });
         }
+
         let running = Running {
             child,
             input: input.ok_or("has no input")?,
@@ -237,7 +245,8 @@ impl Program {
     }
 }
 
-/// The next line with a JSON object. Other lines are passed on. Errors have no subject, as those of [`Program::launch`].
+/// The next line with a JSON object. Other lines are passed on. Errors have no subject, as those of
+/// [`Program::launch`].
 fn next_object(
     lines: &Receiver<String>,
     timeout: Duration,
@@ -293,7 +302,8 @@ fn columns(description: &Description) -> ModelColumns {
     ModelColumns::new(encodings, InputShape::Features(width), output, None)
 }
 
-/// Unpacks the program into `folder/files`, and what it has saved into `folder/saved`. Returns the path of what it has saved.
+/// Unpacks the program into `folder/files`, and what it has saved into `folder/saved`. Returns the
+/// path of what it has saved.
 fn unpack(trained: &TrainedModel, folder: &Path) -> io::Result<PathBuf> {
     let files = folder.join("files");
     fs::create_dir_all(&files)?;
@@ -305,7 +315,8 @@ fn unpack(trained: &TrainedModel, folder: &Path) -> io::Result<PathBuf> {
     only_entry(&saved)
 }
 
-/// Runs `setup` in a virtual environment of Python. Returns a `PATH` that contains the installed programs.
+/// Runs `setup` in a virtual environment of Python. Returns a `PATH` that contains the installed
+/// programs.
 fn set_up(
     setup: &str,
     folder: &Path,

@@ -60,7 +60,8 @@ impl Recent {
         }
     }
 
-    /// Compares the predictions for a request with its labels, once. Returns the number of rows, or `None` for an unknown request.
+    /// Compares the predictions for a request with its labels, once. Returns the number of rows, or
+    /// `None` for an unknown request.
     ///
     /// # Errors
     /// The request already has labels, or they do not match its rows.
@@ -72,6 +73,7 @@ impl Recent {
         let Some(model) = &entry.model else {
             return Err(format!("the request {request:?} already has labels"));
         };
+
         if entry.rows.len() != labels.len() {
             return Err(format!(
                 "the request {request:?} had {} rows, not {}",
@@ -79,6 +81,7 @@ impl Recent {
                 labels.len()
             ));
         }
+
         let mut quality = Quality::default();
         let mut of_positive = ClassCounts::default();
         for (row, label) in entry.rows.iter().zip(labels) {
@@ -87,8 +90,10 @@ impl Recent {
             let is_not = |what: &str| format!("{:?} is not {what}", beginning(&text));
             match &model.columns.output {
                 OutputShape::Classes { .. } => {
-                    let expected = model.classes.find(&text);
-                    let expected = expected.ok_or_else(|| is_not("a class of the model"))?;
+                    let expected = model
+                        .classes
+                        .find(&text)
+                        .ok_or_else(|| is_not("a class of the model"))?;
                     quality.correct += u64::from(expected == *row as usize);
                     if let Some((positive, _)) = &model.positive {
                         of_positive.count(*row as usize == *positive, expected == *positive);
@@ -102,6 +107,7 @@ impl Recent {
                 }
             }
         }
+
         quality.positive = model.positive.clone().map(|(_, name)| (name, of_positive));
         model.monitor.add_quality(&quality);
         entry.model = None;

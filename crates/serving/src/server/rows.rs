@@ -25,6 +25,7 @@ pub(super) async fn predict(
         id: RequestId,
         rows: Limited<Map<String, Value>>,
     }
+
     let versions = server.versions();
     let (id, mut rows) = match versions.current.model.columns.encoded_images() {
         Some(column) if is_encoded_image(&body) => {
@@ -42,19 +43,23 @@ pub(super) async fn predict(
             (id, rows.0)
         }
     };
+
     let fleet = server.fleet.as_ref();
     let mut of_candidate = None;
     let candidate = versions.candidate.as_ref().map(|one| &one.served.model);
     if let Some(model) = candidate.filter(|model| model.joined.is_some()) {
-        // Its views may have other features of the same names. Without them, its predictions fail, which is counted.
+        // Its views may have other features of the same names. Without them, its predictions fail,
+        // which is counted.
         let _ = features::fill(fleet, model, of_candidate.insert(rows.clone())).await;
     }
+
     features::fill(fleet, &versions.current.model, &mut rows).await?;
     let Prediction {
         model,
         values,
         notes,
     } = versions.predict_each(rows, of_candidate).await?;
+
     let id = match id.0 {
         Some(id) if !id.is_empty() => id,
         _ => {
@@ -63,15 +68,18 @@ pub(super) async fn predict(
         }
     };
     server.recent.put(&id, &model, &values);
+
     let mut response = json!({
         "id": id,
         "model": &*server.name,
         "version": model.version,
         "predictions": model.predictions(&values),
     });
+
     if !notes.is_empty() {
         response["notes"] = notes.into();
     }
+
     Ok(Json(response))
 }
 

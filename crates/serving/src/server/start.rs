@@ -74,6 +74,7 @@ impl Listening {
         };
         let started = ServedModel::start(&trained, settings.limits, reporter)?;
         let takes_images = started.model.columns.encoded_images().is_some();
+
         drop(trained); // its weights have been copied
         let versions = Arc::new(RwLock::new(Versions::only(started)));
         // The address at which the coordinator reaches this server, if it belongs to a deployment.
@@ -81,8 +82,9 @@ impl Listening {
             .deployment
             .as_ref()
             .map(|_| std::env::var("BONFIRE_HOST").unwrap_or_else(|_| "127.0.0.1".to_owned()));
-        let ports = std::env::var("BONFIRE_PORTS").ok();
-        let ports = ports.and_then(|ports| ports.parse().ok());
+        let ports = std::env::var("BONFIRE_PORTS")
+            .ok()
+            .and_then(|ports| ports.parse().ok());
         let (listener, address) = listen::open(settings.listen, host.as_deref(), ports).await?;
         let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
         let token: Option<Arc<str>> = if !own_token.is_empty() {
@@ -92,6 +94,7 @@ impl Listening {
         } else {
             Some(random_hex(32)?.into())
         };
+
         let deployment = settings.deployment.clone().zip(host).map(|(name, host)| {
             let address = listen::host_and_port(&host, address.port());
             let announcement = Announcement {
@@ -102,6 +105,7 @@ impl Listening {
             };
             (name, announcement)
         });
+
         let shared_api = fleet
             .as_ref()
             .map(|fleet| watch::channel(fleet.api.clone()));
@@ -122,6 +126,7 @@ impl Listening {
             is_stopping: Arc::default(),
             unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
         };
+
         let new_token = token.filter(|_| deployment.is_none() && own_token.is_empty());
         let follower = fleet.zip(shared_api).map(|(fleet, shared_api)| Follower {
             api: fleet.api,
@@ -139,6 +144,7 @@ impl Listening {
             last_report: Instant::now(),
             reporter,
         });
+
         Ok(Listening {
             address,
             new_token,

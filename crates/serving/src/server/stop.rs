@@ -1,4 +1,5 @@
-//! Runs a server until it is told to end, and ends it without refusing a request that is still on its way.
+//! Runs a server until it is told to end, and ends it without refusing a request that is still on
+//! its way.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -10,9 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Listening, batches, router};
 
-/// A server that drains accepts requests for this long. Manifests for Kubernetes and ECS must allow for this time and the next one.
+/// A server that drains accepts requests for this long. Manifests for Kubernetes and ECS must allow
+/// for this time and the next one.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// After that, it waits at most this long for the requests that it has. Longer than a prediction may take.
+/// After that, it waits at most this long for the requests that it has. Longer than a prediction
+/// may take.
 pub const FINISH_TIMEOUT: Duration = Duration::from_secs(35);
 /// Timeout of a health check.
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,8 +23,8 @@ pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How a server ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It is no longer ready, but answers until load balancers have noticed that. A server of a deployment does not wait: it tells the
-    /// coordinator, from which it gets all requests.
+    /// It is no longer ready, but answers until load balancers have noticed that. A server of a
+    /// deployment does not wait: it tells the coordinator, from which it gets all requests.
     Drain,
     /// It only finishes the requests that it has.
     Now,

@@ -1,7 +1,7 @@
 //! Tensors of the Open Inference Protocol, as JSON or binary.
 //!
-//! Sources: <https://github.com/kserve/open-inference-protocol> and its extension for binary tensors. A table has one input for each
-//! column, with shape `[rows]` or `[rows, 1]`.
+//! Sources: <https://github.com/kserve/open-inference-protocol> and its extension for binary
+//! tensors. A table has one input for each column, with shape `[rows]` or `[rows, 1]`.
 
 pub mod read;
 
@@ -51,6 +51,7 @@ impl InferRequest {
             let input = input.ok_or_else(|| format!("the input {name} is missing"))?;
             let (datatype, _) = describe(&model.columns, kind);
             let is_text = input.datatype == "BYTES";
+
             // Built-in models also read categories from numbers, and numbers and dates from texts.
             let takes_both = || match kind {
                 ColumnKind::Numeric => true,
@@ -60,6 +61,7 @@ impl InferRequest {
                 }
                 _ => false,
             };
+
             let fits =
                 is_text == (datatype == "BYTES") || (model.encoder.is_some() && takes_both());
             if !fits || (!is_text && size(&input.datatype).is_none()) {
@@ -68,6 +70,7 @@ impl InferRequest {
                     beginning(&input.datatype)
                 ));
             }
+
             let count = input.shape[0];
             let width: usize = input.shape[1..].iter().product();
             if count * width != input.data.len() {
@@ -77,6 +80,7 @@ impl InferRequest {
                     input.data.len()
                 ));
             }
+
             let rows = rows.get_or_insert_with(|| vec![Map::new(); count]);
             if rows.len() != count {
                 return Err(format!(
@@ -84,6 +88,7 @@ impl InferRequest {
                     rows.len()
                 ));
             }
+
             for (row, values) in rows.iter_mut().zip(input.data.chunks(width.max(1))) {
                 let value = match kind {
                     ColumnKind::Image if !is_text => Value::Array(values.to_vec()),
@@ -92,6 +97,7 @@ impl InferRequest {
                 row.insert(name.to_owned(), value);
             }
         }
+
         rows.ok_or_else(|| "the model has no inputs".to_owned())
     }
 
@@ -110,9 +116,11 @@ impl InferRequest {
             return Ok(all.collect());
         }
         let find = |(name, binary): &(String, bool)| {
-            let tensor = all.iter().find(|tensor| tensor.name == *name).cloned();
-            let tensor =
-                tensor.ok_or_else(|| format!("the model has no output {:?}", beginning(name)))?;
+            let tensor = all
+                .iter()
+                .find(|tensor| tensor.name == *name)
+                .cloned()
+                .ok_or_else(|| format!("the model has no output {:?}", beginning(name)))?;
             Ok((tensor, *binary))
         };
         if self.outputs.len() > OUTPUTS_MAX {
@@ -135,6 +143,7 @@ impl InferRequest {
         let mut tail = Vec::new();
         let mut outputs = Vec::new();
         let any_binary = selected.iter().any(|(_, binary)| *binary);
+
         for (tensor, binary) in selected {
             let mut output =
                 json!({ "name": tensor.name, "datatype": tensor.datatype, "shape": tensor.shape });
@@ -147,15 +156,18 @@ impl InferRequest {
             }
             outputs.push(output);
         }
+
         let mut body =
             json!({ "model_name": name, "model_version": model.version, "outputs": outputs });
         if let Some(id) = &self.id {
             body["id"] = json!(id);
         }
+
         if !prediction.notes.is_empty() {
             // A parameter cannot be a list.
             body["parameters"] = json!({ "notes": prediction.notes.join("\n") });
         }
+
         let mut body = body.to_string().into_bytes();
         let length = any_binary.then_some(body.len());
         body.append(&mut tail);

@@ -1,4 +1,5 @@
-//! Sends a span for each request to a trace collector, as OTLP over HTTP. `OTEL_EXPORTER_OTLP_ENDPOINT` has its address.
+//! Sends a span for each request to a trace collector, as OTLP over HTTP.
+//! `OTEL_EXPORTER_OTLP_ENDPOINT` has its address.
 
 use std::time::{Duration, SystemTime};
 
@@ -46,7 +47,8 @@ fn parent(headers: &HeaderMap) -> Option<Parent> {
     })
 }
 
-/// A random id. If the system has no random numbers, the id is empty, which does not affect requests.
+/// A random id. If the system has no random numbers, the id is empty, which does not affect
+/// requests.
 fn random_id(bytes: usize) -> String {
     random_hex(bytes).unwrap_or_default()
 }
@@ -111,12 +113,14 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
             return;
         }
     };
+
     let mut is_reported = false;
     loop {
         let mut spans = Vec::new();
         if queue.recv_many(&mut spans, BATCH_MAX).await == 0 {
             return;
         }
+
         let resource = json!([{ "key": "service.name", "value": { "stringValue": service } }]);
         let body = json!({ "resourceSpans": [{
             "resource": { "attributes": resource },
@@ -126,7 +130,8 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
             .post(&address)
             .timeout(RESPONSE_TIMEOUT)
             .header(header::CONTENT_TYPE, "application/json");
-        let address = bonfire_domain::password::shown(&address);
+        let address = bonfire_domain::model::password::shown(&address);
+
         let problem = match request.body(body.to_string()).send().await {
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(format!("it answered {}", response.status())),
@@ -137,6 +142,7 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
             }
             Err(error) => Some(reason(&error)),
         };
+
         if problem.is_some() && !is_reported {
             tracing::warn!(
                 address,
@@ -144,6 +150,7 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
                 "the trace collector does not accept the spans; they are dropped"
             );
         }
+
         is_reported = problem.is_some();
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,4 +1,5 @@
-//! The versions of a model that answer requests: the current one and, during a rollout, a candidate that is compared with it.
+//! The versions of a model that answer requests: the current one and, during a rollout, a candidate
+//! that is compared with it.
 
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -17,7 +18,8 @@ const DELAY_MIN: Duration = Duration::from_millis(2);
 /// Values are equal if they differ by less than this share of the target's standard deviation.
 const TOLERANCE: f64 = 0.1;
 
-/// Identifies a version. Its number does not: a model that is deleted and registered again begins with 1 again.
+/// Identifies a version. Its number does not: a model that is deleted and registered again begins
+/// with 1 again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionId {
     number: String,
@@ -180,13 +182,17 @@ impl Versions {
         let Some(candidate) = &self.candidate else {
             return predict_with(&self.current, rows).await;
         };
+
         let number = candidate.requests.fetch_add(1, Ordering::Relaxed);
-        // 37 and 100 have no common divisor, so the share is exact and evenly spread over each hundred requests.
+        // 37 and 100 have no common divisor, so the share is exact and evenly spread over each
+        // hundred requests.
         if number * 37 % 100 >= candidate.share.load(Ordering::Relaxed).into() {
             return predict_with(&self.current, rows).await;
         }
+
         let of_candidate = of_candidate.as_ref().unwrap_or(&rows);
-        // Whichever version runs first is slower, because it reads the rows into the cache. So they take turns.
+        // Whichever version runs first is slower, because it reads the rows into the cache. So they
+        // take turns.
         let ((old, old_time), (new, new_time)) = if number % 2 == 0 {
             tokio::join!(
                 predict_timed(&self.current, rows.clone()),
@@ -199,6 +205,7 @@ impl Versions {
             );
             (old, new)
         };
+
         match (old, new) {
             (Ok(old), Ok(new)) => {
                 let is_slower =

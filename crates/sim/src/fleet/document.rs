@@ -1,4 +1,5 @@
-//! The result of a simulation: the document of `sweep show`, with virtual times and statistics of the workers.
+//! The result of a simulation: the document of `sweep show`, with virtual times and statistics of
+//! the workers.
 
 use bonfire_domain::view::{self, SweepDocument};
 use serde::{Deserialize, Serialize};

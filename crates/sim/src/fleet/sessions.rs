@@ -2,17 +2,18 @@
 
 use std::collections::VecDeque;
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::fault::{AttemptEnd, Failure};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::fault::{AttemptEnd, Failure};
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionInput};
 use bonfire_domain::{Slot, WorkerId};
 
 use super::{FleetEvent, RETURN_MS, START_MS, TableFleet};
 
 impl TableFleet {
-    /// Runs a worker's session until it has no more actions. Its events go to the leader in one message.
+    /// Runs a worker's session until it has no more actions. Its events go to the leader in one
+    /// message.
     pub(super) fn step_session(&mut self, index: usize, inputs: Vec<SessionInput>) {
         let now = self.time().now;
         let mut inputs = VecDeque::from(inputs);
@@ -61,6 +62,7 @@ impl TableFleet {
                 }
             }
         }
+
         if !events.is_empty() {
             let worker = self.workers[index].id;
             self.inbox.push_back(Input::Events { worker, events });
@@ -116,12 +118,13 @@ impl TableFleet {
         let status = self.workers[index].session.status();
         self.inbox.push_back(Input::Connected {
             info,
-            abilities: Abilities::ALL,
+            capabilities: Capabilities::ALL,
             status,
         });
     }
 
-    /// A worker's machine fails. The leader sees that the stream has ended, waits, and declares the worker lost.
+    /// A worker's machine fails. The leader sees that the stream has ended, waits, and declares the
+    /// worker lost.
     pub(super) fn crash(&mut self, index: usize) {
         self.end_run(index);
         self.workers_lost += 1;

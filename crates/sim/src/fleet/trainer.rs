@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{StartOrder, WorkerEvent};
+use bonfire_domain::messages::order::{StartOrder, WorkerEvent};
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Period, Spec, Trials};
 use bonfire_domain::{AttemptId, WallMs};
 use bonfire_search::{Goal, Scheduler, SchedulerKind};
@@ -12,7 +12,8 @@ use bonfire_search::{Goal, Scheduler, SchedulerKind};
 use crate::table::curve::exponent;
 use crate::table::{Row, Table};
 
-/// Number of units of a trial if neither the spec nor a curve says it, and a scheduler needs values during the training.
+/// Number of units of a trial if neither the spec nor a curve says it, and a scheduler needs values
+/// during the training.
 const UNITS: u32 = 100;
 
 /// Turns orders into runs, and runs into the events of an executor.
@@ -47,7 +48,8 @@ pub(super) struct Run {
     /// The next unit to be reported.
     next: u64,
     target: u64,
-    /// When a time limit or a failure of the worker will end the run. Values and checkpoints until then count.
+    /// When a time limit or a failure of the worker will end the run. Values and checkpoints until
+    /// then count.
     ends_ms: Option<u64>,
 }
 
@@ -77,7 +79,8 @@ impl Run {
 }
 
 impl Trainer {
-    /// - `faults`: workers fail, so checkpoints during training matter. They also matter if attempts have a time limit.
+    /// - `faults`: workers fail, so checkpoints during training matter. They also matter if
+    ///   attempts have a time limit.
     pub fn new(spec: &Spec, table: Table, faults: bool) -> Trainer {
         let spec = with_fleet_trials(spec, table.curve_units);
         let kind = spec
@@ -147,8 +150,9 @@ impl Trainer {
         Ok(run)
     }
 
-    /// The next unit to report. If the scheduler may decide after each unit, it is the following one. Otherwise it is the last one of the
-    /// run, or if the run ends before, the last one with a checkpoint.
+    /// The next unit to report. If the scheduler may decide after each unit, it is the following
+    /// one. Otherwise it is the last one of the run, or if the run ends before, the last one with a
+    /// checkpoint.
     fn next_unit(&self, run: &Run) -> u64 {
         let first = (run.reported + 1).min(run.target);
         if self.reports_every_unit {
@@ -179,14 +183,16 @@ impl Trainer {
         Some(self.table.value(&run.row, run.exponent, unit, self.units))
     }
 
-    /// All metrics of an evaluation. Except for the objective, the row has one value for the whole training.
+    /// All metrics of an evaluation. Except for the objective, the row has one value for the whole
+    /// training.
     fn metrics(&self, run: &Run, value: f64) -> BTreeMap<String, f64> {
         let mut metrics = run.row.metrics.clone();
         metrics.insert(self.spec.objective.metric.clone(), value);
         metrics
     }
 
-    /// A run has reached its next unit. Returns the executor's events, and whether the run continues.
+    /// A run has reached its next unit. Returns the executor's events, and whether the run
+    /// continues.
     pub fn reach(&self, run: &mut Run, wall: WallMs) -> (Vec<WorkerEvent>, bool) {
         let id = run.id;
         let mut events = Vec::new();
@@ -205,6 +211,7 @@ impl Trainer {
                 id, unit, unit, value, metrics, None,
             ));
         }
+
         run.reported = run.next;
         let is_over = run.reported >= run.target;
         let is_rung = is_over && run.target < self.units;
@@ -220,18 +227,21 @@ impl Trainer {
             });
             events.push(WorkerEvent::Checkpointed { id, checkpoint });
         }
+
         if is_over {
             let end = AttemptEnd::Reached;
             events.push(WorkerEvent::Ended { id, end });
         } else {
             run.next = self.next_unit(run);
         }
+
         (events, !is_over)
     }
 }
 
-/// Changes a spec so that simulated workers train its trials, each on a single worker. If the spec gives trials no length, they get that of
-/// the longest curve, or one unit if no values are needed before their end.
+/// Changes a spec so that simulated workers train its trials, each on a single worker. If the spec
+/// gives trials no length, they get that of the longest curve, or one unit if no values are needed
+/// before their end.
 fn with_fleet_trials(spec: &Spec, curve_units: usize) -> Spec {
     let mut spec = spec.clone();
     if spec.is_external() {

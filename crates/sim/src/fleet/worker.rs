@@ -1,7 +1,8 @@
-//! A simulated worker with one slot: the real session, a run in virtual time, and the time of its next failure.
+//! A simulated worker with one slot: the real session, a run in virtual time, and the time of its
+//! next failure.
 
 use bonfire_domain::WorkerId;
-use bonfire_domain::order::{SlotInfo, WorkerInfo};
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::{GpuSupport, PROGRAMS, TORCH, describe_gpu, model_label};
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Spec};
@@ -35,8 +36,8 @@ impl TableWorker {
         }
     }
 
-    /// Starts a new process, which knows nothing of the previous one, and returns its description. It has all resources that the spec
-    /// needs.
+    /// Starts a new process, which knows nothing of the previous one, and returns its description.
+    /// It has all resources that the spec needs.
     pub fn start(&mut self, id: WorkerId, spec: &Spec) -> WorkerInfo {
         self.id = id;
         self.session = Session::new(SessionConfig::new(id, 1));
@@ -46,18 +47,25 @@ impl TableWorker {
             DeviceSpec::Gpu(n) => format!("cuda:{}", n.unwrap_or(0)),
             DeviceSpec::Auto | DeviceSpec::Cpu => "cpu".to_owned(),
         };
-        let mut abilities = vec![PROGRAMS.to_owned(), TORCH.to_owned()];
+
+        let mut capabilities = vec![PROGRAMS.to_owned(), TORCH.to_owned()];
         if let ModelSpec::Custom { name, .. } = &spec.model {
-            abilities.push(model_label(name));
+            capabilities.push(model_label(name));
         }
+
         let mut labels = spec.resources.labels.clone();
-        labels.extend(abilities.into_iter().map(|label| (label, "yes".to_owned())));
+        labels.extend(
+            capabilities
+                .into_iter()
+                .map(|label| (label, "yes".to_owned())),
+        );
         let support = GpuSupport {
             numerics: Some("a simulated GPU".to_owned()),
             has_bf16: true,
             problem: None,
         };
         labels.extend(support.labels(&device));
+
         labels.extend(describe_gpu(&device, None, spec.resources.gpu_memory));
         WorkerInfo {
             worker: id,

@@ -1,4 +1,5 @@
-//! Reads the jobs of a real cluster, and writes the schedule that the leader gives them. `scripts/trace.sh` describes both formats.
+//! Reads the jobs of a real cluster, and writes the schedule that the leader gives them.
+//! `scripts/trace.sh` describes both formats.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -67,6 +68,7 @@ fn read_job(row: &str) -> Result<(&str, LabJob), String> {
     else {
         return Err(format!("expected 8 columns, found {}", cells.len()));
     };
+
     let number = |cell: &str| match cell {
         "" => Ok(0),
         _ => (cell.parse::<u32>().map(u64::from))
@@ -83,6 +85,7 @@ fn read_job(row: &str) -> Result<(&str, LabJob), String> {
     let text = format!(
         "kind: sweep\nversion: 1\nname: job\ncommand: [train]\nresources: {{ gpu: {each}, workers: {workers} }}\nlimits: {{ time: {limit} }}\n"
     );
+
     let job = LabJob {
         user: user.to_owned(),
         submit_s: number(submit)?,

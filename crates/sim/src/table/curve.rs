@@ -5,15 +5,17 @@ use bonfire_search::{Assignment, Value};
 
 use super::{Row, Table};
 
-/// The smallest and the largest exponent of a synthetic curve. With a small one, values get close to the final one early.
+/// The smallest and the largest exponent of a synthetic curve. With a small one, values get close
+/// to the final one early.
 const EXPONENT_MIN: f64 = 0.1;
 const EXPONENT_MAX: f64 = 0.6;
 
 impl Table {
     /// The objective of a configuration after `unit` of `units` units of its budget.
     ///
-    /// A recorded curve has a value for each unit and keeps its last value afterwards. Without a curve, the value is median + (metric -
-    /// median) * r^a with r = unit / units and the configuration's `exponent` a.
+    /// A recorded curve has a value for each unit and keeps its last value afterwards. Without a
+    /// curve, the value is median + (metric - median) * r^a with r = unit / units and the
+    /// configuration's `exponent` a.
     pub(crate) fn value(&self, row: &Row, exponent: f64, unit: u64, units: u64) -> f64 {
         if let Some(curve) = &row.curve {
             let reached = usize::try_from(unit).unwrap_or(usize::MAX);
@@ -27,8 +29,9 @@ impl Table {
     }
 }
 
-/// The exponent of a configuration's synthetic curve, between 0.1 and 0.6. It is computed from the first 53 bits of the BLAKE3 digest of
-/// its `name=value` lines, sorted by name, with whole numbers written as integers.
+/// The exponent of a configuration's synthetic curve, between 0.1 and 0.6. It is computed from the
+/// first 53 bits of the BLAKE3 digest of its `name=value` lines, sorted by name, with whole numbers
+/// written as integers.
 pub(crate) fn exponent(configuration: &Assignment) -> f64 {
     let lines: String = configuration
         .iter()

@@ -1,7 +1,8 @@
 //! Blobs on the disks of the nodes.
 //!
-//! Each copy has the log index at which it was uploaded. A node deletes a copy only if the command that condemns the blob comes later in
-//! the log. So a node that replays its log keeps blobs that were uploaded again later.
+//! Each copy has the log index at which it was uploaded. A node deletes a copy only if the command
+//! that condemns the blob comes later in the log. So a node that replays its log keeps blobs that
+//! were uploaded again later.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +24,17 @@ impl Disk {
 }
 
 impl World<'_> {
-    /// Uploads a blob through a node, which passes the blob to the nodes that it can reach. Returns whether a majority has the blob. A
-    /// blob that is being deleted is refused.
+    /// Uploads a blob through a node, which passes the blob to the nodes that it can reach. Returns
+    /// whether a majority has the blob. A blob that is being deleted is refused.
     pub(super) fn upload_blob(&mut self, via: usize, chunk: Digest) -> bool {
         let node = self.machines[via].node.as_ref();
-        let Some(node) = node.filter(|node| !node.cluster().library().blobs().is_condemned(&chunk))
-        else {
+        let Some(node) = node.filter(|node| {
+            !node
+                .cluster()
+                .library()
+                .blobs()
+                .is_marked_for_deletion(&chunk)
+        }) else {
             return false;
         };
         let index = node.index();
@@ -43,18 +49,20 @@ impl World<'_> {
         2 * copies > self.machines.len()
     }
 
-    /// Whether a leader must ask the worker for a blob. The leader gets referenced blobs from the other nodes.
+    /// Whether a leader must ask the worker for a blob. The leader gets referenced blobs from the
+    /// other nodes.
     pub(super) fn is_missing(&self, node_index: usize, chunk: &Digest) -> bool {
         let machine = &self.machines[node_index];
         machine.node.as_ref().is_none_or(|node| {
             let blobs = node.cluster().library().blobs();
             let is_elsewhere = blobs.is_referenced(chunk) && self.is_on_majority(chunk);
-            blobs.is_condemned(chunk) || !(machine.disk.copies.contains_key(chunk) || is_elsewhere)
+            blobs.is_marked_for_deletion(chunk)
+                || !(machine.disk.copies.contains_key(chunk) || is_elsewhere)
         })
     }
 
     /// Deletes the copies that are older than the command that condemned them.
-    pub(super) fn delete_condemned(&mut self, node: usize, index: u64, chunks: &[Digest]) {
+    pub(super) fn delete_marked(&mut self, node: usize, index: u64, chunks: &[Digest]) {
         let deletes_all = self.has_bug(PlantedBug::ReplaysDeletions);
         let disk = &mut self.machines[node].disk;
         for chunk in chunks {

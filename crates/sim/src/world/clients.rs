@@ -1,13 +1,14 @@
-//! Simulated clients, which submit sweeps, pause and resume them, and read the state. A submission is repeated until it is answered.
+//! Simulated clients, which submit sweeps, pause and resume them, and read the state. A submission
+//! is repeated until it is answered.
 //!
-//! All commands and reads go through one log. So their history is linearizable if each result is at least as new as the newest one that any
-//! client had seen when the call started.
+//! All commands and reads go through one log. So their history is linearizable if each result is at
+//! least as new as the newest one that any client had seen when the call started.
 
 use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::effect::Effect;
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::effect::Effect;
 
 use super::{Event, World};
 use crate::outage::DELETED;
@@ -59,7 +60,8 @@ impl Clients {
 }
 
 impl World<'_> {
-    /// Sends a client's command to a node that considers itself the leader. Returns false if there is none.
+    /// Sends a client's command to a node that considers itself the leader. Returns false if there
+    /// is none.
     fn send_command(
         &mut self,
         spec_index: Option<usize>,
@@ -135,7 +137,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Now and then, deletes the sweeps that are only there for their blobs, and continues paused jobs in place.
+    /// Now and then, deletes the sweeps that are only there for their blobs, and continues paused
+    /// jobs in place.
     pub(super) fn act_as_owner(&mut self) -> Result<(), String> {
         let at = self.time().wall;
         let mut commands = Vec::new();
@@ -162,6 +165,7 @@ impl World<'_> {
                 }
             }
         }
+
         for command in commands {
             if self.draw(20) > 0 {
                 continue;
@@ -176,6 +180,7 @@ impl World<'_> {
             }
             self.send_command(None, command)?;
         }
+
         Ok(())
     }
 

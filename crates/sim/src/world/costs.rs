@@ -1,10 +1,10 @@
-//! Bounds what a fault may cost (I24 to I27), from what the executors really do. The times are those that the manual promises, and are
-//! not read from the leader's settings.
+//! Bounds what a fault may cost (I24 to I27), from what the executors really do. The times are
+//! those that the manual promises, and are not read from the leader's settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::cluster::SweepState;
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Attempt, AttemptId, TrialId, WorkerId};
 
@@ -19,9 +19,11 @@ const CRASH_RESTART_MS: u64 = 10_000;
 #[derive(Default)]
 pub(super) struct Costs {
     trials: BTreeMap<TrialId, TrialCost>,
-    /// The members whose processes run, with the index and the id of their worker. A program may outlive its crashed worker.
+    /// The members whose processes run, with the index and the id of their worker. A program may
+    /// outlive its crashed worker.
     live: BTreeMap<AttemptId, (usize, WorkerId)>,
-    /// The steps of the checkpoints that were reported again for their late values. Retention may have deleted such a checkpoint.
+    /// The steps of the checkpoints that were reported again for their late values. Retention may
+    /// have deleted such a checkpoint.
     pub reported_again: BTreeSet<(AttemptId, u64)>,
 }
 
@@ -103,6 +105,7 @@ impl World<'_> {
                 is_hit: false,
                 consent: Attempt::NONE,
             });
+
         if trial.is_in_place {
             let is_other_copy = |other: &AttemptId| {
                 let other_attempt = other.attempt.without_member();
@@ -119,10 +122,12 @@ impl World<'_> {
                 return Err(format!("I24: {label} begins again over its own files"));
             }
         }
+
         if attempt > trial.attempt {
             trial.attempt = attempt;
             trial.restarted.get_or_insert(now);
         }
+
         self.costs
             .live
             .insert(*id, (worker_index, self.workers[worker_index].id));
@@ -170,6 +175,7 @@ impl World<'_> {
         let Some(restarted) = trial.restarted else {
             return Ok(());
         };
+
         let label = &trial.label;
         let is_outage =
             incident.workers.len() > 1 && 2 * incident.workers.len() >= self.workers.len();
@@ -178,7 +184,9 @@ impl World<'_> {
         } else {
             SILENCE_WAIT_MS
         };
-        // For the leader, the silence lasts from the last heartbeat until the worker has connected again.
+
+        // For the leader, the silence lasts from the last heartbeat until the worker has connected
+        // again.
         let silence_ms =
             incident.ms + self.scenario.heartbeat_ms + RECONNECT_MS + 2 * self.scenario.tick_ms;
         if !trial.is_hit || (incident.kind == IncidentKind::Cut && silence_ms < wait_ms) {
@@ -186,15 +194,19 @@ impl World<'_> {
                 "I25: the healthy trial {label} was started again after {incident:?}"
             ));
         }
+
         if trial.is_in_place {
             return Ok(()); // it may have waited for its owner
         }
-        // A checkpoint counts only after its three blobs, which may wait for another checkpoint and be sent twice.
+
+        // A checkpoint counts only after its three blobs, which may wait for another checkpoint and
+        // be sent twice.
         let upload_ms = 3 * 3 * self.scenario.faults.upload_ms_max + 2 * self.scenario.resend_ms;
         // The surviving members of a group first finish their uploads.
         let group_ms = if trial.is_group { upload_ms } else { 0 };
         let waited_ms = restarted - incident.at_ms;
         let cost_ms = trial.ended.saturating_sub(trial.ideal_end);
+
         match incident.kind {
             IncidentKind::Crash if waited_ms > CRASH_RESTART_MS + group_ms => Err(format!(
                 "I26: {label} was started again only {waited_ms} ms after {incident:?}"

@@ -1,13 +1,15 @@
 //! Links that fall silent without closing, as TCP shows them to both ends.
 //!
-//! Messages wait until the cut is over, and so does the end of a connection. Each side gives the connection up by itself when its pings
-//! get no answer.
+//! Messages wait until the cut is over, and so does the end of a connection. Each side gives the
+//! connection up by itself when its pings get no answer.
 
 use super::{Event, FromWorker, World};
 
-/// If only one direction is cut, the other works for this long. Then TCP sends nothing new, because no acknowledgement arrives.
+/// If only one direction is cut, the other works for this long. Then TCP sends nothing new, because
+/// no acknowledgement arrives.
 const ONE_WAY_MS: u64 = 1_000;
-/// The least times after which pings end a connection. Up to two seconds are added, depending on the last message.
+/// The least times after which pings end a connection. Up to two seconds are added, depending on
+/// the last message.
 const WORKER_PING_MS: u64 = 4_000;
 const NODE_PING_MS: u64 = 8_000;
 
@@ -32,6 +34,7 @@ impl World<'_> {
         if self.silence_left_ms(worker_index) > 0 {
             return;
         }
+
         self.report.cuts += 1;
         let start = self.queue.now();
         let open =
@@ -41,9 +44,11 @@ impl World<'_> {
             end: start + ms,
             open,
         };
+
         let Some(connection) = self.workers[worker_index].connection else {
             return;
         };
+
         for (least_ms, event) in [
             (
                 WORKER_PING_MS,

@@ -1,12 +1,12 @@
-//! A simulated deployment: the changes of its file, its servers, and the leader's steps. Checks I18, I19 and I20.
+//! A simulated deployment: the changes of its file, its servers, and the leader's steps. Checks
+//! I18, I19 and I20.
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::command::Command;
-use bonfire_domain::deployment::{Announced, SILENCE_MS_MAX, Wanted};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{StartOrder, WorkerEvent};
-use bonfire_domain::placement::is_server;
+use bonfire_domain::leader::deployment::{Announced, DesiredReplicas, SILENCE_MS_MAX};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::order::{StartOrder, WorkerEvent};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::session::ExecutorEvent;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, Cluster, Slot, TrialId};
@@ -21,7 +21,7 @@ const ANNOUNCE_MS: u64 = 1_000;
 pub(crate) struct Deployment {
     /// Number of changes that were applied.
     changes: usize,
-    wanted: Option<Wanted>,
+    wanted: Option<DesiredReplicas>,
     /// The last change was reached, and the deployment was deleted then.
     pub is_over: bool,
     /// By the index of the worker, and the slot.
@@ -87,8 +87,8 @@ impl Deployment {
         self.deaths.extend(ready.map(|process| (process.id, now)));
     }
 
-    /// I18: whether enough servers stay ready without this one. Stopping one that has only just become ready is no error, because its
-    /// announcement may be on the way.
+    /// I18: whether enough servers stay ready without this one. Stopping one that has only just
+    /// become ready is no error, because its announcement may be on the way.
     fn check_stop(
         &self,
         cluster: &Cluster,
@@ -144,7 +144,10 @@ impl World<'_> {
         if self.scenario.deployment.is_empty() {
             return;
         }
-        if let Some(spec) = Spec::from_canonical(&order.spec).ok().filter(is_server) {
+        if let Some(spec) = Spec::from_canonical(&order.spec)
+            .ok()
+            .filter(Spec::is_server)
+        {
             let loaded_at = self.queue.now() + self.draw(2_000);
             let process = Process {
                 id: order.id,
@@ -173,29 +176,35 @@ impl World<'_> {
         if changes.is_empty() {
             return Ok(());
         }
+
         let next = changes.get(self.deployment.changes);
         if let Some((_, file)) = next.filter(|(at, _)| *at <= now) {
             self.deployment.changes += 1;
             self.deployment.wanted = if file.is_null() {
                 None
             } else {
-                Some(Wanted::read(NAME, &file.clone().into())?)
+                Some(DesiredReplicas::read(NAME, &file.clone().into())?)
             };
         }
+
         for place in self.deployment.servers.keys().copied().collect::<Vec<_>>() {
             self.run_server(place)?;
         }
-        // The servers of an earlier version are among the specs, and exist before this version runs.
+
+        // The servers of an earlier version are among the specs, and exist before this version
+        // runs.
         if self.acknowledged.len() == self.specs.len() {
             (0..self.machines.len()).try_for_each(|node| self.take_step(node))?;
         }
+
         let has_no_faults = now > self.scenario.faults.until_ms;
         if next.is_none() && has_no_faults && self.deployment.is_as_wanted(now) {
             self.deployment.wanted = None;
             self.deployment.is_over = true;
         }
+
         let sweeps = self.cluster().into_iter().flat_map(Cluster::sweeps);
-        let servers = sweeps.filter(|sweep| is_server(&sweep.spec));
+        let servers = sweeps.filter(|sweep| sweep.spec.is_server());
         let count: usize = servers.map(|sweep| sweep.open_trials().count()).sum();
         match self.deployment.allowed.filter(|allowed| count > *allowed) {
             Some(allowed) => Err(format!("I19: {count} servers, {allowed} are allowed")),
@@ -209,6 +218,7 @@ impl World<'_> {
         let Some(process) = self.deployment.servers.get_mut(&place) else {
             return Ok(());
         };
+
         let id = process.id;
         let end = match process.ends_at {
             Some(at) if at <= now => Some(AttemptEnd::Yielded),
@@ -217,14 +227,17 @@ impl World<'_> {
             _ if id.attempt.0 < 3 => Some(failed(Failure::Command, "no such model")),
             _ => Some(failed(Failure::Unusable, "no such model")),
         };
+
         if let Some(end) = end {
             self.deployment.servers.remove(&place);
             let event = ExecutorEvent::Report(WorkerEvent::Ended { id, end });
             return self.handle_executor(worker_index, slot, event);
         }
+
         if !process.is_ready(now) || process.next_announcement > now {
             return Ok(());
         }
+
         process.next_announcement = now + ANNOUNCE_MS;
         let node = self.reachable_node(worker_index);
         if self.chance(self.scenario.faults.lost_permille) {
@@ -234,6 +247,7 @@ impl World<'_> {
         {
             listener.heard.insert(id, now);
         }
+
         Ok(())
     }
 
@@ -241,11 +255,15 @@ impl World<'_> {
     fn take_step(&mut self, node_index: usize) -> Result<(), String> {
         let time = self.time();
         let now = self.queue.now();
-        let listener = self.deployment.listeners.get(&node_index);
-        let listener = listener.filter(|listener| listener.proposed.is_none());
+        let listener = self
+            .deployment
+            .listeners
+            .get(&node_index)
+            .filter(|listener| listener.proposed.is_none());
         let Some((node, listener)) = self.machines[node_index].node.as_ref().zip(listener) else {
             return Ok(());
         };
+
         let heard = listener
             .heard
             .iter()
@@ -257,16 +275,19 @@ impl World<'_> {
         };
         let cluster = node.cluster();
         let wanted = self.deployment.wanted.as_ref();
+
         if self.has_bug(PlantedBug::TakesStartedForReady) {
             let attempts = cluster.workers().flat_map(|worker| worker.attempts());
             announced.attempts.extend(attempts.map(|(_, id)| id));
         }
+
         let review = node
             .leader()
             .map(|leader| leader.review(time, cluster, NAME, wanted, &announced));
         let Some(command) = review.and_then(|review| review.command) else {
             return Ok(());
         };
+
         match command {
             // The commands of a leader that was replaced are never applied.
             _ if self.leader() != Some(node_index) => {}
@@ -280,10 +301,12 @@ impl World<'_> {
             }
             _ => {}
         }
+
         let tag = self.clients.start(None);
         if let Some(listener) = self.deployment.listeners.get_mut(&node_index) {
             listener.proposed = Some(tag);
         }
+
         self.propose(node_index, tag, command)
     }
 }

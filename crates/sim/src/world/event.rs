@@ -1,8 +1,8 @@
 //! What happens in the simulated world.
 
-use bonfire_domain::command::SweepAction;
 use bonfire_domain::leader::Action;
-use bonfire_domain::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::{Digest, Slot, WorkerId};
 
 use super::uploads::Transfer;

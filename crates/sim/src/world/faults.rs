@@ -14,11 +14,13 @@ impl World<'_> {
                 self.crash_node(node);
             }
         }
+
         if self.machines.len() > 1 && self.chance(faults.partition_permille) {
             let node = self.draw(self.machines.len() as u64) as usize;
             let end = self.queue.now() + 1_000 + self.draw(8_000);
             self.partition = Some((node, end));
         }
+
         for worker in 0..self.workers.len() {
             if self.chance(faults.worker_crash_permille) {
                 self.report.worker_crashes += 1;
@@ -35,6 +37,7 @@ impl World<'_> {
                 self.kill_executor(worker, slot)?;
             }
         }
+
         if self.chance(faults.break_permille) {
             let open: Vec<u64> = self.connections.keys().copied().collect();
             if !open.is_empty() {
@@ -42,6 +45,7 @@ impl World<'_> {
                 self.break_connection(open[i])?;
             }
         }
+
         Ok(())
     }
 

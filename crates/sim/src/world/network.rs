@@ -1,8 +1,8 @@
 //! The simulated network: connections open and break; messages are delayed, lost and repeated.
 
-use bonfire_domain::ability::Abilities;
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{Order, WorkerEvent};
+use bonfire_domain::messages::order::{Order, WorkerEvent};
+use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{Digest, WorkerId};
 
@@ -18,7 +18,8 @@ pub(super) struct Connection {
     pub node: usize,
 }
 
-/// After a cut, a worker connects within this time: the timeout of its last try, and its longest pause.
+/// After a cut, a worker connects within this time: the timeout of its last try, and its longest
+/// pause.
 pub(super) const RECONNECT_MS: u64 = 4_000;
 
 impl World<'_> {
@@ -27,6 +28,7 @@ impl World<'_> {
         if worker.id != id || worker.connection.is_some() {
             return Ok(());
         }
+
         let silence_ms = self.silence_left_ms(worker_index);
         // A node that does not lead says so, and the worker tries another one.
         let Some(node) = self.some_leader().filter(|_| silence_ms == 0) else {
@@ -39,6 +41,7 @@ impl World<'_> {
             self.queue.after(after, connect);
             return Ok(());
         };
+
         self.next_connection += 1;
         self.workers[worker_index].connection = Some(self.next_connection);
         // A node drops the earlier stream of the same worker without a word to its leader.
@@ -52,6 +55,7 @@ impl World<'_> {
                 node,
             },
         );
+
         let status = self.workers[worker_index].session.status();
         // The hello message opens the stream, so it is only lost together with the connection.
         let connection = self.next_connection;
@@ -93,8 +97,10 @@ impl World<'_> {
     /// Closes all connections to a node.
     pub(super) fn close_all(&mut self, node: usize) {
         let connections = self.connections.iter();
-        let to_node = connections.filter(|(_, ends)| ends.node == node);
-        let to_node: Vec<u64> = to_node.map(|(connection, _)| *connection).collect();
+        let to_node: Vec<u64> = connections
+            .filter(|(_, ends)| ends.node == node)
+            .map(|(connection, _)| *connection)
+            .collect();
         for connection in to_node {
             self.close(connection);
         }
@@ -133,6 +139,7 @@ impl World<'_> {
         let Some(&Connection { worker, node, .. }) = self.connections.get(&connection) else {
             return Ok(());
         };
+
         match message {
             FromWorker::Closed => self.break_connection(connection),
             FromWorker::Hello(_) if self.workers[worker_index].id != worker => Ok(()),
@@ -142,7 +149,7 @@ impl World<'_> {
                     node,
                     Input::Connected {
                         info,
-                        abilities: Abilities::ALL,
+                        capabilities: Capabilities::ALL,
                         status,
                     },
                 )

@@ -2,7 +2,8 @@
 
 use bonfire_consensus::{Input as LogInput, MemoryLog};
 use bonfire_domain::LeaderConfig;
-use bonfire_domain::leader::{Action, Input, WorkerTimeouts};
+use bonfire_domain::leader::{Action, Input};
+use bonfire_domain::model::worker_timeouts::WorkerTimeouts;
 
 use super::{Event, World};
 use crate::node::{Node, NodeRequest, Opening};
@@ -20,12 +21,14 @@ impl World<'_> {
             // A planted bug: the node starts with an empty log, without its snapshot.
             machine.log = MemoryLog::new();
         }
+
         let id = index as u64 + 1;
         let voters = if is_restart && bug == Some(PlantedBug::VotesAlone) {
             vec![id]
         } else {
             (1..=count).collect()
         };
+
         let leader = match bug {
             Some(PlantedBug::TakesOverTooEarly) => LeaderConfig {
                 start_grace_ms: 0,
@@ -42,6 +45,7 @@ impl World<'_> {
             },
             _ => LeaderConfig::default(),
         };
+
         let opening = Opening {
             id,
             voters,
@@ -165,8 +169,8 @@ impl World<'_> {
                     effects,
                 } => self.finish_command(tag, index, &effects)?,
                 NodeRequest::Readable { tag } => self.finish_read(node_index, tag)?,
-                NodeRequest::Condemned { index, chunks } => {
-                    self.delete_condemned(node_index, index, &chunks);
+                NodeRequest::MarkedForDeletion { index, chunks } => {
+                    self.delete_marked(node_index, index, &chunks);
                 }
                 NodeRequest::IsLeader(true) => {
                     self.deployment.lead(node_index, self.queue.now());
@@ -176,9 +180,11 @@ impl World<'_> {
                 NodeRequest::Fatal(reason) => return Err(reason),
             }
         }
-        if self.has_bug(PlantedBug::DeletesWithoutCondemning) {
+
+        if self.has_bug(PlantedBug::DeletesWithoutMarking) {
             self.delete_garbage(node_index);
         }
+
         Ok(())
     }
 
@@ -192,18 +198,22 @@ impl World<'_> {
         else {
             return Ok(());
         };
+
         let reseeds = self.has_bug(PlantedBug::ReseedsSampler);
         let machine = &mut self.machines[node_index];
         let Some(node) = machine.node.as_mut() else {
             return Ok(());
         };
-        // A planted bug: with another trial number, the sampler draws other random numbers, as with a new seed.
+
+        // A planted bug: with another trial number, the sampler draws other random numbers, as with
+        // a new seed.
         let number = if reseeds {
             first + machine.incarnation as u32
         } else {
             first
         };
         let (parameters, exhausted) = node.suggester.suggest(sweep, number, count);
+
         let suggested = Input::Suggested {
             sweep,
             first,

@@ -1,8 +1,9 @@
-//! If a spec of a scenario has `after` or `inputs`, all its specs are the steps of one pipeline. Step `i` is named `NAME-i`.
+//! If a spec of a scenario has `after` or `inputs`, all its specs are the steps of one pipeline.
+//! Step `i` is named `NAME-i`.
 
 use bonfire_domain::Cluster;
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::command::{Command, NewStep};
+use bonfire_domain::messages::command::{Command, NewStep};
 
 use super::World;
 use crate::PlantedBug;

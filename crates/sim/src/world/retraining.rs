@@ -1,19 +1,21 @@
-//! Simulated retrainings: their jobs, the database with their records, and the leader's steps. Checks I21 and I22.
+//! Simulated retrainings: their jobs, the database with their records, and the leader's steps.
+//! Checks I21 and I22.
 //!
-//! The database is not replicated here, but behaves as if it were: a node may read an old state, and a write may arrive late, also after
-//! its node has crashed or was replaced.
+//! The database is not replicated here, but behaves as if it were: a node may read an old state,
+//! and a write may arrive late, also after its node has crashed or was replaced.
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{StartOrder, WorkerEvent};
-use bonfire_domain::origin::Origin;
-use bonfire_domain::retraining::{
+use bonfire_domain::leader::retraining::{
     Comparison, Data, DeploymentSituation, JobResult, NextSweep, Package, Retraining,
-    RetrainingStep, RetrainingTask, Rollout, decide, is_job, remove_job,
+    RetrainingStep, RetrainingTask, Rollout, decide, remove_job,
 };
+use bonfire_domain::messages::order::{StartOrder, WorkerEvent};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::origin::Origin;
 use bonfire_domain::search::Goal;
 use bonfire_domain::session::ExecutorEvent;
+use bonfire_domain::spec::SweepKind;
 use bonfire_domain::spec::{Spec, StoredDeploymentSpec};
 use bonfire_domain::{AttemptId, Cluster, Slot};
 use serde_json::json;
@@ -51,7 +53,9 @@ impl Retrainings {
 
     /// I22: whether all have ended, and only the jobs that have failed are left.
     pub fn have_ended(&self, wanted: usize, cluster: &Cluster) -> bool {
-        let mut jobs = cluster.sweeps().filter(|sweep| is_job(&sweep.spec));
+        let mut jobs = cluster
+            .sweeps()
+            .filter(|sweep| sweep.spec.kind() == SweepKind::RetrainingTask);
         self.started == wanted
             && self.database.records.iter().all(Retraining::has_ended)
             && jobs.all(|job| job.state.name() == "failed")
@@ -91,7 +95,10 @@ impl World<'_> {
     /// Starts a process if the order is for a job.
     pub(super) fn begin_job(&mut self, worker_index: usize, slot: Slot, order: &StartOrder) {
         let may_be_job = !self.scenario.retrainings.is_empty();
-        if may_be_job && Spec::from_canonical(&order.spec).is_ok_and(|spec| is_job(&spec)) {
+        if may_be_job
+            && Spec::from_canonical(&order.spec)
+                .is_ok_and(|spec| spec.kind() == SweepKind::RetrainingTask)
+        {
             let job = (order.id, self.queue.now() + self.draw(3_000));
             self.retrainings.jobs.insert((worker_index, slot), job);
         }
@@ -101,6 +108,7 @@ impl World<'_> {
         if self.scenario.retrainings.is_empty() {
             return Ok(());
         }
+
         let now = self.queue.now();
         let writes = &mut self.retrainings.writes;
         for (_, revision, step) in writes
@@ -113,18 +121,23 @@ impl World<'_> {
                 self.retrainings.write(step)?;
             }
         }
+
         self.raise_alert()?;
         self.end_rollout();
         for place in self.retrainings.jobs.keys().copied().collect::<Vec<_>>() {
             self.run_job(place)?;
         }
+
         if self.acknowledged.len() == self.specs.len() {
             (0..self.machines.len()).try_for_each(|node| self.retrain(node))?;
         }
+
         self.report.versions = self.retrainings.database.versions.len() as u32;
         // Each retraining has a search and a refit.
         let sweeps = self.cluster().into_iter().flat_map(Cluster::sweeps);
-        let count = sweeps.filter(|sweep| !is_job(&sweep.spec)).count();
+        let count = sweeps
+            .filter(|sweep| sweep.spec.kind() != SweepKind::RetrainingTask)
+            .count();
         if count > self.specs.len() + 2 * self.retrainings.started {
             Err("I21: a retraining has submitted a sweep twice".to_owned())
         } else {
@@ -172,8 +185,13 @@ impl World<'_> {
         }
         let mut end = failed(Failure::Command, "out of memory");
         if !self.chance(150) {
-            let last = self.retrainings.database.records.last().cloned();
-            let last = last.unwrap_or_default();
+            let last = self
+                .retrainings
+                .database
+                .records
+                .last()
+                .cloned()
+                .unwrap_or_default();
             let result = last.job().map(|job| self.result_of(job));
             if let Some(next) = result.and_then(|result| last.accept(result, 0)) {
                 self.retrainings.write(RetrainingStep::Store(next))?;
@@ -215,17 +233,22 @@ impl World<'_> {
         }
     }
 
-    /// What a coordinator does in one round, if it considers itself the leader. It does not wait for its last step.
+    /// What a coordinator does in one round, if it considers itself the leader. It does not wait
+    /// for its last step.
     fn retrain(&mut self, node_index: usize) -> Result<(), String> {
         if self.leader() == Some(node_index) && !self.chance(500) {
             let copy = self.retrainings.database.clone();
             self.retrainings.copies.insert(node_index, copy);
         }
-        let node = self.machines[node_index].node.as_ref();
-        let node = node.filter(|node| node.leader().is_some());
+
+        let node = self.machines[node_index]
+            .node
+            .as_ref()
+            .filter(|node| node.leader().is_some());
         let Some((node, copy)) = node.zip(self.retrainings.copies.get(&node_index)) else {
             return Ok(());
         };
+
         let file = json!({ "model": "m@live", "monitor": { "on_drift": { "run": "a" } } });
         let now = DeploymentSituation {
             cluster: node.cluster(),
@@ -238,6 +261,7 @@ impl World<'_> {
             origin: &Origin::default(),
             at: self.time().wall,
         };
+
         let mut commands: Vec<_> = copy
             .records
             .iter()
@@ -245,6 +269,7 @@ impl World<'_> {
             .into_iter()
             .collect();
         let revision = copy.revision;
+
         match copy.records.last().and_then(|last| decide(last, &now)) {
             Some(RetrainingStep::Submit(command) | RetrainingStep::Resume(command)) => {
                 commands.push(command)
@@ -256,6 +281,7 @@ impl World<'_> {
             }
             None => {}
         }
+
         commands.into_iter().try_for_each(|command| {
             let tag = self.clients.start(None);
             self.propose(node_index, tag, command)

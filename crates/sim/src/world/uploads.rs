@@ -1,10 +1,11 @@
-//! Moves the blobs of checkpoints, one at a time. The real `CheckpointUploads` and `Session` decide what is moved.
+//! Moves the blobs of checkpoints, one at a time. The real `CheckpointUploads` and `Session` decide
+//! what is moved.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 
@@ -33,13 +34,15 @@ enum Purpose {
 }
 
 impl World<'_> {
-    /// Starts the next upload of a slot's attempt. If there is none and the attempt has ended, reports the end.
+    /// Starts the next upload of a slot's attempt. If there is none and the attempt has ended,
+    /// reports the end.
     pub(super) fn advance(&mut self, worker_index: usize, slot: Slot) -> Result<(), String> {
         let worker = &mut self.workers[worker_index];
         let executor = &mut worker.slots[usize::from(slot.0)];
         let Some(attempt) = &mut executor.attempt else {
             return Ok(());
         };
+
         let id = attempt.training.id;
         if let Some(checkpoint) = attempt.uploads.start_next() {
             let chunks = checkpoint.blobs().map(|blob| blob.digest).collect();
@@ -55,14 +58,17 @@ impl World<'_> {
             );
             return Ok(());
         }
+
         let Some(end) = attempt.end.clone().filter(|_| attempt.uploads.is_done()) else {
             return Ok(());
         };
+
         // A program stores its outputs only when the coordinator has all its events.
         if attempt.training.script.is_some() && worker.session.unacknowledged_of(id, None).is_some()
         {
             return Ok(());
         }
+
         executor.attempt = None;
         self.handle_executor(
             worker_index,
@@ -71,7 +77,8 @@ impl World<'_> {
         )
     }
 
-    /// Drops what the cache need not keep, and ends the programs that have waited for this acknowledgement.
+    /// Drops what the cache need not keep, and ends the programs that have waited for this
+    /// acknowledgement.
     pub(super) fn note_acknowledged(&mut self, worker_index: usize) -> Result<(), String> {
         let worker = &mut self.workers[worker_index];
         let checkpoints = worker.session.unacknowledged_checkpoints();
@@ -191,6 +198,7 @@ impl World<'_> {
             purpose,
             ..
         } = transfer;
+
         if let Purpose::SendAgain = purpose {
             self.step_session(
                 worker_index,
@@ -200,6 +208,7 @@ impl World<'_> {
                 },
             )?;
         }
+
         let reports_all = self.has_bug(PlantedBug::ReportsOldCheckpoints);
         let worker = &mut self.workers[worker_index];
         if let Purpose::Publish {
@@ -211,9 +220,11 @@ impl World<'_> {
                 .cache
                 .extend(checkpoint.blobs().map(|blob| blob.digest));
         }
+
         let Some((slot, attempt)) = worker.find(id) else {
             return Ok(());
         };
+
         let reported = match purpose {
             Purpose::Publish { checkpoint, .. } => {
                 attempt.uploads.finish(checkpoint).into_iter().collect()
@@ -221,10 +232,12 @@ impl World<'_> {
             Purpose::SendAgain if reports_all => attempt.uploads.published().to_vec(),
             Purpose::SendAgain => Vec::new(),
         };
+
         for checkpoint in reported.into_iter().map(Box::new) {
             let event = WorkerEvent::Checkpointed { id, checkpoint };
             self.handle_executor(worker_index, slot, ExecutorEvent::Report(event))?;
         }
+
         self.advance(worker_index, slot)
     }
 }

@@ -1,10 +1,10 @@
 //! The processes of workers: their sessions and executors, and how both end.
 
 use bonfire_domain::Slot;
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::checkpoint_uploads::CheckpointUploads;
-use bonfire_domain::fault::{AttemptEnd, LostCause};
-use bonfire_domain::order::{StartOrder, WorkerEvent};
+use bonfire_domain::messages::order::{StartOrder, WorkerEvent};
+use bonfire_domain::model::fault::{AttemptEnd, LostCause};
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
+use bonfire_domain::session::checkpoint_uploads::CheckpointUploads;
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionInput};
 use bonfire_domain::spec::Spec;
 
@@ -66,6 +66,7 @@ impl World<'_> {
                 SessionAction::Exit => self.restart_worker(worker_index, 1_000),
             }
         }
+
         Ok(())
     }
 
@@ -75,17 +76,20 @@ impl World<'_> {
         if let Some(training) = &training {
             self.check_start(worker_index, &spec, order, training.epoch_ms)?;
         }
+
         self.next_incarnation += 1;
         let incarnation = self.next_incarnation;
         let Some(executor) = self.workers[worker_index].slot(slot) else {
             return Ok(());
         };
+
         if executor.attempt.is_some() {
             return Err(format!(
                 "I4: slot {} of worker {worker_index} runs two attempts",
                 slot.0
             ));
         }
+
         let after = training.as_ref().map_or(0, |a| a.epoch_ms);
         executor.attempt = training.map(|training| ActiveAttempt {
             training,
@@ -94,6 +98,7 @@ impl World<'_> {
             is_overdue: false,
             end: None,
         });
+
         executor.incarnation = incarnation;
         self.report.attempts += 1;
         let epoch = Event::Epoch {
@@ -141,6 +146,7 @@ impl World<'_> {
         let Some(executor) = executor.filter(|e| e.incarnation == incarnation) else {
             return Ok(());
         };
+
         let Some(attempt) = executor
             .attempt
             .as_mut()
@@ -148,6 +154,7 @@ impl World<'_> {
         else {
             return Ok(());
         };
+
         let id = attempt.training.id;
         let (events, has_ended) = attempt.training.finish_epoch(wall);
         if has_ended {
@@ -160,6 +167,7 @@ impl World<'_> {
             };
             self.queue.after(attempt.training.epoch_ms, next);
         }
+
         let mut reports = Vec::new();
         for event in events {
             match event {
@@ -170,6 +178,7 @@ impl World<'_> {
                 evaluation => reports.push(evaluation),
             }
         }
+
         if let Some((step, value)) = attempt.training.late_value()
             && let Some(checkpoint) = attempt.uploads.add_value(step, value)
         {
@@ -177,9 +186,11 @@ impl World<'_> {
             let checkpoint = Box::new(checkpoint);
             reports.push(WorkerEvent::Checkpointed { id, checkpoint });
         }
+
         for event in reports {
             self.handle_executor(worker_index, slot, ExecutorEvent::Report(event))?;
         }
+
         self.advance(worker_index, slot)
     }
 

@@ -5,9 +5,9 @@ mod room;
 mod week;
 
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::command::{Command, SweepAction};
-use bonfire_domain::fault::{AttemptEnd, Failure};
 use bonfire_domain::leader::Input;
+use bonfire_domain::messages::command::{Command, SweepAction};
+use bonfire_domain::model::fault::{AttemptEnd, Failure};
 use bonfire_domain::{SweepId, WorkerId, view};
 
 use room::{Room, STEP_S};
@@ -428,7 +428,8 @@ fn a_worker_gets_an_attempt_back_whose_sweep_was_paused_before_the_loss() {
     room.check();
 }
 
-/// It would reach the log behind the return of its worker, and count although its blobs may be missing.
+/// It would reach the log behind the return of its worker, and count although its blobs may be
+/// missing.
 #[test]
 fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
     let mut room = Room::new(1, 1);

@@ -1,21 +1,24 @@
-//! A room of machines that break: the real cluster and leader decide, and programs only take time, or fail.
+//! A room of machines that break: the real cluster and leader decide, and programs only take time,
+//! or fail.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::cluster::Sweep;
-use bonfire_domain::command::Command;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::hold::{Closure, machine_of};
+use bonfire_domain::cluster::invariants;
 use bonfire_domain::leader::{Input, Time};
-use bonfire_domain::order::{
-    Order, SlotInfo, Trouble, TroubleKind, WorkerEvent, WorkerInfo, WorkerStatus,
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::order::{
+    HealthCondition, HealthConditionKind, Order, WorkerEvent, WorkerStatus,
 };
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::hold::{Cordon, machine_of};
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{
-    AttemptId, Cluster, Leader, LeaderConfig, Now, SweepId, WallMs, WorkerId, invariant, spec, view,
+    AttemptId, Cluster, Leader, LeaderConfig, Now, SweepId, WallMs, WorkerId, spec, view,
 };
 use bonfire_sim::Coordinator;
 
@@ -28,7 +31,7 @@ pub struct Machine {
     next_event: u64,
     /// It has got SIGTERM.
     pub is_leaving: bool,
-    troubles: Vec<Trouble>,
+    health_conditions: Vec<HealthCondition>,
     /// Programs that start on these GPUs fail, and the worker knows nothing of it.
     pub failing: Vec<String>,
     pub failure: Failure,
@@ -68,6 +71,7 @@ impl Room {
             runs: BTreeMap::new(),
             starts: Vec::new(),
         };
+
         let slot = |gpu| SlotInfo {
             device: format!("cuda:{gpu}"),
         };
@@ -86,12 +90,13 @@ impl Room {
                 replaces: None,
                 next_event: 1,
                 is_leaving: false,
-                troubles: Vec::new(),
+                health_conditions: Vec::new(),
                 failing: Vec::new(),
                 failure: Failure::Command,
             });
             room.connect(index);
         }
+
         room
     }
 
@@ -138,8 +143,11 @@ impl Room {
             for index in (0..self.machines.len()).filter(|index| Some(*index) != silent) {
                 self.heartbeat(index);
             }
-            let due = self.runs.iter().filter(|(_, run)| run.end_s <= self.now_s);
-            let due = due.filter(|(_, run)| Some(run.machine) != silent);
+            let due = self
+                .runs
+                .iter()
+                .filter(|(_, run)| run.end_s <= self.now_s)
+                .filter(|(_, run)| Some(run.machine) != silent);
             for (id, end) in due
                 .map(|(id, run)| (*id, run.end.clone()))
                 .collect::<Vec<_>>()
@@ -154,7 +162,7 @@ impl Room {
 
     /// Checks the state, and that a snapshot holds all of it.
     pub fn check(&self) {
-        invariant::check_all(&self.coordinator.cluster).unwrap();
+        invariants::check_all(&self.coordinator.cluster).unwrap();
         assert!(
             Cluster::decode(&self.coordinator.cluster.encode()).unwrap()
                 == self.coordinator.cluster
@@ -173,10 +181,10 @@ impl Room {
 
     /// The driver loses a GPU, and the programs on it fail. `None`: it is back.
     pub fn lose_gpu(&mut self, index: usize, gpu: Option<&str>) {
-        self.machines[index].troubles = gpu
-            .map(|gpu| Trouble {
+        self.machines[index].health_conditions = gpu
+            .map(|gpu| HealthCondition {
                 device: Some(gpu.to_owned()),
-                kind: TroubleKind::Broken,
+                kind: HealthConditionKind::Broken,
                 text: "the GPU is lost".to_owned(),
             })
             .into_iter()
@@ -200,7 +208,7 @@ impl Room {
 
     pub fn close(&mut self, index: usize, gpu: Option<&str>, drains: bool) {
         let info = &self.machines[index].info;
-        self.command(Command::Close(Closure {
+        self.command(Command::Close(Cordon {
             worker: info.worker,
             name: info.name.clone(),
             machine: machine_of(info).to_owned(),
@@ -265,7 +273,7 @@ impl Room {
             first_unacknowledged: self.machines[index].next_event,
             replaces: self.machines[index].replaces,
             leaving: self.machines[index].is_leaving,
-            troubles: self.machines[index].troubles.clone(),
+            health_conditions: self.machines[index].health_conditions.clone(),
             ..WorkerStatus::default()
         }
     }
@@ -273,7 +281,7 @@ impl Room {
     pub fn connect(&mut self, index: usize) {
         self.coordinator.inbox.push_back(Input::Connected {
             info: self.machines[index].info.clone(),
-            abilities: Abilities::ALL,
+            capabilities: Capabilities::ALL,
             status: self.status(index),
         });
         self.settle();

@@ -49,6 +49,7 @@ fn check_week(seed: u64) {
             112 => room.resume(0, None),
             _ => {}
         }
+
         room.starts.clear();
         submit_some(&mut room, &mut rng);
         let is_barred = |(machine, gpu): &(usize, String)| {
@@ -61,6 +62,7 @@ fn check_week(seed: u64) {
         );
         seen.extend(room.set_aside());
     }
+
     while room
         .coordinator
         .cluster
@@ -70,6 +72,7 @@ fn check_week(seed: u64) {
         assert!(room.now_s < 9 * 24 * HOUR, "seed {seed}: it does not end");
         room.pass(HOUR);
     }
+
     room.check();
     assert!(seen.contains("m1 quarantined"), "seed {seed}: {seen:?}");
     seen.retain(|line| !line.starts_with("m1"));
@@ -79,6 +82,7 @@ fn check_week(seed: u64) {
         expected,
         "seed {seed}"
     );
+
     for (sweep, seconds) in room.coordinator.cluster.sweeps().zip(&room.jobs) {
         let trials = sweep.trials();
         let what = || format!("seed {seed}, {}: {:?}", sweep.name, trials[0].history);

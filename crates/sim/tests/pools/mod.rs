@@ -1,4 +1,5 @@
-//! Pools in a simulated cluster. Most tests are ways in which the scaling of other tools has gone wrong.
+//! Pools in a simulated cluster. Most tests are ways in which the scaling of other tools has gone
+//! wrong.
 #![allow(clippy::unwrap_used)]
 
 mod refusals;
@@ -6,9 +7,9 @@ mod workers;
 mod world;
 
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::command::{Command, SweepAction};
-use bonfire_domain::job::POOL_LABEL;
-use bonfire_domain::pool::{ClusterError, JobState, Offer, PoolSettings};
+use bonfire_domain::leader::pool::{ClusterError, JobState, Offer, PoolSettings};
+use bonfire_domain::messages::command::{Command, SweepAction};
+use bonfire_domain::model::allocation::POOL_LABEL;
 use bonfire_domain::{SweepId, WallMs};
 use world::{Behaviour, MINUTE, SECOND, World};
 

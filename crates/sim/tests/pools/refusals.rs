@@ -1,6 +1,6 @@
 //! Clusters that are full or do not answer, and how often they are asked.
 
-use bonfire_domain::pool::{ClusterError, JobState};
+use bonfire_domain::leader::pool::{ClusterError, JobState};
 
 use super::world::{MINUTE, SECOND, World};
 use super::{HOUR, behaviour, check_completes, explanation, settings};

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::ability::Abilities;
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::job::{Departure, JOB_LABEL, Lifetime};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{Order, SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::leader::pool::JobState;
+use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::allocation::{Departure, JOB_LABEL, Lifetime};
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::placement::PROGRAMS;
-use bonfire_domain::pool::JobState;
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
 use bonfire_domain::{AttemptId, Now, Session, Slot, WallMs, WorkerId};
 
@@ -46,6 +47,7 @@ impl World {
             .behaviour
             .limit_ms
             .map(|ms| ms - self.behaviour.boot_ms);
+
         let worker = Worker {
             info: WorkerInfo {
                 worker: id,
@@ -69,6 +71,7 @@ impl World {
             born: self.now,
             runs: BTreeMap::new(),
         };
+
         self.job_of.insert(id, name.to_owned());
         self.jobs.get_mut(name).unwrap().worker = Some(worker);
         for slot in (0..slots).map(Slot) {
@@ -80,6 +83,7 @@ impl World {
                 },
             );
         }
+
         self.connect(name);
     }
 
@@ -95,7 +99,7 @@ impl World {
             let status = worker.with_time(now, worker.session.status());
             self.inbox.push_back(Input::Connected {
                 info,
-                abilities: Abilities::ALL,
+                capabilities: Capabilities::ALL,
                 status,
             });
             self.step_worker(name, SessionInput::Connected);
@@ -108,6 +112,7 @@ impl World {
         let Some(worker) = self.worker(name) else {
             return;
         };
+
         let is_busy = !worker.runs.is_empty();
         let done: Vec<_> = worker
             .runs
@@ -118,6 +123,7 @@ impl World {
             .check(Now(now - worker.born), is_connected, is_busy);
         let is_leaving = worker.session.status().leaving;
         self.totals.busy_ms += u64::from(is_busy) * SECOND;
+
         for (slot, (id, _)) in done {
             if id.attempt.member() == 0 {
                 self.report(
@@ -140,6 +146,7 @@ impl World {
                 },
             );
         }
+
         match departure {
             Some(_) if !is_connected => self.end_job(name, JobState::Ended),
             Some(departure) if !is_leaving => {
@@ -168,6 +175,7 @@ impl World {
         if input == SessionInput::Order(Order::Stay) {
             state.lifetime.keep(Now(now - state.born));
         }
+
         let worker = state.info.worker;
         let mut actions = state.session.step(Now(now), input);
         // An executor needs time to end, so earlier events are sent first.

@@ -1,13 +1,14 @@
-//! A cluster in virtual time, with the real replicated state, leader, pools, sessions and lifetimes of workers. A tick is one second.
+//! A cluster in virtual time, with the real replicated state, leader, pools, sessions and lifetimes
+//! of workers. A tick is one second.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bonfire_domain::cluster::Sweep;
-use bonfire_domain::command::Command;
-use bonfire_domain::effect::Effect;
+use bonfire_domain::leader::pool::{ClusterError, JobState, PoolSettings, Pools, Reply, Request};
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::order::Order;
-use bonfire_domain::pool::{ClusterError, JobState, PoolSettings, Pools, Reply, Request};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::messages::order::Order;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::view::PoolDocument;
 use bonfire_domain::{
@@ -126,7 +127,7 @@ impl World {
     pub fn start_leader(&mut self) {
         // A worker is alive as long as it is connected, so that fewer heartbeats suffice.
         let config = LeaderConfig {
-            timeouts: bonfire_domain::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
+            timeouts: bonfire_domain::model::worker_timeouts::WorkerTimeouts::WITHOUT_HEARTBEATS,
             ..LeaderConfig::default()
         };
         let (leader, actions) = Leader::new(self.time(), config, &self.cluster);
@@ -413,6 +414,7 @@ impl World {
             Request::MarkJoined { job } => self.stored.insert(job, true),
             Request::Forget { job } => self.stored.remove(&job),
         };
+
         None
     }
 }

@@ -71,6 +71,7 @@ fn trials_continue_from_their_last_checkpoint() {
         ("loss".into(), (0..20).map(group).collect()),
         ("seconds".into(), vec![Value::Int(1_000); 20]),
     ];
+
     let setting = FleetSetting {
         mtbf_ms: Some(1_500_000),
         ..fleet(2)
@@ -83,6 +84,7 @@ fn trials_continue_from_their_last_checkpoint() {
     };
     let saved = run("1 epoch");
     let lost = run("never");
+
     let busy = |d: &SimDocument| 2.0 * d.virtual_seconds * d.utilisation;
     // Each failure repeats at most one epoch of 20 s.
     let repeated = busy(&saved) - 20_000.0;

@@ -1,4 +1,5 @@
-//! Remembers which source a user has accepted for a dataset. The files are in the user's home folder, where the fleet cannot write.
+//! Remembers which source a user has accepted for a dataset. The files are in the user's home
+//! folder, where the fleet cannot write.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// - `fleet`: its id. Earlier coordinators have none, so `location` stands for it. What was recorded for them counts after their upgrade.
+    /// - `fleet`: its id. Earlier coordinators have none, so `location` stands for it. What was
+    ///   recorded for them counts after their upgrade.
     pub fn new(fleet: Option<&str>, location: &str, dataset: &str, reporter: Reporter) -> Record {
         let fleets = fleet.into_iter().chain([location]);
         let files = fleets.filter_map(|fleet| path("sources", &json!([fleet, dataset])));
@@ -66,7 +68,8 @@ impl Record {
     }
 }
 
-/// Whether an earlier version, which asked only about commands, has recorded that the user has run the command of this source.
+/// Whether an earlier version, which asked only about commands, has recorded that the user has run
+/// the command of this source.
 pub fn has_run_command(dataset: &str, source: &DatasetSource) -> bool {
     let key = json!([dataset, source.working_folder().to_string_lossy()]);
     let command = json!({ "command": source.remote.command, "url": source.remote.url });

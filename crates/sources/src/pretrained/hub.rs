@@ -1,7 +1,8 @@
 //! Downloads the files of a model from the Hugging Face Hub, into the cache that its own tools use.
 //! The crate `hf-hub` is not used, because it needs another TLS library.
 //!
-//! Source: the documentation of `huggingface_hub`, "Environment variables" and "Understand caching".
+//! Source: the documentation of `huggingface_hub`, "Environment variables" and "Understand
+//! caching".
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -22,7 +23,8 @@ use super::README;
 use super::settings::HubSettings;
 use crate::remote::{HttpServer, credentials};
 
-/// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
+/// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large
+/// files.
 const COMMIT_DIGITS: usize = 40;
 const DIGEST_DIGITS: usize = 64;
 
@@ -70,7 +72,8 @@ fn is_hex(text: &str, digits: usize) -> bool {
 }
 
 impl Snapshot {
-    /// Finds the commit of a branch or tag. If the hub does not say it, it is the one that was downloaded last.
+    /// Finds the commit of a branch or tag. If the hub does not say it, it is the one that was
+    /// downloaded last.
     ///
     /// # Errors
     /// There is no such model or revision, or neither the hub nor the cache can say.
@@ -118,9 +121,11 @@ impl Snapshot {
             Err(refusal) if refusal.is_certain => return Err(refusal.failure),
             Err(refusal) => refusal.failure,
         };
+
         let Some(commit) = cached else {
             return Err(failure);
         };
+
         self.reporter.note(&format!(
             "{}; the copy in {} is used",
             failure.text,
@@ -138,8 +143,8 @@ impl Snapshot {
         commit.filter(|commit| is_hex(commit, COMMIT_DIGITS))
     }
 
-    /// Notes in the cache which commit the revision is. Call it when all files are there, so that an interrupted update leaves the last
-    /// commit in use.
+    /// Notes in the cache which commit the revision is. Call it when all files are there, so that
+    /// an interrupted update leaves the last commit in use.
     pub fn remember(&self) {
         if self.revision == self.commit || self.last_commit().as_ref() == Some(&self.commit) {
             return;
@@ -158,7 +163,8 @@ impl Snapshot {
         format!("{endpoint}/{}/tree/{}", self.name, self.commit)
     }
 
-    /// The path of a file, which is downloaded unless the cache has it. `None` if the model has no such file.
+    /// The path of a file, which is downloaded unless the cache has it. `None` if the model has no
+    /// such file.
     ///
     /// # Errors
     /// It cannot be downloaded or stored.
@@ -181,8 +187,8 @@ impl Snapshot {
         Ok(Some(path))
     }
 
-    /// Like [`Snapshot::file`], for a file that many models do not have. A cached model is used even if the hub cannot say whether this
-    /// one has it.
+    /// Like [`Snapshot::file`], for a file that many models do not have. A cached model is used
+    /// even if the hub cannot say whether this one has it.
     ///
     /// # Errors
     /// It cannot be downloaded or stored.
@@ -192,13 +198,15 @@ impl Snapshot {
         if path.is_file() || absence.is_file() {
             return Ok(path.is_file().then_some(path));
         }
+
         if self.origin != Origin::Cache {
             let hurry = (self.origin == Origin::Spec).then_some(self.settings.hurry);
             match self.head(name, hurry).await {
                 Ok(_) if self.temporary_file().is_err() => return self.copy(name).await.map(Some),
                 Ok(headers) => return self.download(name, &headers).await.map(|()| Some(path)),
                 Err(refusal) if refusal.failure.kind == ErrorKind::NotFound => {
-                    // The tools of the hub trust this mark, so a firewall's answer must not make one.
+                    // The tools of the hub trust this mark, so a firewall's answer must not make
+                    // one.
                     if refusal.is_certain
                         && let Ok(file) = self.temporary_file()
                     {
@@ -210,6 +218,7 @@ impl Snapshot {
                 Err(_) => {}
             }
         }
+
         // Also with --quiet, because the model may be another one than with the hub.
         self.reporter.alert(&format!(
             "the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
@@ -236,7 +245,8 @@ impl Snapshot {
         self.cache.join("snapshots").join(&self.commit).join(file)
     }
 
-    /// Is created next to the folder of the model, so that a name that the hub does not have leaves nothing behind.
+    /// Is created next to the folder of the model, so that a name that the hub does not have leaves
+    /// nothing behind.
     fn temporary_file(&self) -> Result<NamedTempFile, Error> {
         let folder = self.cache.parent().unwrap_or(&self.cache);
         let file = fs::create_dir_all(folder).and_then(|()| NamedTempFile::new_in(folder));
@@ -249,11 +259,13 @@ impl Snapshot {
     ///
     /// - `headers`: what the hub says about it.
     async fn download(&self, file: &str, headers: &HeaderMap) -> Result<(), Error> {
-        // The ETag of a server that stores the content may look like a SHA-256 digest without being one.
+        // The ETag of a server that stores the content may look like a SHA-256 digest without being
+        // one.
         let linked = header(headers, "x-linked-etag");
         let digest = linked.filter(|tag| is_hex(tag, DIGEST_DIGITS));
-        let tag = linked.or(header(headers, "etag"));
-        let tag = tag.filter(|tag| is_hex(tag, DIGEST_DIGITS) || is_hex(tag, COMMIT_DIGITS));
+        let tag = linked
+            .or(header(headers, "etag"))
+            .filter(|tag| is_hex(tag, DIGEST_DIGITS) || is_hex(tag, COMMIT_DIGITS));
         let size = header(headers, "x-linked-size").or(header(headers, "content-length"));
         let size = size
             .and_then(|text| text.parse::<u64>().ok())
@@ -261,6 +273,7 @@ impl Snapshot {
         let has_digest = |path: &Path| {
             digest.is_some_and(|digest| sha256(path).is_ok_and(|found| found == digest))
         };
+
         let path = self.path(file);
         let blob = tag.map_or_else(|| path.clone(), |tag| self.cache.join("blobs").join(tag));
         if !has_digest(&blob) {
@@ -287,6 +300,7 @@ impl Snapshot {
             }
             keep(to, &blob)?;
         }
+
         match tag {
             Some(tag) => {
                 link(tag, &blob, &path, file.matches('/').count()).map_err(cannot_write(&path))

@@ -37,8 +37,9 @@ impl HubSettings {
         };
         let token = variable("HF_TOKEN")
             .or(variable("HUGGING_FACE_HUB_TOKEN"))
-            .and_then(clean);
-        let token = token.or_else(|| clean(std::fs::read_to_string(token_file?).ok()?));
+            .and_then(clean)
+            .or_else(|| clean(std::fs::read_to_string(token_file?).ok()?));
+
         let endpoint = variable("HF_ENDPOINT").unwrap_or_else(|| ENDPOINT.to_owned());
         let seconds = variable("HF_HUB_ETAG_TIMEOUT").and_then(|text| text.parse::<u64>().ok());
         Ok(HubSettings {
@@ -76,7 +77,10 @@ fn expand(path: &str) -> PathBuf {
         }
     }
     let path = PathBuf::from(text);
-    let in_home = path.strip_prefix("~").ok().zip(std::env::home_dir());
-    let in_home = in_home.map(|(rest, home)| home.join(rest));
+    let in_home = path
+        .strip_prefix("~")
+        .ok()
+        .zip(std::env::home_dir())
+        .map(|(rest, home)| home.join(rest));
     in_home.unwrap_or(path)
 }

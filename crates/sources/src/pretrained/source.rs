@@ -71,7 +71,8 @@ impl Source {
         Ok(files)
     }
 
-    /// The weights in one file, which has all tensors of the architecture; `None` if there are none.
+    /// The weights in one file, which has all tensors of the architecture; `None` if there are
+    /// none.
     pub async fn weights(&self, architecture: &Architecture) -> Result<Option<NetworkFile>, Error> {
         // Shards in the cache are used without the hub.
         let is_sharded = self.is_local(INDEX) && !self.is_local(WEIGHTS);

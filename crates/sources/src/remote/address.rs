@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 
 use super::Remote;
 
@@ -16,7 +16,8 @@ pub(super) const NATS_PASSWORD: &str = "NATS_PASSWORD";
 #[cfg(any(feature = "databases", feature = "kafka", feature = "nats"))]
 pub(super) const CHECK_HOST: &str = "check the host and the port, and whether a firewall blocks them; proxies are used only for HTTP";
 
-/// Prepares an address that the user has written, so that its secrets are recognised wherever it is shown or stored.
+/// Prepares an address that the user has written, so that its secrets are recognised wherever it is
+/// shown or stored.
 pub(super) fn escape_secrets(url: &str) -> String {
     match bonfire_web::variable(NATS_PASSWORD) {
         Some(_) => password::escape(url),
@@ -67,7 +68,8 @@ impl Remote {
         }
     }
 
-    /// The address without its password, for storing it. The next update gets the password from the environment.
+    /// The address without its password, for storing it. The next update gets the password from the
+    /// environment.
     pub fn without_password(&self) -> Remote {
         Remote {
             url: password::remove(&self.url),

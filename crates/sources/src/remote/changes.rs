@@ -22,7 +22,8 @@ pub enum Change {
 
 /// The changes in a message. Its rows are an object or a list of objects, at the given path.
 ///
-/// - `has_key`: whether columns identify a row. Otherwise a row that is marked as deleted is a row like others.
+/// - `has_key`: whether columns identify a row. Otherwise a row that is marked as deleted is a row
+///   like others.
 ///
 /// # Errors
 /// The problem, if the message has no rows.
@@ -30,6 +31,7 @@ pub fn changes(message: &[u8], path: Option<&str>, has_key: bool) -> Result<Vec<
     if message.is_empty() {
         return Ok(vec![Change::Tombstone]);
     }
+
     let value: Value = serde_json::from_slice(message).map_err(|_| match message.first() {
         Some(0) => "it is written with a schema registry, not as JSON".to_owned(),
         _ => "it is not JSON".to_owned(),
@@ -44,30 +46,36 @@ pub fn changes(message: &[u8], path: Option<&str>, has_key: bool) -> Result<Vec<
     if event.is_null() {
         return Ok(vec![Change::Tombstone]);
     }
+
     // Debezium has the values before and after a change.
     let is_debezium = field == Some("after");
     if is_debezium && event["op"] == "t" {
         return Ok(vec![Change::Truncate]);
     }
+
     let before = event["before"].as_object().filter(|_| is_debezium).cloned();
     let found = field.map_or(Some(event), |field| event.get(field));
     if is_debezium && (event["op"] == "d" || (before.is_some() && found.is_none_or(Value::is_null)))
     {
         return Ok(vec![Change::Delete(before.unwrap_or_default())]);
     }
+
     let list = match found.ok_or_else(missing)? {
         Value::Array(list) => list.as_slice(),
         Value::Null if field == Some("payload") => return Ok(vec![Change::Tombstone]),
         Value::Null => &[],
         one => std::slice::from_ref(one),
     };
+
     // Maxwell and Canal name the table and the type of the change.
     let is_delete = field == Some("data")
         && event["table"].is_string()
         && (event["type"] == "delete" || event["type"] == "DELETE");
     let change = |value: &Value| {
-        let row = value.as_object().cloned();
-        let row = row.ok_or_else(|| "it has no JSON object".to_owned())?;
+        let row = value
+            .as_object()
+            .cloned()
+            .ok_or_else(|| "it has no JSON object".to_owned())?;
         // Debezium's messages have this column if they are flattened.
         let is_marked = value["__deleted"] == "true" || value["__deleted"] == true;
         Ok(if is_delete || (is_marked && has_key) {
@@ -76,6 +84,7 @@ pub fn changes(message: &[u8], path: Option<&str>, has_key: bool) -> Result<Vec<
             Change::Add(row)
         })
     };
+
     let replaced = before.map(|row| Ok(Change::Replace(row)));
     replaced
         .into_iter()
@@ -83,7 +92,8 @@ pub fn changes(message: &[u8], path: Option<&str>, has_key: bool) -> Result<Vec<
         .collect()
 }
 
-/// The values of the columns `key` in a row, as texts. `None` if one is missing, or if there is no key.
+/// The values of the columns `key` in a row, as texts. `None` if one is missing, or if there is no
+/// key.
 pub fn key_of(row: &Row, key: &[String]) -> Option<Vec<String>> {
     let text = |name: &String| match row.get(name)? {
         Value::Null => None,

@@ -27,6 +27,7 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
     let pattern = path.as_str();
     // The part of the pattern before the first wildcard.
     let prefix = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+
     let mut objects = Vec::new();
     let mut denied = None;
     if prefix == pattern && !pattern.is_empty() && !pattern.ends_with('/') {
@@ -38,6 +39,7 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
             Err(error) => return Err(failed(error)),
         }
     }
+
     if objects.is_empty() {
         let start = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
         let start = if prefix == pattern { pattern } else { start };
@@ -57,10 +59,12 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
             }
         }
     }
+
     if objects.is_empty() {
         let no_files = || Error::not_found(format!("there are no files at {source}"));
         return Err(denied.map_or_else(no_files, failed));
     }
+
     let total: u64 = objects.iter().map(|object| object.size).sum();
     let mut transfer = reporter.transfer(&format!("reading {source}"), "bytes");
     let all_files = folder.join("files");
@@ -83,5 +87,6 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
             transfer.update(done, Some(total));
         }
     }
+
     Ok(if objects.len() == 1 { last } else { all_files })
 }

@@ -1,7 +1,9 @@
-//! Finds new rows in databases by a column whose values grow: an update reads the rows from the highest value of an earlier update on.
+//! Finds new rows in databases by a column whose values grow: an update reads the rows from the
+//! highest value of an earlier update on.
 //!
-//! A transaction may take a value and commit after higher ones were read. So an update also repeats the rows of the last hour, and
-//! duplicates are removed by their key. The same goes for rows without a value.
+//! A transaction may take a value and commit after higher ones were read. So an update also repeats
+//! the rows of the last hour, and duplicates are removed by their key. The same goes for rows
+//! without a value.
 
 use bonfire_client::{Error, documents};
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,8 @@ const TRANSACTION_SECONDS_MAX: u64 = 3_600;
 /// The characters that could end a text in SQL.
 const QUOTING: [char; 2] = ['\'', '\\'];
 
-/// The highest values of earlier updates, with their times in seconds since 1970. The newest comes last.
+/// The highest values of earlier updates, with their times in seconds since 1970. The newest comes
+/// last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HighWaterMarks {
     pub marks: Vec<(u64, String)>,
@@ -27,7 +30,8 @@ impl HighWaterMarks {
         newest.map(|(_, value)| value.as_str())
     }
 
-    /// Whether the highest value of the table is lower than at the last update, as it is after a restore from a backup.
+    /// Whether the highest value of the table is lower than at the last update, as it is after a
+    /// restore from a backup.
     ///
     /// - `are_comparable`: whether times were written in the same format and zone.
     fn is_above(&self, highest: Option<&str>, are_comparable: bool) -> bool {
@@ -114,6 +118,7 @@ impl Remote {
                 is_all,
             });
         };
+
         let highest = table.highest.clone().filter(|value| !value.is_empty());
         let has_gone_back = matches!(&options.since, Some(Position::Cursor(marks))
             if marks.is_above(highest.as_deref(), options.identity.is_some()));
@@ -125,11 +130,14 @@ impl Remote {
         };
         let now = documents::now().0 / 1_000;
         // Any user of the fleet can store marks, so they must not add SQL to the query.
-        let start = marks.start(now).filter(|start| !start.contains(QUOTING));
-        let start = start.map(str::to_owned);
+        let start = marks
+            .start(now)
+            .filter(|start| !start.contains(QUOTING))
+            .map(str::to_owned);
         let sql = match &start {
             Some(start) => {
-                // SQLite may count numbers as less than any text, so a number has no quotation marks.
+                // SQLite may count numbers as less than any text, so a number has no quotation
+                // marks.
                 let start = match start.parse::<f64>() {
                     Ok(_) => start.clone(),
                     Err(_) => format!("'{start}'"),
@@ -143,6 +151,7 @@ impl Remote {
             }
             None => sql,
         };
+
         let marks = match highest {
             Some(highest) if highest.contains(QUOTING) => {
                 let text = format!(
@@ -154,6 +163,7 @@ impl Remote {
             Some(highest) => marks.with(now, highest),
             None => marks,
         };
+
         Ok(UpdateQuery {
             sql,
             position: Some(Position::Cursor(marks)),

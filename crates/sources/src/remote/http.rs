@@ -1,4 +1,5 @@
-//! Downloads files over HTTP. Interrupted downloads continue if the server shows that the file is still the same.
+//! Downloads files over HTTP. Interrupted downloads continue if the server shows that the file is
+//! still the same.
 
 mod access;
 mod format;
@@ -67,15 +68,16 @@ impl Partial {
         length.to_str().ok()?.parse().ok()
     }
 
-    /// Whether a response with a range is about the same file, and begins where this part ends. Some servers ignore `If-Range`.
+    /// Whether a response with a range is about the same file, and begins where this part ends.
+    /// Some servers ignore `If-Range`.
     fn is_continued_by(&self, headers: &HeaderMap) -> bool {
         let is_same = |name| {
             let both = headers.get(&name).zip(self.headers.get(&name));
             both.is_none_or(|(new, old)| new == old)
         };
-        let range = headers.get(header::CONTENT_RANGE);
-        let range =
-            range.and_then(|text| text.to_str().ok()?.strip_prefix("bytes ")?.split_once('/'));
+        let range = headers
+            .get(header::CONTENT_RANGE)
+            .and_then(|text| text.to_str().ok()?.strip_prefix("bytes ")?.split_once('/'));
         let Some((range, total)) = range else {
             return false;
         };
@@ -218,8 +220,10 @@ impl Server {
         file: &mut File,
         partial: &mut Partial,
     ) -> Result<(), DownloadError> {
-        let rest = partial.validator().filter(|_| partial.bytes > 0);
-        let rest = rest.map(|validator| (partial.bytes, validator));
+        let rest = partial
+            .validator()
+            .filter(|_| partial.bytes > 0)
+            .map(|validator| (partial.bytes, validator));
         let is_rest = rest.is_some();
         let mut response = self.request(Method::GET, url, rest, |_| false).await?;
         match response.status() {
@@ -244,12 +248,14 @@ impl Server {
                 return Err(refusal(&self.name, status, response.headers(), &body));
             }
         }
+
         let failed = |e| DownloadError::Fatal(cannot_write_rows(e));
         file.set_len(partial.bytes).map_err(failed)?;
         file.seek(SeekFrom::Start(partial.bytes)).map_err(failed)?;
         let total = partial
             .total()
             .filter(|_| response.status() != StatusCode::NO_CONTENT);
+
         loop {
             match response.chunk().await {
                 // A server may send less than the requested range.
@@ -292,6 +298,7 @@ impl Server {
                 request = request.header(header::IF_RANGE, validator);
                 request = request.header(header::RANGE, format!("bytes={from}-"));
             }
+
             let response = request.send().await.map_err(|error| {
                 let problem = Problem::of(&error, url.as_str());
                 let is_blocked = error.is_connect() && error.is_timeout() && !self.has_answered;
@@ -303,16 +310,19 @@ impl Server {
                     DownloadError::Retry(failure, None)
                 }
             })?;
+
             self.has_answered = true;
-            let target = response.headers().get(header::LOCATION);
-            let target =
-                target.and_then(|target| url.join(str::from_utf8(target.as_bytes()).ok()?).ok());
-            let target = target.filter(|_| !is_final(response.headers()));
+            let target = response
+                .headers()
+                .get(header::LOCATION)
+                .and_then(|target| url.join(str::from_utf8(target.as_bytes()).ok()?).ok())
+                .filter(|_| !is_final(response.headers()));
             match target.filter(|_| response.status().is_redirection()) {
                 None => return Ok(response),
                 Some(target) => url = target,
             }
         }
+
         let text = format!("{} redirects too often", self.name);
         Err(DownloadError::Fatal(Error::failed(text)))
     }
@@ -353,7 +363,8 @@ mod tests {
 
     use super::*;
 
-    /// Starts a server that sends one of these responses to each request. Returns its port, and later the requests in lower case.
+    /// Starts a server that sends one of these responses to each request. Returns its port, and
+    /// later the requests in lower case.
     fn start_server<const N: usize>(
         responses: [&'static str; N],
     ) -> (u16, JoinHandle<[String; N]>) {
@@ -361,8 +372,8 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let respond = move |response: &str| {
             let (mut stream, _) = listener.accept().unwrap();
-            let lines = BufReader::new(stream.try_clone().unwrap()).lines();
-            let lines = lines
+            let lines = BufReader::new(stream.try_clone().unwrap())
+                .lines()
                 .map(Result::unwrap)
                 .take_while(|line| !line.is_empty());
             let request = lines.collect::<Vec<_>>().join("\n").to_lowercase();

@@ -1,4 +1,5 @@
-//! Decides whether a position in a database is still valid: it only is for the server and the table at which it was taken.
+//! Decides whether a position in a database is still valid: it only is for the server and the table
+//! at which it was taken.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +41,11 @@ impl Identity {
 }
 
 impl Remote {
-    /// The position at which an update continues. `None`: it reads all rows; a note says why, if there was a position.
+    /// The position at which an update continues. `None`: it reads all rows; a note says why, if
+    /// there was a position.
     ///
-    /// - `found`: the identity of the source now. A position that was stored without one is valid for any.
+    /// - `found`: the identity of the source now. A position that was stored without one is valid
+    ///   for any.
     /// - `objection`: another reason why the position is not valid any more.
     pub(super) fn valid_position<'a>(
         &self,

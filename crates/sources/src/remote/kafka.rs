@@ -1,4 +1,5 @@
-//! Reads Kafka topics: from the first unread message of each partition to the newest one at the start.
+//! Reads Kafka topics: from the first unread message of each partition to the newest one at the
+//! start.
 
 mod connect;
 
@@ -72,15 +73,18 @@ impl TopicReader<'_> {
     ) -> Result<Fetched, Error> {
         let (cluster, ranges) = self.ranges(options)?;
         let mut messages = Messages::create(self.remote, folder, options)?;
-        let unfinished = ranges.iter().filter(|(_, (start, end))| start < end);
-        let mut unfinished: BTreeMap<i32, u64> =
-            unfinished.map(|(id, (_, end))| (*id, *end)).collect();
+        let mut unfinished: BTreeMap<i32, u64> = ranges
+            .iter()
+            .filter(|(_, (start, end))| start < end)
+            .map(|(id, (_, end))| (*id, *end))
+            .collect();
         let mut list = TopicPartitionList::new();
         for partition in unfinished.keys() {
             let start = i64::try_from(ranges[partition].0).unwrap_or(i64::MAX);
             let added = list.add_partition_offset(&self.topic, *partition, Offset::Offset(start));
             added.map_err(|e| self.refused(&e))?;
         }
+
         let assigned = self.consumer.assign(&list);
         assigned.map_err(|e| self.refused(&e))?;
         let mut last_message = Instant::now();
@@ -88,6 +92,7 @@ impl TopicReader<'_> {
             if stop.load(Ordering::Relaxed) {
                 return Err(Error::failed("interrupted"));
             }
+
             let message = match self.consumer.poll(POLL_PAUSE) {
                 Some(Ok(message)) => message,
                 // The last offsets may have no message, for example after an aborted transaction.
@@ -108,21 +113,25 @@ impl TopicReader<'_> {
                 }
                 _ => continue,
             };
+
             last_message = Instant::now();
             let partition = message.partition();
             let offset = message.offset().unsigned_abs();
             let Some(end) = unfinished.get(&partition).copied() else {
                 continue;
             };
+
             if offset < end {
                 let description = || format!("partition {partition}, message {offset}");
                 let value = message.payload().unwrap_or_default();
                 messages.add(value, message.key(), description)?;
             }
+
             if offset + 1 >= end {
                 unfinished.remove(&partition);
             }
         }
+
         let next = ranges.into_values().map(|(start, end)| start.max(end));
         messages.finish(cluster, next.collect())
     }
@@ -136,8 +145,11 @@ impl TopicReader<'_> {
         let partitions = partitions(self.remote, &self.consumer, &self.topic)?;
         let mut since = options.stream();
         let earlier = since.map_or("", |since| &since.made);
-        let cluster = self.consumer.client().fetch_cluster_id(TIMEOUT);
-        let cluster = cluster.unwrap_or_else(|| earlier.to_owned());
+        let cluster = self
+            .consumer
+            .client()
+            .fetch_cluster_id(TIMEOUT)
+            .unwrap_or_else(|| earlier.to_owned());
         if !earlier.is_empty() && cluster != earlier {
             let text = "the topic is on another cluster than before: all its messages are read";
             options
@@ -145,6 +157,7 @@ impl TopicReader<'_> {
                 .note(&format!("{}: {text}", self.remote.display_name()));
             since = None;
         }
+
         let mut ranges = BTreeMap::new();
         for partition in partitions {
             let watermarks = self
@@ -166,6 +179,7 @@ impl TopicReader<'_> {
             self.remote.note_gap(&what, start, first, options.reporter);
             ranges.insert(partition, (start.max(first), end));
         }
+
         Ok((cluster, ranges))
     }
 }

@@ -1,9 +1,10 @@
-//! Names the tables, topics and files of a source by the conventions of OpenLineage, so that a catalog knows them as those of other tools.
+//! Names the tables, topics and files of a source by the conventions of OpenLineage, so that a
+//! catalog knows them as those of other tools.
 //!
 //! See <https://openlineage.io/docs/spec/naming>.
 
 use bonfire_client::dataset::lineage::CatalogName;
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use percent_encoding::percent_decode_str;
 
 use super::Remote;
@@ -23,6 +24,7 @@ impl Remote {
             let table = self.table.clone().unwrap_or_else(|| "main".to_owned());
             return vec![(format!("sqlite:{file}"), table)];
         }
+
         let Some((scheme, rest)) = url.split_once("://") else {
             let file = ("file".to_owned(), without_pattern(&self.url));
             return (!url.is_empty())
@@ -30,6 +32,7 @@ impl Remote {
                 .into_iter()
                 .collect::<Vec<_>>();
         };
+
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let hosts = authority.rsplit('@').next().unwrap_or_default();
         let first_host = hosts.split(',').next().unwrap_or_default().to_lowercase();
@@ -39,6 +42,7 @@ impl Remote {
             let key = Some(without_pattern(path)).filter(|key| !key.is_empty());
             (namespace, vec![key.unwrap_or_else(|| "/".to_owned())])
         };
+
         let in_database = |namespace: String, database: &str, schema: Option<&str>| {
             let names = match (tables, self.table.as_deref()) {
                 ([], Some(table)) => vec![full_name(database, schema, table)],
@@ -46,6 +50,7 @@ impl Remote {
             };
             (namespace, names)
         };
+
         let database = percent_decode_str(path).decode_utf8_lossy().into_owned();
         let (namespace, names) = match scheme.to_ascii_lowercase().as_str() {
             "postgres" | "postgresql" => {
@@ -70,8 +75,8 @@ impl Remote {
             "s3" | "s3a" => in_bucket(format!("s3://{hosts}")),
             "gs" => in_bucket(format!("gs://{hosts}")),
             "abfs" | "abfss" | "az" | "azure" => {
-                let account = variable("AZURE_STORAGE_ACCOUNT_NAME");
-                let account = account.or_else(|| variable("AZURE_STORAGE_ACCOUNT"));
+                let account = variable("AZURE_STORAGE_ACCOUNT_NAME")
+                    .or_else(|| variable("AZURE_STORAGE_ACCOUNT"));
                 in_bucket(match account.filter(|_| !authority.contains('@')) {
                     Some(account) => format!("abfss://{authority}@{account}.dfs.core.windows.net"),
                     None => format!("abfss://{authority}"),
@@ -79,6 +84,7 @@ impl Remote {
             }
             scheme => (format!("{scheme}://{first_host}"), vec![path.to_owned()]),
         };
+
         let names = names.into_iter();
         names.map(|name| (namespace.clone(), name)).collect()
     }
@@ -104,7 +110,8 @@ fn with_port(host: &str, port: &str) -> String {
     )
 }
 
-/// `DATABASE.SCHEMA.TABLE`, or `DATABASE.TABLE` if the server has no schemas. `table` may already have some of these parts.
+/// `DATABASE.SCHEMA.TABLE`, or `DATABASE.TABLE` if the server has no schemas. `table` may already
+/// have some of these parts.
 fn full_name(database: &str, default_schema: Option<&str>, table: &str) -> String {
     match (table.matches('.').count(), default_schema) {
         (0, Some(schema)) => format!("{database}.{schema}.{table}"),
@@ -113,10 +120,11 @@ fn full_name(database: &str, default_schema: Option<&str>, table: &str) -> Strin
     }
 }
 
-/// The file or folder itself, or the folder in which a pattern begins. Spark reports that folder when it writes the files.
+/// The file or folder itself, or the folder in which a pattern begins. Spark reports that folder
+/// when it writes the files.
 fn without_pattern(path: &str) -> String {
-    let parts = path.split('/');
-    let parts: Vec<&str> = parts
+    let parts: Vec<&str> = path
+        .split('/')
         .take_while(|part| !part.contains(['*', '?', '[']))
         .collect();
     parts.join("/").trim_end_matches('/').to_owned()

@@ -124,10 +124,12 @@ impl Messages<'_> {
                 self.deleted.clear();
             }
         }
+
         Ok(())
     }
 
-    /// The key of the row that the key of a message names. A single value only counts if other messages show that it is the row's key.
+    /// The key of the row that the key of a message names. A single value only counts if other
+    /// messages show that it is the row's key.
     fn row_key(&self, message_key: &[u8]) -> Option<Vec<String>> {
         match changes::columns_in(message_key) {
             Some(columns) => changes::key_of(&columns, &self.options.key),
@@ -138,7 +140,8 @@ impl Messages<'_> {
 
     fn write(&mut self, mut row: Row) -> Result<(), Error> {
         if self.rows == 0 {
-            // The first row gets all columns of earlier updates in their order, since some may have no value in the new messages.
+            // The first row gets all columns of earlier updates in their order, since some may have
+            // no value in the new messages.
             let mut ordered = Map::new();
             for column in &self.options.columns {
                 let value = row.shift_remove(column).unwrap_or(Value::Null);
@@ -176,6 +179,7 @@ impl Messages<'_> {
                 text::count(self.unknown_deletes, "delete")
             ));
         }
+
         let position = StreamPosition {
             made,
             next,

@@ -1,4 +1,5 @@
-//! Reads tables and queries from MySQL and MariaDB, in a consistent snapshot of their InnoDB tables.
+//! Reads tables and queries from MySQL and MariaDB, in a consistent snapshot of their InnoDB
+//! tables.
 
 mod connect;
 mod tunnel;
@@ -38,17 +39,20 @@ fn table_state(
     let columns = statement.columns();
     let table = |c: &Column| (c.schema_str().into_owned(), c.org_table_str().into_owned());
     let mut created = Vec::new();
+
     for table in columns.iter().map(table).collect::<BTreeSet<_>>() {
         let sql = "SELECT CAST(create_time AS CHAR) FROM information_schema.tables WHERE table_schema = ? AND table_name = ?";
         let time: Option<Option<String>> = connection.exec_first(sql, table)?;
         created.extend(time.flatten());
     }
+
     // Earlier releases read binary values as text. With this mark, their rows are read again.
     let describe = |c: &Column| {
         let is_binary = Conversion::of(c, &[]).is_binary();
         let mark = if is_binary { " binary" } else { "" };
         format!("{} {}{mark}", c.name_str(), c.column_type() as u8)
     };
+
     let has_binary = !names_of(&columns, Conversion::is_binary).is_empty();
     Ok(TableState {
         identity: Identity {
@@ -69,13 +73,15 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
     let mut connection = connect(remote)?;
     // Texts and times do not depend on the server's encoding and time zone.
     let settings = match remote.table {
-        // Our query for a table quotes names with ". For a user's query, the setting of the server remains.
+        // Our query for a table quotes names with ". For a user's query, the setting of the server
+        // remains.
         Some(_) => {
             "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES')"
         }
         None => "SET NAMES utf8mb4, time_zone = '+00:00'",
     };
     connection.query_drop(settings).map_err(refused)?;
+
     let begin = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
     connection.query_drop(begin).map_err(refused)?;
     let quote = if remote.table.is_some() { '"' } else { '`' };
@@ -91,6 +97,7 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
         .iter()
         .map(|c| c.name_str().into_owned())
         .collect();
+
     let conversion = |column: &Column| Conversion::of(column, &options.categories);
     let conversions: Vec<Conversion> = columns.as_ref().iter().map(conversion).collect();
     let texts = names_of(columns.as_ref(), Conversion::is_text);
@@ -101,20 +108,25 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
         .as_ref()
         .iter()
         .filter(|c| !c.schema_str().is_empty());
-    let tables = stored.map(|c| format!("{}.{}", c.schema_str(), c.org_table_str()));
-    let tables: BTreeSet<String> = tables.filter(|_| remote.table.is_none()).collect();
+    let tables: BTreeSet<String> = stored
+        .map(|c| format!("{}.{}", c.schema_str(), c.org_table_str()))
+        .filter(|_| remote.table.is_none())
+        .collect();
+
     let empty = || -> Table {
         names
             .iter()
             .map(|name| (name.clone(), Vec::new()))
             .collect()
     };
+
     let mut writer = TableWriter::create(to)?;
     let mut transfer = options
         .reporter
         .transfer(&format!("reading {}", remote.display_name()), "rows");
     let mut block = empty();
     let mut count = 0;
+
     for row in rows.by_ref() {
         let values = row.map_err(refused)?.unwrap().into_iter().zip(&conversions);
         for ((_, cells), (value, conversion)) in block.iter_mut().zip(values) {
@@ -126,6 +138,7 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
             transfer.update(count as u64, None);
         }
     }
+
     writer.write(&block)?;
     writer.finish()?;
     Ok(Fetched {

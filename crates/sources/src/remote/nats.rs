@@ -42,8 +42,10 @@ pub async fn fetch(
 ) -> Result<Fetched, Error> {
     let (server, name, subject) = parse_address(remote)?;
     let context = connect(remote, &server).await?;
-    let stream = context.get_stream(&name).await;
-    let stream = stream.map_err(|e| refused(remote, &e))?;
+    let stream = context
+        .get_stream(&name)
+        .await
+        .map_err(|e| refused(remote, &e))?;
     let info = stream.cached_info();
     if info.config.retention != RetentionPolicy::Limits {
         let text = format!(
@@ -53,6 +55,7 @@ pub async fn fetch(
         let hint = "create a stream that mirrors it, with the retention limits, and read that one";
         return Err(Error::invalid(text).hint(hint));
     }
+
     let created = info.created.unix_timestamp_nanos().to_string();
     let first = info.state.first_sequence.max(1);
     let last = info.state.last_sequence;
@@ -72,6 +75,7 @@ pub async fn fetch(
         }
     };
     remote.note_gap("message", start, first, options.reporter);
+
     let mut messages = Messages::create(remote, folder, options)?;
     let from = start.max(first);
     read(remote, &stream, &subject, from..last + 1, &mut messages).await?;
@@ -133,12 +137,17 @@ async fn read_some(
         inactive_threshold: TIMEOUT * 3,
         ..pull::Config::default()
     };
-    let consumer = stream.create_consumer(config).await;
-    let consumer = consumer.map_err(|e| again(&e))?;
+
+    let consumer = stream
+        .create_consumer(config)
+        .await
+        .map_err(|e| again(&e))?;
     if consumer.cached_info().num_pending == 0 {
         return Ok(());
     }
-    // The server numbers the messages that it sends to this consumer. A gap means that one was lost.
+
+    // The server numbers the messages that it sends to this consumer. A gap means that one was
+    // lost.
     let mut expected = 1;
     loop {
         let batch = consumer.fetch().max_messages(BATCH_MAX).expires(TIMEOUT);
@@ -163,6 +172,7 @@ async fn read_some(
                 return Ok(());
             }
         }
+
         if expected == first_expected {
             return Err(ReadError::Retry("the server sends no messages".to_owned()));
         }
@@ -203,11 +213,13 @@ async fn connect(remote: &Remote, servers: &str) -> Result<Context, Error> {
     let authority = variable(AUTHORITY);
     let identity = variable(CERTIFICATE).zip(variable(KEY));
     if servers.starts_with("tls:") || authority.is_some() || identity.is_some() {
-        let trust = authority.map_or_else(|| Ok(Trust::system()), |f| Trust::file(f.as_ref()));
-        let trust = trust.map_err(|e| Error::from(e).context(AUTHORITY))?;
+        let trust = authority
+            .map_or_else(|| Ok(Trust::system()), |f| Trust::file(f.as_ref()))
+            .map_err(|e| Error::from(e).context(AUTHORITY))?;
         let identity = identity.as_ref().map(|(a, b)| (Path::new(a), Path::new(b)));
         options = options.tls_client_config(trust.config(identity)?);
     }
+
     let servers: Vec<&str> = servers.split(',').collect();
     let client = options.connect(servers).await.map_err(|e| {
         use async_nats::ConnectErrorKind as Kind;

@@ -22,7 +22,8 @@ use super::{Remote, cannot_write_rows};
 pub(super) use self::path::find;
 
 const PAGE_BYTES_MAX: u64 = 256 << 20;
-/// Without `rows` and `pages`, larger responses are taken for files, and are not searched for signs of a next page.
+/// Without `rows` and `pages`, larger responses are taken for files, and are not searched for signs
+/// of a next page.
 const SEARCHED_BYTES_MAX: u64 = 16 << 20;
 
 /// How to get the next page.
@@ -46,7 +47,8 @@ pub enum Pages {
 /// Writes the rows of all pages to a file.
 ///
 /// # Errors
-/// The server refuses a request, a response has no rows, pages repeat, or there are rows to which `pages` does not lead.
+/// The server refuses a request, a response has no rows, pages repeat, or there are rows to which
+/// `pages` does not lead.
 pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Result<PathBuf, Error> {
     let page = folder.join("page");
     let path = folder.join("rows.jsonl");
@@ -59,6 +61,7 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
     let mut rows_path = remote.rows.clone();
     let mut previous = Vec::new();
     let mut signs = Signs::default();
+
     loop {
         let headers = match server.download(&progress.url, &page).await {
             // Some servers have no empty page after the last one.
@@ -72,6 +75,7 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
             }
             result => result?,
         };
+
         let response = read_page(&page).map_err(in_source)?;
         let rows = match rows_of(&response, rows_path.as_deref()) {
             Ok((found_at, rows)) => {
@@ -90,11 +94,13 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
                 return Err(in_source(Error::failed(text)));
             }
         };
+
         let mut lines: Vec<u8> = Vec::new();
         for row in rows {
             serde_json::to_writer(&mut lines, row).map_err(|e| cannot_write_rows(e.into()))?;
             lines.push(b'\n');
         }
+
         if is_numbered && !lines.is_empty() && lines == previous {
             // Some servers answer with the last page after it.
             if signs.has_more() == Some(false) {
@@ -105,6 +111,7 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
                 Error::invalid("two pages in a row have the same rows").hint(hint),
             ));
         }
+
         file.write_all(&lines).map_err(cannot_write_rows)?;
         previous = lines;
         signs = Signs::of(&headers, &response);
@@ -119,6 +126,7 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
             }
             break;
         }
+
         if server.access.withholds_secrets(&progress.url) {
             let other = progress.url.origin().ascii_serialization();
             let text = format!("the next page is on {other}, to which the token must not be sent");
@@ -127,6 +135,7 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
             return Err(in_source(Error::invalid(text).hint(hint)));
         }
     }
+
     file.flush().map_err(cannot_write_rows)?;
     std::fs::remove_file(&page).map_err(cannot_write_rows)?;
     Ok(path)
@@ -143,9 +152,10 @@ pub fn check_is_all(url: &Url, headers: &HeaderMap, file: &Path) -> Result<(), E
     let is_small = std::fs::metadata(file).is_ok_and(|file| file.len() <= SEARCHED_BYTES_MAX);
     let response = (is_json && is_small)
         .then(|| read_page(file).ok())
-        .flatten();
-    let response = response.unwrap_or_default();
+        .flatten()
+        .unwrap_or_default();
     let signs = Signs::of(headers, &response);
+
     // The import takes the list of objects for the rows.
     let is_rows = |value: &&Value| value.get(0).is_some_and(Value::is_object);
     let fields = response
@@ -189,7 +199,8 @@ fn read_page(page: &Path) -> Result<Value, Error> {
     }
 }
 
-/// The rows in a response: at the given path, or its only list. In that case, also the key of this list.
+/// The rows in a response: at the given path, or its only list. In that case, also the key of this
+/// list.
 fn rows_of<'a>(
     response: &'a Value,
     path: Option<&str>,
@@ -212,7 +223,8 @@ fn rows_of<'a>(
     }
 }
 
-/// Whether a response without the list of rows is an empty page. Many APIs leave empty lists out, but some send errors with the status 200.
+/// Whether a response without the list of rows is an empty page. Many APIs leave empty lists out,
+/// but some send errors with the status 200.
 fn is_empty_page(response: &Value, path: Option<&str>) -> bool {
     let is_left_out = path.is_none_or(|path| find(response, path).is_none());
     let has_message = ["message", "detail"]
@@ -240,11 +252,12 @@ fn has_error(response: &Value) -> bool {
 
 /// The names of the fields of a response, for messages.
 fn fields(response: &Value) -> String {
-    let keys = response
+    let keys: Vec<&str> = response
         .as_object()
         .into_iter()
-        .flat_map(|object| object.keys());
-    let keys: Vec<&str> = keys.map(String::as_str).collect();
+        .flat_map(|object| object.keys())
+        .map(String::as_str)
+        .collect();
     if keys.is_empty() {
         "no fields".to_owned()
     } else {

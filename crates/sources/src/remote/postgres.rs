@@ -1,7 +1,8 @@
-//! Reads tables and queries from PostgreSQL with a single `COPY`, which gives a consistent snapshot.
+//! Reads tables and queries from PostgreSQL with a single `COPY`, which gives a consistent
+//! snapshot.
 //!
-//! New rows of tables are found by the numbers of the transactions that wrote them. Increasing ids are not reliable: a transaction may take
-//! one and commit after higher ones were read.
+//! New rows of tables are found by the numbers of the transactions that wrote them. Increasing ids
+//! are not reliable: a transaction may take one and commit after higher ones were read.
 
 mod catalog;
 mod columns;
@@ -27,7 +28,8 @@ use super::{FetchOptions, Fetched, Position, Remote, TablePosition, cannot_write
 /// PostgreSQL stores the lower 32 bits of the transaction's number with each row.
 const XID_COUNT: u64 = 1 << 32;
 
-/// Values are written in the same way, whatever the server, the database or the role prefer. `pg_dump` sets most of these, too.
+/// Values are written in the same way, whatever the server, the database or the role prefer.
+/// `pg_dump` sets most of these, too.
 const SETTINGS: &str = "SET LOCAL DateStyle = ISO; SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 3; \
                         SET LOCAL TimeZone = 'UTC'; SET LOCAL client_encoding = 'UTF8'; SET LOCAL bytea_output = hex";
 
@@ -43,13 +45,17 @@ pub async fn fetch(
     } else {
         None
     };
+
     // All following queries see the same state of the database.
     let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {SETTINGS}");
     query(remote, &client, &begin).await?;
     let mut sql = remote.sql();
-    let statement = client.prepare(&sql).await;
-    let statement = statement.map_err(|e| refused(remote, &e))?;
+    let statement = client
+        .prepare(&sql)
+        .await
+        .map_err(|e| refused(remote, &e))?;
     let columns = statement.columns();
+
     let mut fetched = Fetched {
         path: folder.join("rows.csv"),
         is_all: true,
@@ -57,6 +63,7 @@ pub async fn fetch(
         lists: columns::lists(columns),
         ..Fetched::default()
     };
+
     if let Some(server) = server {
         let catalog = Catalog::read(remote, &client, server, columns).await?;
         // Releases that stored no identity converted no values. New rows would not match theirs.
@@ -81,15 +88,18 @@ pub async fn fetch(
         }
         fetched.identity = Some(catalog.identity);
     }
+
     let sql = columns::converted(&sql, columns, &options.categories);
     fetched.rows = copy(remote, &client, &sql, &fetched.path, options.reporter).await?;
     if bonfire_client::dataset::lineage::has_catalog() {
         fetched.tables = catalog::tables_read(remote, &client).await;
     }
+
     Ok(fetched)
 }
 
-/// The query for the rows of a table that were written since the last update. Sets the key and the next position in `fetched`.
+/// The query for the rows of a table that were written since the last update. Sets the key and the
+/// next position in `fetched`.
 ///
 /// - `objection`: a reason to read all rows again.
 async fn new_rows_query(
@@ -104,10 +114,12 @@ async fn new_rows_query(
     let (oldest_open, end) = snapshot(remote, client).await?;
     fetched.key = primary_key(remote, client).await?;
     let has_key = !options.key.is_empty() || !fetched.key.is_empty();
-    // After this many transactions, old rows can have the same numbers as new ones. Then only a key shows which rows are new.
+    // After this many transactions, old rows can have the same numbers as new ones. Then only a key
+    // shows which rows are new.
     if end > XID_COUNT && !has_key {
         return Ok(remote.sql());
     }
+
     if let Some(Position::Table(since)) = options.since {
         objection = objection.or(catalog.objection(options, since, oldest_open, end));
         if objection.is_none()
@@ -119,6 +131,7 @@ async fn new_rows_query(
             objection = Some("the table has no key, and its rows were replaced");
         }
     }
+
     let since = match remote.valid_position(options, &catalog.identity, objection) {
         Some(Position::Table(since)) => Some(*since),
         _ => None,
@@ -128,11 +141,13 @@ async fn new_rows_query(
         next: oldest_open,
         first: since.map_or(oldest_open, |since| since.first),
     }));
+
     if oldest_open < end {
         options
             .reporter
             .note(&open_transaction_note(remote, client).await?);
     }
+
     let condition = row_condition(since, oldest_open, end);
     Ok(format!("{} WHERE {condition}", remote.sql()))
 }
@@ -140,7 +155,8 @@ async fn new_rows_query(
 /// SQL condition for the rows to read, by the transactions that wrote them.
 ///
 /// - With `since`: from `since.next` until before `oldest_open`.
-/// - Without: all, except for those from `oldest_open` until before `end`, which the next read includes.
+/// - Without: all, except for those from `oldest_open` until before `end`, which the next read
+///   includes.
 fn row_condition(since: Option<TablePosition>, oldest_open: u64, end: u64) -> String {
     let after = |start: u64| {
         let start = start % XID_COUNT;
@@ -191,8 +207,10 @@ async fn open_transaction_note(remote: &Remote, client: &Client) -> Result<Strin
 
 /// Runs a query and returns its rows as texts.
 async fn query(remote: &Remote, client: &Client, sql: &str) -> Result<Vec<Vec<String>>, Error> {
-    let found = client.simple_query(sql).await;
-    let found = found.map_err(|e| refused(remote, &e))?;
+    let found = client
+        .simple_query(sql)
+        .await
+        .map_err(|e| refused(remote, &e))?;
     let rows = found.into_iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => {
             let cells = (0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned());
@@ -253,9 +271,11 @@ mod tests {
                 place < bound
             }
         };
+
         let position = |next| Some(TablePosition { next, first: 100 });
         for base in [1_000, XID_COUNT - 5, 3 * XID_COUNT - 1] {
-            // Transaction 3 is open during the first read, and 5 is the next one. So the second read starts with 3.
+            // Transaction 3 is open during the first read, and 5 is the next one. So the second
+            // read starts with 3.
             let open = base + 3;
             let end = base + 5;
             let first: Vec<u64> = (0..5)

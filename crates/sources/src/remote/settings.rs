@@ -1,7 +1,7 @@
 //! Checks that the settings of a source are complete and go together, without contacting it.
 
 use bonfire_client::Error;
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 
 use super::http::header_problem;
 use super::{Kind, Remote};
@@ -54,7 +54,8 @@ impl Remote {
                 "set url to a folder or bucket, or leave it out if the command prints the rows";
             problems.push(("source.url", failure.hint(hint)));
         }
-        // A user who is asked to allow a command must see all of it, but passwords are hidden in messages.
+        // A user who is asked to allow a command must see all of it, but passwords are hidden in
+        // messages.
         let shown = format!("{:?}", self.command);
         if password::hide_in(&shown) != shown {
             let text =
@@ -87,10 +88,12 @@ impl Remote {
             let hint = "leave cursor out, since incremental needs no column";
             refuse("source.cursor", "cursor is not supported here", hint);
         }
+
         if self.cursor.is_some() && !self.is_database() {
             let hint = "leave cursor out, since it is only for databases";
             refuse("source.cursor", "cursor is not supported here", hint);
         }
+
         let is_http = *kind == Kind::Http;
         if self.pages.is_some() && !is_http {
             refuse(
@@ -99,6 +102,7 @@ impl Remote {
                 "leave pages out",
             );
         }
+
         if !self.headers.is_empty() && !is_http {
             refuse(
                 "source.headers",
@@ -106,6 +110,7 @@ impl Remote {
                 "leave headers out",
             );
         }
+
         if self.rows.is_some() && !is_http && !self.is_stream() {
             refuse(
                 "source.rows",
@@ -113,6 +118,7 @@ impl Remote {
                 "leave rows out",
             );
         }
+
         problems
     }
 

@@ -29,6 +29,7 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
         Value::Text(text) => Some(text),
         Value::Null | Value::Blob(_) => None,
     };
+
     // SQLite does not identify single tables, but counts the changes of all of them.
     let version = connection.query_row("PRAGMA schema_version", [], |row| row.get::<_, i64>(0));
     let inode = std::fs::metadata(file).map_or(0, |file| file.ino());
@@ -44,9 +45,11 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
     let update = remote.update_query(options, '"', &table)?;
     let mut statement = connection.prepare(&update.sql).map_err(invalid)?;
     let (rows, columns) = sql::write(&mut statement, &remote.display_name(), to)?;
+
     // Texts among numbers or dates often stand for missing values.
-    let texts = columns.into_iter();
-    let texts = texts.filter(|column| column.has_texts && !column.has_numbers && !column.has_dates);
+    let texts = columns
+        .into_iter()
+        .filter(|column| column.has_texts && !column.has_numbers && !column.has_dates);
     Ok(Fetched {
         path: to.to_owned(),
         identity: update.position.is_some().then_some(table.identity),

@@ -1,4 +1,5 @@
-//! The objects below a prefix of a bucket, or a single one, as the source of an import. Their bytes only pass through memory.
+//! The objects below a prefix of a bucket, or a single one, as the source of an import. Their bytes
+//! only pass through memory.
 
 use std::collections::HashSet;
 use std::io;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use bonfire_client::Error;
 use bonfire_data::DataError;
 use bonfire_data::files::{Listed, Source, stamp};
-use bonfire_domain::password;
+use bonfire_domain::model::password;
 use bonfire_web::bucket::{self, Bucket, BucketError, Store};
 use object_store::path::Path as Key;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStoreExt};
@@ -38,8 +39,10 @@ impl Prefix {
             archived,
             ..
         } = bucket::open(address).await.map_err(refused)?;
+
         let key = Key::parse(&path).map_err(|e| Error::invalid(format!("{name}: {e}")))?;
-        // If access is refused, listing the prefix says so. An empty object may be the mark of a folder.
+        // If access is refused, listing the prefix says so. An empty object may be the mark of a
+        // folder.
         let is_file = !path.is_empty()
             && !path.ends_with('/')
             && store.head(&key).await.is_ok_and(|object| object.size > 0);
@@ -51,6 +54,7 @@ impl Prefix {
             (false, "") => (String::new(), None),
             (false, key) => (format!("{key}/"), None),
         };
+
         Ok(Prefix {
             store,
             archived,
@@ -66,7 +70,8 @@ impl Prefix {
         Ok(Key::parse(format!("{}{path}", self.folder))?)
     }
 
-    /// Waits for a request about a file. `None` if there is no such file, or it no longer has the range.
+    /// Waits for a request about a file. `None` if there is no such file, or it no longer has the
+    /// range.
     fn ask<T>(
         &self,
         path: &str,
@@ -129,12 +134,14 @@ impl Source for Prefix {
             self.find(path)?.map(add).transpose()?;
             return Ok(Vec::new());
         }
+
         let prefix = self.key("").map_err(|error| self.failed("", &error))?;
         let mut objects = self.store.list(Some(&prefix));
-        // Consoles and Hadoop mark folders with empty objects, which look like files here. Those of empty folders are not found when
-        // they are read.
+        // Consoles and Hadoop mark folders with empty objects, which look like files here. Those of
+        // empty folders are not found when they are read.
         let mut empty = Vec::new();
         let mut folders = HashSet::<String>::new();
+
         while let Some(object) = self.wait(objects.next())? {
             let object = object.map_err(|error| self.failed("", &error))?;
             let key: &str = object.location.as_ref();
@@ -151,12 +158,14 @@ impl Source for Prefix {
                 _ => add(listed(path, &object))?,
             }
         }
+
         empty.retain(|file| !folders.contains(&file.path));
         empty.into_iter().try_for_each(add)?;
         let archived = self.archived.take().join(", ");
         if archived.is_empty() {
             return Ok(Vec::new());
         }
+
         Ok(vec![format!(
             "some objects are archived, such as {}. Unless they are restored, as with aws s3api restore-object, a trial fails when it reads one",
             archived.escape_debug()

@@ -19,7 +19,8 @@ pub enum DatePart {
     Day,
     /// From 1 to 12.
     Month,
-    /// 100 times the month plus the day, such as 1224. Unlike the number of the day in the year, it is the same in leap years.
+    /// 100 times the month plus the day, such as 1224. Unlike the number of the day in the year, it
+    /// is the same in leap years.
     MonthDay,
 }
 
@@ -27,7 +28,8 @@ pub enum DatePart {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DateInput {
     pub part: DatePart,
-    /// There is an input for each of these values, which is 1 or 0. Without them, the only input is the part itself, or NaN.
+    /// There is an input for each of these values, which is 1 or 0. Without them, the only input is
+    /// the part itself, or NaN.
     pub values: Option<Vec<u16>>,
 }
 
@@ -87,8 +89,9 @@ impl Date {
     /// - `x`: the time since 1970, in units of which a day has `per_day`.
     pub fn of(x: f64, per_day: f64) -> Date {
         let (first, last) = CALENDAR_DAYS.into_inner();
-        let hours = (x * 24.0 / per_day).floor();
-        let hours = hours.clamp(24.0 * first, 24.0 * last + 23.0) as i32;
+        let hours = (x * 24.0 / per_day)
+            .floor()
+            .clamp(24.0 * first, 24.0 * last + 23.0) as i32;
         let day_of_era = hours.div_euclid(24) - first as i32 + 1;
         Date {
             day: NaiveDate::from_num_days_from_ce_opt(day_of_era).unwrap_or_default(),

@@ -1,4 +1,5 @@
-//! Dates that are written as numbers of eight digits, such as 20240131. Datasets store these numbers as they are.
+//! Dates that are written as numbers of eight digits, such as 20240131. Datasets store these
+//! numbers as they are.
 
 use std::ops::RangeInclusive;
 
@@ -45,7 +46,8 @@ impl Column {
         numbers
     }
 
-    /// Whether three quarters of these are such dates. Among other numbers of this size, fewer than 4 % are.
+    /// Whether three quarters of these are such dates. Among other numbers of this size, fewer than
+    /// 4 % are.
     pub fn has_digit_dates(&self) -> bool {
         let is_date = |x: &&f64| x.fract() == 0.0 && days_of_digits(**x).is_some();
         let numbers = self.known_numbers();

@@ -7,7 +7,8 @@ use super::Encoding;
 /// The standard deviation of the inputs of trees, which are whole numbers.
 const STD_FOR_TREES: f64 = 64.0;
 
-/// The inputs are `(feature - centre) * scale` for each feature, and then a 0. An empty cell has zeros, and then a 1.
+/// The inputs are `(feature - centre) * scale` for each feature, and then a 0. An empty cell has
+/// zeros, and then a 1.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Embedded {
     pub column: String,
@@ -16,8 +17,8 @@ pub struct Embedded {
     /// The mean of each feature in the training rows.
     pub centre: Vec<f64>,
     pub scale: f64,
-    /// Whether the inputs are rounded. The last digits of a feature depend on the rows beside which it is computed, and trees must not
-    /// tell equal texts apart by them.
+    /// Whether the inputs are rounded. The last digits of a feature depend on the rows beside which
+    /// it is computed, and trees must not tell equal texts apart by them.
     pub rounded: bool,
     /// The share of the training rows in which the cell is empty.
     pub empty: f64,
@@ -32,8 +33,9 @@ impl Embedded {
         empty: f64,
         for_trees: bool,
     ) -> Embedded {
-        // With a deviation of 1 each, hundreds of features would be overfitted before the other columns are learnt. So together they get
-        // the variance of one standardised number. One factor for all of them keeps the distances between rows.
+        // With a deviation of 1 each, hundreds of features would be overfitted before the other
+        // columns are learnt. So together they get the variance of one standardised number. One
+        // factor for all of them keeps the distances between rows.
         let std = if for_trees {
             STD_FOR_TREES
         } else {

@@ -16,15 +16,16 @@ pub const UNKNOWN_CATEGORY: f32 = -1.0;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Encoding {
-    /// `(x - mean) / std`. The std of a constant column is 1. `fill` replaces missing values; without it, they become NaN.
+    /// `(x - mean) / std`. The std of a constant column is 1. `fill` replaces missing values;
+    /// without it, they become NaN.
     Standardise {
         column: String,
         mean: f64,
         std: f64,
         fill: Option<f64>,
     },
-    /// One feature for each value, in this order. All features are zero for values that were not in the training rows. [`super::MISSING_CATEGORY`]
-    /// stands for an empty cell.
+    /// One feature for each value, in this order. All features are zero for values that were not in
+    /// the training rows. [`super::MISSING_CATEGORY`] stands for an empty cell.
     OneHot { column: String, values: Vec<String> },
     /// Pixels multiplied by `scale`.
     Image { column: String, scale: f64 },
@@ -42,7 +43,8 @@ pub enum Encoding {
         context: u32,
         tokenizer: Digest,
     },
-    /// For trees: `(x - offset) / scale`, which may be infinite. These are 0 and 1 unless f32 could not tell the values apart.
+    /// For trees: `(x - offset) / scale`, which may be infinite. These are 0 and 1 unless f32 could
+    /// not tell the values apart.
     Number {
         column: String,
         offset: f64,
@@ -51,11 +53,13 @@ pub enum Encoding {
     },
     /// For trees: the index of the value, or [`UNKNOWN_CATEGORY`].
     Category { column: String, values: Vec<String> },
-    /// The input of `number`, if the date is also a feature as a number, followed by those of `parts`.
+    /// The input of `number`, if the date is also a feature as a number, followed by those of
+    /// `parts`.
     Date {
         column: String,
-        /// How much the numbers of the column increase in a day. `None` for numbers such as 20240131, which first become days since 1970,
-        /// or missing values. Earlier versions refuse that, whereas they would ignore a further field.
+        /// How much the numbers of the column increase in a day. `None` for numbers such as
+        /// 20240131, which first become days since 1970, or missing values. Earlier versions refuse
+        /// that, whereas they would ignore a further field.
         per_day: Option<f64>,
         number: Option<Box<Encoding>>,
         parts: Vec<DateInput>,
@@ -100,7 +104,8 @@ impl Encoding {
         }
     }
 
-    /// Whether it decodes images or divides texts into tokens, which takes far longer than converting numbers.
+    /// Whether it decodes images or divides texts into tokens, which takes far longer than
+    /// converting numbers.
     pub fn is_slow(&self) -> bool {
         self.input().is_some() || self.embedded().is_some()
     }
@@ -113,7 +118,8 @@ impl Encoding {
         }
     }
 
-    /// The number of inputs that a column of a table becomes. `None` for an image or a text that is the only input.
+    /// The number of inputs that a column of a table becomes. `None` for an image or a text that is
+    /// the only input.
     pub fn width(&self) -> Option<usize> {
         match self {
             Encoding::Standardise { .. } | Encoding::Number { .. } | Encoding::Category { .. } => {
@@ -129,12 +135,14 @@ impl Encoding {
         }
     }
 
-    /// Whether only the parts of a date are features. It then does not matter that new dates are later than those in training.
+    /// Whether only the parts of a date are features. It then does not matter that new dates are
+    /// later than those in training.
     pub fn has_only_date_parts(&self) -> bool {
         matches!(self, Encoding::Date { number: None, .. })
     }
 
-    /// Adds to what the statistics of the column show that its numbers are dates such as 20240131, if it reads them so.
+    /// Adds to what the statistics of the column show that its numbers are dates such as 20240131,
+    /// if it reads them so.
     pub fn complete(&self, accepted: &mut Accepted) {
         if matches!(self, Encoding::Date { per_day: None, .. }) {
             accepted.dates = Some(TimeUnit::Digits);
@@ -159,7 +167,8 @@ impl Encoding {
                 number: Some(number),
                 ..
             } => number.margin(accepted),
-            // New rows may be years later. A date that is more than twenty years off was probably misread, like 20240818 as seconds.
+            // New rows may be years later. A date that is more than twenty years off was probably
+            // misread, like 20240818 as seconds.
             Encoding::Date {
                 per_day: Some(per_day),
                 ..
@@ -168,7 +177,8 @@ impl Encoding {
         }
     }
 
-    /// Passes the inputs for a value of a numeric column to `push`, in order. `None` is a missing value.
+    /// Passes the inputs for a value of a numeric column to `push`, in order. `None` is a missing
+    /// value.
     ///
     /// # Errors
     /// The number is not finite, or too large to be standardised.
@@ -210,6 +220,7 @@ impl Encoding {
             }
             _ => {}
         }
+
         Ok(())
     }
 

@@ -14,10 +14,12 @@ const LABELS: [&str; 9] = [
 const NUMERIC_CLASSES_MAX: u64 = 20;
 /// A column with more distinct texts may have names or sentences instead of categories.
 const CATEGORIES_MAX: u64 = 256;
-/// Phrases are categories if they have at most this many bytes on average, and each is in at least this many rows.
+/// Phrases are categories if they have at most this many bytes on average, and each is in at least
+/// this many rows.
 const PHRASE_BYTES_MAX: u64 = 40;
 const PHRASE_ROWS_MIN: u64 = 3;
-/// Thousands of categories hardly repeat in a sample of a table. There, phrases up to this mean length count, such as `store 12345`.
+/// Thousands of categories hardly repeat in a sample of a table. There, phrases up to this mean
+/// length count, such as `store 12345`.
 const NAME_BYTES_MAX: u64 = 20;
 /// Phrases without blanks, as in Chinese, have at least this many characters.
 const PHRASE_CHARS_MIN: usize = 5;
@@ -73,10 +75,13 @@ pub(super) fn choose<'a>(
             dropped: Vec::new(),
         });
     }
+
     let (label, why_label) = choose_label(table, label).map_err(DraftError::Unsuitable)?;
     let (task, why_task) = choose_task(label, table.rows);
-    let others = columns.iter().filter(|column| column.name != label.name);
-    let others: Vec<&Column> = others.collect();
+    let others: Vec<&Column> = columns
+        .iter()
+        .filter(|column| column.name != label.name)
+        .collect();
     let only = |kind| {
         let mut columns = others.iter().filter(|column| column.kind == kind);
         let first = columns.next().copied();
@@ -84,6 +89,7 @@ pub(super) fn choose<'a>(
     };
     let unusable = |column: &&'a Column| Some((*column, why_unusable(column, table.rows)?));
     let mut dropped: Vec<_> = others.iter().filter_map(unusable).collect();
+
     let has_shape =
         |column: &&Column| column.has_encoded_images() || square_shape(column.width).is_some();
     let images = only(ColumnKind::Image).filter(has_shape);
@@ -91,6 +97,7 @@ pub(super) fn choose<'a>(
     let is_text = |column: &&Column| column.kind == ColumnKind::Text || has_phrases(column);
     let texts = dropped.iter().map(|(column, _)| *column).filter(is_text);
     let longest = texts.max_by_key(|column| (column.kind == ColumnKind::Text, column.bytes));
+
     // The text says more about the class of a message than its date.
     let is_date = |column: &&&Column| {
         task == Task::Classification
@@ -99,6 +106,7 @@ pub(super) fn choose<'a>(
     };
     let dates = others.iter().filter(is_date).count();
     let is_for_trees = |column: &Column| has_many_categories(column, table.rows);
+
     let input = match (images, longest) {
         (Some(images), _) => ChosenInput::Image(images),
         (None, Some(text))
@@ -109,6 +117,7 @@ pub(super) fn choose<'a>(
         }
         _ => ChosenInput::Table,
     };
+
     let candidates = dropped.iter().map(|(column, _)| *column);
     let embedded = embedded_columns(candidates, &input, table.rows);
     let has_others = dropped.len() + dates < others.len();
@@ -120,13 +129,17 @@ pub(super) fn choose<'a>(
             ChosenInput::Mixed(embedded)
         }
     };
+
     dropped.retain(|(column, _)| !is_for_trees(column));
     if matches!(input, ChosenInput::Image(_) | ChosenInput::Text(_)) {
         dropped.clear(); // no other column is used anyway
     }
+
     if !table.rows.is_all() {
-        dropped.retain(|(column, _)| column.nulls < table.rows.count()); // other rows may have values
+        // Other rows may have values.
+        dropped.retain(|(column, _)| column.nulls < table.rows.count());
     }
+
     if matches!(input, ChosenInput::Table) && dropped.len() == others.len() {
         let reasons = not_used(
             dropped
@@ -137,6 +150,7 @@ pub(super) fn choose<'a>(
         let label = label.name.clone();
         return Err(DraftError::NoFeatures { label, reasons });
     }
+
     Ok(Choice {
         label: Some(label),
         why_label,
@@ -147,8 +161,9 @@ pub(super) fn choose<'a>(
     })
 }
 
-/// The columns that are worth a pretrained network. Short phrases, such as titles, only count beside sentences or images, or if there is
-/// nothing else to learn from: in a table of numbers, they are usually names.
+/// The columns that are worth a pretrained network. Short phrases, such as titles, only count
+/// beside sentences or images, or if there is nothing else to learn from: in a table of numbers,
+/// they are usually names.
 ///
 /// - `unusable`: the columns that a model cannot read as they are.
 /// - `input`: the choice without such networks.
@@ -176,7 +191,8 @@ fn embedded_columns<'a>(
     if is_worthwhile { columns } else { Vec::new() }
 }
 
-/// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or postcodes.
+/// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or
+/// postcodes.
 fn has_many_categories(column: &Column, seen: Rows) -> bool {
     let rows = seen.count();
     let may_repeat_later = !seen.is_all() && column.bytes.unwrap_or(0) <= NAME_BYTES_MAX * rows;
@@ -240,7 +256,8 @@ fn choose_label<'a>(
             });
     }
     let can_be = |column: &&Column| is_label(column, table.rows);
-    // The rows have a single class if the others are very rare, or if they are the first ones of a sorted table.
+    // The rows have a single class if the others are very rare, or if they are the first ones of a
+    // sorted table.
     let may_be = |column: &&Column| column.distinct == Some(1) && !table.rows.is_all();
     let with_name = |name: &&str| {
         let mut columns = columns.iter().filter(|c| can_be(c) || may_be(c));
@@ -275,7 +292,8 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
     if label.kind == ColumnKind::Numeric {
         let is_whole =
             |(value, _): &(String, u64)| value.parse().is_ok_and(|x: f64| x.fract() == 0.0);
-        // One row of a sample stands for many. Among more than two values, it is rather the tail of a count.
+        // One row of a sample stands for many. Among more than two values, it is rather the tail of
+        // a count.
         let is_flag = distinct == 2 && !rows.is_all();
         let is_rare = |(_, rows): &(String, u64)| *rows < 2 && !is_flag;
         let are_classes = distinct <= NUMERIC_CLASSES_MAX
@@ -292,6 +310,7 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
             );
         }
     }
+
     let mut classes: Vec<&str> = label
         .top
         .iter()
@@ -302,6 +321,7 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
     if !is_complete {
         classes.push("...");
     }
+
     let classes = classes.join(", ");
     let seen = match rows {
         Rows::First(rows) if is_complete => format!(" (the first {rows} rows have no others)"),
@@ -310,6 +330,7 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
         }
         _ => String::new(),
     };
+
     let alternative = match label.kind {
         ColumnKind::Numeric => "; regression predicts a number",
         _ => "",
@@ -330,6 +351,7 @@ fn why_unusable(column: &Column, seen: Rows) -> Option<String> {
     if column.first_infinite.is_some() {
         return Some("has infinite numbers".into());
     }
+
     let are_rare_phrases =
         |distinct| rows >= ID_ROWS_MIN && 2 * distinct > rows && has_phrases(column);
     let hint = if has_phrases(column) {
@@ -337,6 +359,7 @@ fn why_unusable(column: &Column, seen: Rows) -> Option<String> {
     } else {
         ""
     };
+
     match column.kind {
         ColumnKind::Text => {
             Some("is text; a pretrained model can learn from it, with data.embed".into())

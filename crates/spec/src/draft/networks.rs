@@ -12,14 +12,17 @@ const EPOCHS_MAX: u64 = 100;
 ///
 /// - `fits`: whether a size suits the training rows.
 pub(super) fn batch(rows: u64, fits: impl Fn(u64) -> bool) -> u64 {
-    let usual = BATCHES.iter().find(|(max, _)| rows <= *max);
-    let usual = usual.map_or(64, |(_, batch)| *batch);
+    let usual = BATCHES
+        .iter()
+        .find(|(max, _)| rows <= *max)
+        .map_or(64, |(_, batch)| *batch);
     (usual..usual + 8)
         .find(|batch| fits(*batch))
         .unwrap_or(usual)
 }
 
-/// The usual number of epochs, or more if there are so few rows that the model would learn too little.
+/// The usual number of epochs, or more if there are so few rows that the model would learn too
+/// little.
 pub(super) fn epochs(usual: u64, rows: u64, batch: u64) -> u64 {
     let steps = (rows / 5 * 4).div_ceil(batch).max(1);
     STEPS_MIN.div_ceil(steps).min(EPOCHS_MAX).max(usual)
@@ -40,12 +43,13 @@ pub(super) fn from_scratch(model: &str, epochs: u64, objective: &str) -> String 
     )
 }
 
-/// The same for the head of a pretrained network. It has no time limit, because computing the features may take most of the time.
+/// The same for the head of a pretrained network. It has no time limit, because computing the
+/// features may take most of the time.
 ///
 /// - `name`: of the network, with a comment.
 pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> String {
-    // Adam gives features that are rarely active as much weight as others, which overfits few rows. For a squared error, the rates at
-    // which SGD is stable depend too much on the features.
+    // Adam gives features that are rarely active as much weight as others, which overfits few rows.
+    // For a squared error, the rates at which SGD is stable depend too much on the features.
     let smoothing = "loss: { label_smoothing: 0.1 } # slightly more accurate with few rows; predictions are less confident\n";
     let (optimizer, loss, rates) = match task {
         Task::Classification => ("sgd", smoothing, "min: 0.03, max: 0.3"),

@@ -8,7 +8,8 @@ use crate::scoring::Metric;
 use crate::spec::Task;
 use crate::validate::{Rows, all_classes};
 
-/// A class is rare if it has less than this part of an equal share of the rows: 15 % with two classes, 10 % with three.
+/// A class is rare if it has less than this part of an equal share of the rows: 15 % with two
+/// classes, 10 % with three.
 const RARE: f64 = 0.3;
 
 /// The line of the spec with the objective. It is a comment if the default suits the label.
@@ -38,11 +39,13 @@ fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
              objective: {{ metric: valid.macro_f1, goal: maximize }} # gives all classes the same weight"
         ));
     }
+
     let rarest = (0..classes).min_by_key(|class| counts[*class])?;
     let share = counts[rarest] as f64 / counts.iter().sum::<u64>() as f64;
     if share * classes as f64 >= RARE {
         return None;
     }
+
     let rare = &names[rarest];
     let (metric, what) = match classes {
         2 if default_positive(&names, &counts) == Some(rarest) => (
@@ -55,6 +58,7 @@ fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
         ),
         _ => (Metric::MacroF1, "gives all classes the same weight"),
     };
+
     let of = match rows {
         Rows::All(_) => "the rows".to_owned(),
         Rows::First(rows) => format!("the first {rows} rows"),

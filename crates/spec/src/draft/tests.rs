@@ -91,6 +91,7 @@ fn the_label_is_found_by_its_name_or_position() {
         "class",
         Task::Classification,
     );
+
     // Whole numbers with few values are classes. Ids and long texts cannot be labels.
     let digit = column("digit", ColumnKind::Numeric, 10);
     check_label(&[a.clone(), digit.clone()], "digit", Task::Classification);
@@ -104,6 +105,7 @@ fn the_label_is_found_by_its_name_or_position() {
         "digit",
         Task::Classification,
     );
+
     check_label(
         &[a.clone(), classes("label", 1), b.clone()],
         "kind",
@@ -154,6 +156,7 @@ fn unusable_columns_are_dropped() {
         &[id, column("price", ColumnKind::Numeric, ROWS), y.clone()],
         &["PassengerId"],
     );
+
     let columns = [
         a.clone(),
         classes("ticket", ROWS),
@@ -167,6 +170,7 @@ fn unusable_columns_are_dropped() {
         y.clone(),
     ];
     check_dropped(&columns, &["ticket", "notes", "empty", "rate [[]1/s]"]);
+
     check_dropped(&[a.clone(), y.clone()], &[]);
     // Empty cells are filled, and rows without a label are left out.
     let columns = [a, with_nulls(number("b"), 150), with_nulls(y, 5)];
@@ -205,6 +209,7 @@ fn texts_and_images_get_suitable_models() {
         "{}",
         found.text
     );
+
     let photos = Column {
         width: crate::dataset::ENCODED,
         ..column("photo", ColumnKind::Image, 0)
@@ -217,6 +222,7 @@ fn texts_and_images_get_suitable_models() {
     };
     let found = draft_of(&[number("a"), image, classes("digit", 10)], None).unwrap();
     assert!(found.text.contains("shape: [1, 8, 8]"), "{}", found.text);
+
     // 160 training rows give 300 steps.
     assert!(
         found.text.contains("batch: 16 ") && found.text.contains("epochs: 30 "),
@@ -246,6 +252,7 @@ fn texts_and_images_beside_other_columns_are_embedded() {
         width: crate::dataset::ENCODED,
         ..column("photo", ColumnKind::Image, 0)
     };
+
     let remarks = Column {
         bytes: Some(60 * ROWS),
         ..phrases("remarks", ColumnKind::Categorical)

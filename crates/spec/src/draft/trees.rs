@@ -1,8 +1,10 @@
-//! The search over gradient-boosted trees that is proposed for a table. docs/reference/performance.md compares its results with those of other programs.
+//! The search over gradient-boosted trees that is proposed for a table.
+//! docs/reference/performance.md compares its results with those of other programs.
 
 use crate::spec::Task;
 
-/// With more rows, one split ranks trials well enough, and training takes too long for five models in each trial.
+/// With more rows, one split ranks trials well enough, and training takes too long for five models
+/// in each trial.
 const SMALL_ROWS_MAX: u64 = 10_000;
 /// With fewer rows, the folds would have only a few rows each.
 const FOLDS_ROWS_MIN: u64 = 50;

@@ -75,7 +75,8 @@ fn chance_alone_causes_no_drift() {
 fn shifted_numbers_have_drift() {
     let baseline = BaselineColumn::of(&uniform(1.0), 100).unwrap();
     let moved = baseline.drift_of(&uniform(2.0), 100).unwrap();
-    // Up to the end of the ninth bin (0.9) there are 45 % of the new values and 90 % of the old ones.
+    // Up to the end of the ninth bin (0.9) there are 45 % of the new values and 90 % of the old
+    // ones.
     assert!((moved.distance - 0.45).abs() < 1e-9, "{moved:?}");
     assert!(moved.psi > 0.2, "{moved:?}");
     assert_eq!(baseline.bin_of_number(0.05), Some(0));

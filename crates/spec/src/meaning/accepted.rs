@@ -1,4 +1,5 @@
-//! What a column of a model accepts, and what its numbers mean: dates may be seconds, days or fractions of seconds since 1970.
+//! What a column of a model accepts, and what its numbers mean: dates may be seconds, days or
+//! fractions of seconds since 1970.
 
 use std::ops::RangeInclusive;
 
@@ -47,12 +48,14 @@ pub enum TimeUnit {
     Digits,
 }
 
-/// The numbers that are dates in a unit, and how they are converted into the unit of a column: `x * multiplier / divisor`.
+/// The numbers that are dates in a unit, and how they are converted into the unit of a column:
+/// `x * multiplier / divisor`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DateWindow {
     pub unit: TimeUnit,
     pub range: RangeInclusive<f64>,
-    /// Numbers closer to 0 are not in the window: they would be on the first day of 1970, and are rather days.
+    /// Numbers closer to 0 are not in the window: they would be on the first day of 1970, and are
+    /// rather days.
     pub size_min: f64,
     pub multiplier: f64,
     pub divisor: f64,
@@ -89,7 +92,8 @@ impl TimeUnit {
         }
     }
 
-    /// A multiplier and a divisor that convert into another unit. Both are whole numbers, so that whole days stay exact.
+    /// A multiplier and a divisor that convert into another unit. Both are whole numbers, so that
+    /// whole days stay exact.
     fn factors(self, to: TimeUnit) -> (f64, f64) {
         let from = self.per_day();
         let to = to.per_day();
@@ -137,7 +141,8 @@ impl Accepted {
         })
     }
 
-    /// The number that `x` stands for, and its unit if it is a date in another unit than the column's.
+    /// The number that `x` stands for, and its unit if it is a date in another unit than the
+    /// column's.
     pub fn number(&self, x: f64) -> (f64, Option<TimeUnit>) {
         if self.dates == Some(TimeUnit::Digits) {
             let seconds = |unit: TimeUnit| unit.convert(x, TimeUnit::Seconds);
@@ -158,7 +163,8 @@ impl Accepted {
         }
     }
 
-    /// Whether a result of [`Accepted::number`] counts as missing, because it is written like 20240231, or is no date among such ones.
+    /// Whether a result of [`Accepted::number`] counts as missing, because it is written like
+    /// 20240231, or is no date among such ones.
     pub fn is_non_date(&self, meant: f64) -> bool {
         let is_time = |window: DateWindow| window.range.contains(&meant);
         let is_meant_as_digits = match self.dates {
@@ -174,7 +180,8 @@ impl Accepted {
         is_meant_as_digits && days_of_digits(meant).is_none()
     }
 
-    /// The number for a date that was written as a text. A column whose numbers could be days since 1970 gets days.
+    /// The number for a date that was written as a text. A column whose numbers could be days since
+    /// 1970 gets days.
     ///
     /// - `seconds`: since 1970.
     pub fn date(&self, seconds: f64) -> f64 {
@@ -185,7 +192,8 @@ impl Accepted {
         unit.map_or(seconds, |unit| TimeUnit::Seconds.convert(seconds, unit))
     }
 
-    /// For a column of dates, a window for each unit, beginning with the column's. The first one that contains a number decides its unit.
+    /// For a column of dates, a window for each unit, beginning with the column's. The first one
+    /// that contains a number decides its unit.
     pub fn date_windows(&self) -> impl Iterator<Item = DateWindow> {
         let unit = self.dates.filter(|unit| *unit != TimeUnit::Digits);
         let dates = unit.zip(self.range).into_iter();
@@ -200,7 +208,8 @@ impl Accepted {
             std::iter::once(own).chain(others).map(move |unit| {
                 let of = |seconds| TimeUnit::Seconds.convert(seconds, unit);
                 let (multiplier, divisor) = unit.factors(own);
-                // A date such as 9999-12-31 in the training data does not make all large numbers days.
+                // A date such as 9999-12-31 in the training data does not make all large numbers
+                // days.
                 let last = if unit == TimeUnit::Days {
                     YEAR_2100
                 } else {
@@ -218,8 +227,8 @@ impl Accepted {
     }
 }
 
-/// By what the numbers in a column of times are divided to get seconds since 1970. Those that would be after the year 9999 are
-/// milliseconds, microseconds or nanoseconds.
+/// By what the numbers in a column of times are divided to get seconds since 1970. Those that would
+/// be after the year 9999 are milliseconds, microseconds or nanoseconds.
 pub fn units_per_second(columns: &[Column], name: &str) -> f64 {
     let column = columns.iter().find(|column| column.name == name);
     let latest = column.and_then(|column| column.max).unwrap_or_default();
@@ -228,8 +237,9 @@ pub fn units_per_second(columns: &[Column], name: &str) -> f64 {
     divisor.unwrap_or(1e9)
 }
 
-/// The unit of a column whose dates are between 1990 and 2050, except for placeholders as its lowest or highest value. A placeholder is
-/// the first or last second of a day, like 1970-01-01 00:00:00 and 9999-12-31 23:59:59.
+/// The unit of a column whose dates are between 1990 and 2050, except for placeholders as its
+/// lowest or highest value. A placeholder is the first or last second of a day, like 1970-01-01
+/// 00:00:00 and 9999-12-31 23:59:59.
 fn unit_beside_placeholders(column: &Column) -> Option<TimeUnit> {
     let (min, max) = column.min.zip(column.max)?;
     let mut inner = column.known_numbers();
@@ -249,10 +259,11 @@ fn unit_beside_placeholders(column: &Column) -> Option<TimeUnit> {
     units.filter(|unit| *unit != TimeUnit::Days).find(fits)
 }
 
-/// The unit in which the numbers of a range are dates: all are between 1990 and 2050, or the first and the last one are at midnight.
+/// The unit in which the numbers of a range are dates: all are between 1990 and 2050, or the first
+/// and the last one are at midnight.
 ///
-/// Datasets store dates as numbers, and many files have them as numbers, too. So only their values can show that they are dates. Days are
-/// never assumed, since many quantities have such values.
+/// Datasets store dates as numbers, and many files have them as numbers, too. So only their values
+/// can show that they are dates. Days are never assumed, since many quantities have such values.
 fn date_unit((low, high): (f64, f64)) -> Option<TimeUnit> {
     let fits = |unit: &TimeUnit| {
         let [low, high] = [low, high].map(|x| unit.convert(x, TimeUnit::Seconds));

@@ -1,4 +1,5 @@
-//! Which texts are the same category: blanks around them, whole numbers with a decimal point, and the spellings of true and false.
+//! Which texts are the same category: blanks around them, whole numbers with a decimal point, and
+//! the spellings of true and false.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,11 +50,14 @@ impl Categories {
         categories
     }
 
-    /// The index of the category that a text means. A text that is the name of a category always means that one.
+    /// The index of the category that a text means. A text that is the name of a category always
+    /// means that one.
     pub fn find(&self, text: &str) -> Option<usize> {
         let by_canonical = || self.by_canonical.get(lower_case_boolean(canonical(text)));
-        let by_name = self.by_name.get(text);
-        let by_name = by_name.or_else(|| self.by_name.get(text.trim()));
+        let by_name = self
+            .by_name
+            .get(text)
+            .or_else(|| self.by_name.get(text.trim()));
         by_name
             .or_else(by_canonical)
             .copied()
@@ -61,7 +65,8 @@ impl Categories {
             .or_else(|| *self.by_number.get(&number_bits(text)?)?)
     }
 
-    /// The usual spellings of all categories with their indices, for programs that can only compare texts.
+    /// The usual spellings of all categories with their indices, for programs that can only compare
+    /// texts.
     pub fn spellings(&self) -> BTreeMap<String, usize> {
         let mut texts: BTreeSet<String> = self.by_name.keys().cloned().collect();
         for text in TRUTHS.into_iter().flatten() {
@@ -69,8 +74,11 @@ impl Categories {
             texts.extend([text.to_owned(), text.to_uppercase(), capitalised]);
         }
         texts.extend(self.by_canonical.keys().cloned());
-        let numbers = texts.iter().filter_map(|text| number_bits(text));
-        let numbers: Vec<f64> = numbers.map(f64::from_bits).collect();
+        let numbers: Vec<f64> = texts
+            .iter()
+            .filter_map(|text| number_bits(text))
+            .map(f64::from_bits)
+            .collect();
         texts.extend(
             numbers
                 .iter()
@@ -103,7 +111,8 @@ pub fn canonical(text: &str) -> &str {
     }
 }
 
-/// The truth value that a text is a spelling of: `true`, `t`, `yes`, `y`, `on`, `1` or their opposites, in any case.
+/// The truth value that a text is a spelling of: `true`, `t`, `yes`, `y`, `on`, `1` or their
+/// opposites, in any case.
 pub fn truth(text: &str) -> Option<bool> {
     let text = canonical(text);
     let position = |pair: &[&str; 2]| pair.iter().position(|one| one.eq_ignore_ascii_case(text));
@@ -117,7 +126,8 @@ pub fn has_truth_values(column: &Column) -> bool {
         && column.top.iter().all(|(value, _)| truth(value).is_some())
 }
 
-/// Adds up the counts of texts that mean the same. Each category is named by its most frequent spelling, without blanks around it.
+/// Adds up the counts of texts that mean the same. Each category is named by its most frequent
+/// spelling, without blanks around it.
 pub fn merge_spellings<'a>(
     counts: impl IntoIterator<Item = (&'a String, &'a u64)>,
 ) -> BTreeMap<String, u64> {
@@ -147,8 +157,9 @@ pub fn merge_spellings<'a>(
     merged.map(|(name, sum)| (name.to_owned(), sum)).collect()
 }
 
-/// Whether those of the categories that look like truth values are some. They are not among other codes, as `f` and `n` are in `b`, `f`,
-/// `n`, or `0` and `1` in `0`, `1`, `2`. But two words, such as `yes` and `no`, may be beside others, such as `unknown`.
+/// Whether those of the categories that look like truth values are some. They are not among other
+/// codes, as `f` and `n` are in `b`, `f`, `n`, or `0` and `1` in `0`, `1`, `2`. But two words, such
+/// as `yes` and `no`, may be beside others, such as `unknown`.
 fn are_truth_values(names: &[&str]) -> bool {
     let has = |text: &str| {
         names

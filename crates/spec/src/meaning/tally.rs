@@ -1,10 +1,13 @@
-//! Counts the values of a column that a model cannot use as it did in training, and decides when to tell the user.
+//! Counts the values of a column that a model cannot use as it did in training, and decides when to
+//! tell the user.
 
 use super::{Accepted, TimeUnit, beginning};
 
-/// There is a note if at least this share of the expected values is missing, or any value of a column that was complete in training.
+/// There is a note if at least this share of the expected values is missing, or any value of a
+/// column that was complete in training.
 const NOTED_SHARE_MIN: f64 = 0.25;
-/// Missing values are put down to chance unless they are this many standard deviations above their expected number.
+/// Missing values are put down to chance unless they are this many standard deviations above their
+/// expected number.
 const CHANCE_DEVIATIONS_MAX: f64 = 4.0;
 
 /// Counts of the new values of a column, with the first example of each kind.
@@ -41,8 +44,8 @@ impl Tally {
         }
     }
 
-    /// Counts a number, and returns the one that it stands for, or `None` if it counts as missing. It is far out if its distance from the
-    /// range of the training data is more than `margin`.
+    /// Counts a number, and returns the one that it stands for, or `None` if it counts as missing.
+    /// It is far out if its distance from the range of the training data is more than `margin`.
     pub fn add_number(
         &mut self,
         x: f64,
@@ -78,6 +81,7 @@ impl Tally {
                 self.unknown
             ));
         }
+
         if let Some((example, (low, high))) = self.far_example.zip(accepted.range)
             && 2 * self.far > values
         {
@@ -89,6 +93,7 @@ impl Tally {
                 shown(example)
             ));
         }
+
         if self.has_gone_missing(accepted.missing) {
             notes.push(format!(
                 "missing in {} of {rows} rows, but in {:.1} % of the training rows",
@@ -96,6 +101,7 @@ impl Tally {
                 100.0 * accepted.missing
             ));
         }
+
         if let Some((example, unit)) = self.converted_example {
             let form = match unit {
                 TimeUnit::Digits => "with year, month and day".to_owned(),
@@ -106,6 +112,7 @@ impl Tally {
                 "numbers such as {example} are read as dates, {form}"
             ));
         }
+
         notes.extend(self.non_date_example.map(|example| {
             let example = shown(example);
             format!("numbers such as {example} are no dates, and count as missing")

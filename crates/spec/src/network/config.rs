@@ -1,4 +1,5 @@
-//! Reads what a published network says about itself, beginning with the `config.json` of timm or transformers.
+//! Reads what a published network says about itself, beginning with the `config.json` of timm or
+//! transformers.
 
 use std::collections::BTreeMap;
 
@@ -134,6 +135,7 @@ impl ConfigFiles {
             Family::Dinov2 => (Embeddings::Image(self.patches(14, "Bit")?), 0.0),
             _ => (Embeddings::Text(self.tokens(family)?), 0.1),
         };
+
         let width = config.get(key("hidden_size"), None)?;
         Ok(Encoder {
             family,
@@ -228,6 +230,7 @@ fn timm_resnet(name: &str, config: Settings<'_>) -> Result<Resnet, String> {
         "resnet152" => ([3, 8, 36, 3], true),
         _ => return Err(format!("it is timm's {}", excerpt(name))),
     };
+
     let arguments = config.group("model_args");
     let images = config.group("pretrained_cfg");
     let mut keys = arguments
@@ -238,11 +241,13 @@ fn timm_resnet(name: &str, config: Settings<'_>) -> Result<Resnet, String> {
     if let Some(key) = keys.find(|key| !matches!(key.as_str(), "layers" | "channels")) {
         return Err(format!("config.json sets model_args.{}", excerpt(key)));
     }
+
     images.expect("crop_mode", "center")?;
     let size = match images.get::<[u32; 3]>("input_size", None)? {
         [3, height, width] if height == width => height,
         sides => return Err(format!("its images have the shape {sides:?}")),
     };
+
     Ok(Resnet {
         blocks: arguments.get("layers", Some(blocks))?,
         channels: arguments.get("channels", Some([64, 128, 256, 512]))?,

@@ -42,6 +42,7 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
             "it has no {PREPROCESSOR}, which says how images are resized"
         ));
     }
+
     let keys = ["image_processor_type", "feature_extractor_type"];
     let name = keys
         .iter()
@@ -59,12 +60,15 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
             )
         )
     };
-    let processor = PROCESSORS.iter().find(is_named);
-    let processor =
-        processor.ok_or_else(|| format!("its images are prepared by {}", excerpt(name)))?;
+
+    let processor = PROCESSORS
+        .iter()
+        .find(is_named)
+        .ok_or_else(|| format!("its images are prepared by {}", excerpt(name)))?;
     settings.expect("do_resize", true)?;
     settings.expect("do_pad", false)?;
     let (size, resized, resizing) = sides(settings, processor)?;
+
     let (mean, std) = if settings.get("do_normalize", Some(true))? {
         (
             colours(settings, "image_mean", processor.mean)?,
@@ -73,17 +77,20 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
     } else {
         ([0.0; 3], [1.0; 3])
     };
+
     // The value of white before it is standardised. Here it is always 1.
     let white = if settings.get("do_rescale", Some(true))? {
         255.0 * settings.get::<f64>("rescale_factor", Some(1.0 / 255.0))?
     } else {
         255.0
     };
+
     let white = if (white - 1.0).abs() < 1e-9 {
         1.0
     } else {
         white
     };
+
     let preprocessing = ImagePreprocessing {
         size,
         crop: f64::from(size) / f64::from(resized),
@@ -96,6 +103,7 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
         mean: mean.map(|mean| mean / white),
         std: std.map(|std| std / white),
     };
+
     if white > 0.0 && preprocessing.is_valid() {
         Ok(preprocessing)
     } else {
@@ -105,7 +113,8 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
     }
 }
 
-/// The side of the square that the network reads, and the shorter side of the image from which it is cut.
+/// The side of the square that the network reads, and the shorter side of the image from which it
+/// is cut.
 fn sides(settings: Settings<'_>, processor: &Processor) -> Result<(u32, u32, Resizing), String> {
     let size = settings.group("size");
     let (side, is_square) = if size.values["shortest_edge"].is_null() {
@@ -117,6 +126,7 @@ fn sides(settings: Settings<'_>, processor: &Processor) -> Result<(u32, u32, Res
     } else {
         return Err(settings.unsupported("size"));
     };
+
     if processor.name == "ConvNext" {
         settings.expect("do_center_crop", false)?;
         let crop: f64 = settings.get("crop_pct", Some(0.875))?;
@@ -130,6 +140,7 @@ fn sides(settings: Settings<'_>, processor: &Processor) -> Result<(u32, u32, Res
             )),
         };
     }
+
     match (
         settings.get("do_center_crop", Some(processor.crops))?,
         is_square,

@@ -46,7 +46,8 @@ pub(super) fn files(files: &ConfigFiles) -> Vec<String> {
     needed
 }
 
-/// `Normalize` is not named. It serves the comparison of texts, and would only make the features too small for the usual learning rates.
+/// `Normalize` is not named. It serves the comparison of texts, and would only make the features
+/// too small for the usual learning rates.
 pub(super) fn unused_layers(files: &ConfigFiles) -> Vec<String> {
     let others = modules(files)
         .filter(|(class, _)| !matches!(*class, "Transformer" | "Pooling" | "Normalize"));
@@ -80,9 +81,11 @@ fn pooling(settings: Settings<'_>, has_prompt: bool) -> Result<Pooling, String> 
             excerpt(settings.file)
         ));
     };
+
     if has_prompt {
         settings.expect("include_prompt", true)?;
     }
+
     match values.get("pooling_mode") {
         Some(Value::Array(_)) => {
             return settings
@@ -92,6 +95,7 @@ fn pooling(settings: Settings<'_>, has_prompt: bool) -> Result<Pooling, String> 
         Some(_) => return settings.get("pooling_mode", None),
         None => {}
     }
+
     let mut chosen = values
         .iter()
         .filter(|(key, value)| key.starts_with("pooling_mode_") && value.as_bool() == Some(true));

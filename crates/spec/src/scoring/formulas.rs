@@ -1,7 +1,7 @@
 //! How the built-in metrics are computed. A row counts as much as its sample weight.
 //!
-//! Source of the ranking metrics: Fawcett 2006, <https://doi.org/10.1016/j.patrec.2005.10.010>; average precision as in scikit-learn,
-//! without interpolation.
+//! Source of the ranking metrics: Fawcett 2006, <https://doi.org/10.1016/j.patrec.2005.10.010>;
+//! average precision as in scikit-learn, without interpolation.
 
 use crate::classes::ClassTotals;
 
@@ -59,7 +59,8 @@ pub(super) fn macro_f1(classes: &[ClassTotals]) -> f64 {
     present().map(|c| c.f1()).sum::<f64>() / present().count().max(1) as f64
 }
 
-/// The share of all pairs of a positive and a negative row in which the positive one has the higher score. A tie counts half.
+/// The share of all pairs of a positive and a negative row in which the positive one has the higher
+/// score. A tie counts half.
 pub(super) fn roc_auc(class: &RankedClass) -> f64 {
     let positives: f64 = class.levels.iter().map(|level| level.positives).sum();
     let mut above = 0.0;
@@ -72,7 +73,8 @@ pub(super) fn roc_auc(class: &RankedClass) -> f64 {
     1.0 - wrong_pairs / (positives * class.negatives)
 }
 
-/// The mean precision over all positive rows: the share of positive rows among all rows with at least the same score.
+/// The mean precision over all positive rows: the share of positive rows among all rows with at
+/// least the same score.
 pub(super) fn average_precision(class: &RankedClass) -> f64 {
     let mut positives = 0.0;
     let mut negatives = 0.0;
@@ -93,7 +95,8 @@ pub(super) fn mae(errors: &Errors) -> f64 {
     errors.absolute_errors / errors.rows * errors.std
 }
 
-/// The coefficient of determination. If the target does not vary, 1 for a perfect prediction and 0 otherwise.
+/// The coefficient of determination. If the target does not vary, 1 for a perfect prediction and 0
+/// otherwise.
 pub(super) fn r2(errors: &Errors) -> f64 {
     let variation = errors.squared_targets - errors.targets * errors.targets / errors.rows;
     // Rounding errors alone can be as large as this.

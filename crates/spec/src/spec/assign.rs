@@ -58,7 +58,8 @@ impl Spec {
     }
 }
 
-/// Sets the parameters of a trial, starting with kinds. Fields that do not belong to these kinds are reset.
+/// Sets the parameters of a trial, starting with kinds. Fields that do not belong to these kinds
+/// are reset.
 pub(super) fn fill(spec: &mut Spec, assignment: &Assignment) -> Vec<Problem> {
     let mut problems = Vec::new();
     let is_kind = |name: &str| name.ends_with(".kind");
@@ -132,7 +133,8 @@ pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option
     Ok((field, index))
 }
 
-/// Whether `path` is inside a map that cannot be searched, such as `data.embed`. Custom models can search `model.options`.
+/// Whether `path` is inside a map that cannot be searched, such as `data.embed`. Custom models can
+/// search `model.options`.
 fn is_in_fixed_map(path: &str) -> bool {
     let prefixes = path.match_indices('.').map(|(end, _)| &path[..end]);
     let mut fields = prefixes.filter(|map| *map != OPTIONS).flat_map(field::at);
@@ -177,7 +179,8 @@ pub(super) fn scalar_of(value: &Value) -> Scalar {
     }
 }
 
-/// Resets fields that do not belong to the kinds in the spec, so that equal trials have equal specs.
+/// Resets fields that do not belong to the kinds in the spec, so that equal trials have equal
+/// specs.
 fn reset_other_kinds(spec: &mut Spec) {
     if spec.model.is_trees() {
         spec.optimizer = defaults::OPTIMIZER;

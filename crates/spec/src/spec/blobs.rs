@@ -1,7 +1,8 @@
 //! The blobs that were uploaded with a spec.
 //!
-//! The patterns here have no `..`, so a new field or kind of model does not compile until it is decided whether it refers to blobs. A
-//! spec has no other blobs, because `data` otherwise names a version of a dataset, which has its own references.
+//! The patterns here have no `..`, so a new field or kind of model does not compile until it is
+//! decided whether it refers to blobs. A spec has no other blobs, because `data` otherwise names a
+//! version of a dataset, which has its own references.
 
 use super::{ModelSpec, PretrainedSpec, Program, Spec};
 use crate::dataset::BlobRef;

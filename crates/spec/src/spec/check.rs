@@ -13,7 +13,8 @@ use super::{
 
 /// Checks the text of a spec. `overrides` are `--set path=value`, in order.
 ///
-/// The text is YAML or JSON with at most [`tree::TEXT_BYTES_MAX`] bytes. Paths in it are not checked.
+/// The text is YAML or JSON with at most [`tree::TEXT_BYTES_MAX`] bytes. Paths in it are not
+/// checked.
 ///
 /// # Errors
 /// All problems in the order of the text. Those of `overrides` come first, with line 0.
@@ -45,6 +46,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     if !follows_this_schema(root, sink) {
         return spec;
     }
+
     let mut supported = None;
     if external::has_external_trials(root) {
         supported = Some(external::remove_unsupported(root, sink));
@@ -53,6 +55,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         supported = Some(program::remove_unsupported(root, sink));
         spec = program::defaults(root);
     }
+
     let root = supported.as_ref().unwrap_or(root);
     find_unknown(root, root, "", sink);
     find_missing(root, &spec, model.as_ref(), sink);
@@ -62,6 +65,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
             Content::Map(_) | Content::Scalar(tree::Scalar::Null, _)
         )
     };
+
     let has_search =
         root.get("search").is_some_and(|entry| is_map(&entry.value)) && !has_only_objective(root);
     if has_search {
@@ -70,6 +74,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         search.confirm = matches!(confirm, Some(Content::Map(_))).then(Default::default);
         spec.search = Some(search);
     }
+
     let no_data = spec.data.is_none();
     for field in field::all().filter(|field| exists(root, field)) {
         let Some(node) = root.find(field.path) else {
@@ -86,15 +91,18 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
             (field.set)(&mut spec, value);
         }
     }
+
     complete(root, &mut spec, sink);
     if no_data && model.is_some() {
         refuse_data(root, sink);
     }
+
     if has_search {
         objectives::read(root, &mut spec, sink);
         layers::set_max_layers(root, &mut spec, sink);
         space::read(root, &mut spec, sink);
     }
+
     super::shards::choose(&mut spec);
     super::pipeline::complete(root, &mut spec, sink);
     super::trees::check_written(root, &spec, sink);
@@ -102,6 +110,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     program::check_placeholders(root, &spec, sink);
     program::check_in_place(root, &spec, sink);
     super::torchrun::check(root, &spec, sink);
+
     for clash in clash::find(&spec) {
         // An invalid field has its default value here, so combinations with it are not reported.
         if !clash.paths.iter().any(|path| sink.has_problem(path)) {
@@ -109,19 +118,23 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
             sink.push(root.position_of(path), path, clash.message);
         }
     }
+
     if has_search {
         space::check_search(root, &spec, sink);
     }
+
     spec
 }
 
-/// Whether `search` only has the objective of a single trial. External trials always belong to a search.
+/// Whether `search` only has the objective of a single trial. External trials always belong to a
+/// search.
 fn has_only_objective(root: &Node) -> bool {
     let entries = root.find("search").map_or(&[][..], Node::entries);
     matches!(entries, [only] if only.key == "objective") && !external::has_external_trials(root)
 }
 
-/// Checks `kind`, `version` and `trials`. If one is invalid, the text has another schema, and nothing else is checked.
+/// Checks `kind`, `version` and `trials`. If one is invalid, the text has another schema, and
+/// nothing else is checked.
 fn follows_this_schema(root: &Node, sink: &mut Sink) -> bool {
     let mut is_valid = true;
     for path in ["kind", "version", "trials"] {
@@ -152,7 +165,8 @@ fn word(node: &Node) -> Option<String> {
     }
 }
 
-/// Possible kinds of a group: the one in the text or the default, and those that are searched. `None` if the one in the text is invalid.
+/// Possible kinds of a group: the one in the text or the default, and those that are searched.
+/// `None` if the one in the text is invalid.
 pub(super) fn kinds_of(root: &Node, group: &str) -> Option<Vec<String>> {
     let path = format!("{group}.kind");
     let field = field::at(&path).next()?;
@@ -302,6 +316,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     if spec.program.is_some() {
         return program::complete(root, spec, sink);
     }
+
     let unit = "search.scheduler.unit";
     if root.find(unit).and_then(word).as_deref() == Some("step") {
         sink.push(
@@ -310,6 +325,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             "only your own programs can use step; other trials count epochs",
         );
     }
+
     let pause = "search.scheduler.pause";
     if is_set(pause) {
         sink.push(
@@ -318,23 +334,28 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             "is only for your own programs; other trials always pause at rungs",
         );
     }
+
     let files = "checkpoint.files";
     if is_set(files) {
         let message =
             "is only for your own programs; built-in models save their checkpoints by themselves";
         sink.push(root.position_of(files), files, message);
     }
+
     for path in program::DATA_KEYS.into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs; built-in models read data.dataset";
         sink.push(root.position_of(path), path, message);
     }
+
     for path in ["workdir", "build"].into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs: add a command, or remove it";
         sink.push(root.position_of(path), path, message);
     }
+
     if spec.is_external() {
         return external::complete(root, spec, sink);
     }
+
     let max = spec
         .search
         .as_ref()
@@ -344,9 +365,11 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     {
         spec.train.epochs = spec.train.epochs.max(max);
     }
+
     if matches!(spec.train.device, super::DeviceSpec::Gpu(_)) && !is_set("resources.gpu") {
         spec.resources.gpu = 1.0;
     }
+
     layers::check_written(root, spec, sink);
     if is_set("search.objective.metric") && !is_set("search.objective.goal") {
         let known_goal = objectives::known_goal(spec, &spec.objective.metric);
@@ -360,6 +383,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
         spec.objective.goal = known_goal.unwrap_or(Goal::Minimize);
     }
+
     if !spec.has_validation() {
         let settings = ["train", "valid", "test", "folds", "stratify", "column"];
         let paths = settings.map(|key| format!("data.split.{key}"));
@@ -371,6 +395,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
         return spec.remove_split();
     }
+
     if let Some(data) = &mut spec.data {
         let split = &mut data.split;
         let mut refuse =
@@ -386,6 +411,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             split.train = remaining_share(split.valid + split.test);
             return;
         }
+
         if data.valid.is_some() {
             if is_set("data.split.valid") {
                 let message = "cannot be combined with data.valid, which has the validation rows; remove one of the two";
@@ -393,6 +419,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             }
             split.valid = 0.0;
         }
+
         match (is_set("data.split.train"), is_set("data.split.valid")) {
             (true, false) if data.valid.is_none() => {
                 split.valid = remaining_share(split.train + split.test);

@@ -1,4 +1,5 @@
-//! Checks combinations of fields. Only uses the spec and not its text, so that trials are checked in the same way.
+//! Checks combinations of fields. Only uses the spec and not its text, so that trials are checked
+//! in the same way.
 
 mod split;
 
@@ -23,7 +24,8 @@ pub(super) const PAIRS: [(&str, &str); 3] = [
     ("data.batch", "train.virtual_shards"),
 ];
 
-/// Maximum number of virtual shards with local updates, since each copy of the model sends its own weight changes.
+/// Maximum number of virtual shards with local updates, since each copy of the model sends its own
+/// weight changes.
 const LOCAL_UPDATE_SHARDS_MAX: u32 = 64;
 
 /// All invalid combinations in a spec.
@@ -52,6 +54,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
             }
         }
     }
+
     let in_model = spec.model.clash();
     found.extend(in_model.map(|(paths, message)| Clash::new(paths, message)));
     super::trees::find_clashes(spec, &mut found);
@@ -60,10 +63,12 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     find_in_normalisation(spec, &mut found);
     find_in_training(spec, &mut found);
     find_in_objective(spec, &mut found);
+
     if spec.is_external() && spec.parallel_max().is_some() {
         let message = "has no effect with trials: external, where each of your clients runs one trial; remove it";
         found.push(Clash::new(&["search.limit.parallel"], message));
     }
+
     let unsupported = trial_value::unsupported(spec);
     found.extend(unsupported.map(|message| Clash::new(&[trial_value::PATH], message)));
     let unsupported = super::confirm::unsupported(spec);
@@ -93,6 +98,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
             "URLs are not supported; use a file, a folder, a pattern or the name of a dataset";
         found.push(Clash::new(&[path], message));
     }
+
     split::find(data, task, found);
     let mut push = |paths: &[&'static str], message: String| found.push(Clash::new(paths, message));
     match (&data.label, task) {
@@ -106,6 +112,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         }
         _ => {}
     }
+
     if let Some(label) = &data.label {
         for (path, columns) in [("data.drop", &data.drop), ("data.features", &data.features)] {
             if columns.contains(label) {
@@ -113,6 +120,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
             }
         }
     }
+
     for (path, column, content) in [
         ("data.entity", &data.entity, "entity key"),
         ("data.time", &data.time, "time"),
@@ -129,6 +137,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
             _ => {}
         }
     }
+
     if let Some(both) = data
         .features
         .iter()
@@ -136,6 +145,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
     {
         push(&["data.drop"], format!("{both:?} is also in data.features"));
     }
+
     if let Some(image) = &data.image {
         let values: u64 = image.shape.iter().map(|side| u64::from(*side)).product();
         if image.size.is_some() && !image.is_encoded() {
@@ -162,6 +172,7 @@ fn find_in_input(model: &ModelSpec, data: &DataSpec, task: Task, found: &mut Vec
     if data.image.is_some() && data.text.is_some() {
         return; // already reported by `find_in_data`
     }
+
     let kind = model.kind();
     let lacks_size = |image: &ImageColumn| image.is_encoded() && image.size.is_none();
     if data.image.as_ref().is_some_and(lacks_size) && !model.is_pretrained() {
@@ -170,10 +181,12 @@ fn find_in_input(model: &ModelSpec, data: &DataSpec, task: Task, found: &mut Vec
             "is required with data.image: [channels, height, width]; for JPEG, PNG and WebP images, set data.image.size instead",
         ));
     }
+
     if data.augment != Augment::default() && model.is_trees() {
         let message = "has no effect on trees, which read each row only once; remove it";
         found.push(Clash::new(&["data.augment", "model.kind"], message));
     }
+
     match model.input() {
         // Its input is checked together with the data.
         _ if model.is_pretrained() => {}
@@ -243,6 +256,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         let message = "needs a momentum above 0".into();
         push(&["optimizer.nesterov", "optimizer.momentum"], message);
     }
+
     let gpu = spec.resources.gpu;
     let url = &spec.tracking.notify.url;
     if !url.is_empty()
@@ -253,30 +267,36 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         let message = "must begin with http:// or https://".to_owned();
         push(&["notify.url"], message);
     }
+
     let is_program = spec.program.is_some();
     if !is_program && gpu != 0.0 && gpu != 1.0 {
         let message = format!("only your own programs can use {gpu}; built-in models use 0 or 1");
         push(&["resources.gpu"], message);
     }
+
     if is_program && gpu > 1.0 && gpu.fract() != 0.0 {
         let message = format!("{gpu} is neither a fraction of one GPU nor a whole number of GPUs");
         push(&["resources.gpu"], message);
     }
+
     if gpu > 0.0 && spec.has_slots_for_model() {
         let message = "has no effect on a GPU, which comes with its share of the cores; remove it";
         push(&["resources.slots"], message.to_owned());
     }
+
     let workers = spec.resources.workers;
     let shards = spec.virtual_shards();
     if spec.resources.min_workers() != workers && !is_program && spec.data.is_none() {
         let message = "must be a single number for the noop model";
         push(&["resources.workers"], message.to_owned());
     }
+
     if (is_program || spec.data.is_some()) && u32::from(workers) > shards {
         let message =
             format!("need at least {workers} virtual shards, one per worker; found {shards}");
         push(&["resources.workers", "train.virtual_shards"], message);
     }
+
     if spec.train.strategy.is_some() {
         if spec.data.is_none() {
             push(
@@ -291,6 +311,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             push(&["train.virtual_shards", "train.strategy"], message);
         }
     }
+
     let on_cpu = gpu == 0.0 && matches!(spec.train.device, DeviceSpec::Auto | DeviceSpec::Cpu);
     let is_custom = matches!(spec.model, ModelSpec::Custom { .. });
     if spec.train.engine == EngineSpec::Torch
@@ -310,6 +331,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         ];
         push(&paths, message.to_owned());
     }
+
     match spec.train.device {
         // Trees refuse any GPU, so advice on how to get one would mislead.
         DeviceSpec::Cuda(_) | DeviceSpec::Gpu(_) if spec.model.is_trees() => {}
@@ -330,18 +352,22 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         }
         _ => {}
     }
+
     let requires_metrics = |search: &SearchSpec| !search.require.metrics().is_empty();
     if spec.is_mean_over_instances() && spec.search.as_ref().is_some_and(requires_metrics) {
         let message = "wilcoxon does not support metrics in search.require; remove them, or use another scheduler";
         push(&["search.require", "search.scheduler.kind"], message.into());
     }
+
     let Some(scheduler) = spec.search.as_ref().map(|search| search.scheduler) else {
         return;
     };
+
     if !spec.other_objectives().is_empty() && scheduler != SchedulerKind::None {
         let message = "early stopping does not support search.objectives; use kind: none";
         push(&["search.scheduler.kind", objectives::PATH], message.into());
     }
+
     let epochs = spec.budget();
     match (scheduler.min(), scheduler.max()) {
         (_, Some(max)) if max > epochs => {
@@ -358,12 +384,14 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         }
         _ => {}
     }
+
     if let SchedulerKind::Plateau { patience, .. } = scheduler
         && patience > epochs
     {
         let paths = ["search.scheduler.patience", "train.epochs"];
         push(&paths, format!("{patience} is above train.epochs {epochs}"));
     }
+
     if let SchedulerKind::Pbt {
         population,
         interval,
@@ -373,6 +401,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         find_in_population(spec, population, interval, found);
         return;
     }
+
     if scheduler.averages() && !spec.is_external() {
         let message = "wilcoxon compares results on folds or seeds, so it needs trials: external; use median or plateau to stop by epochs";
         push(&["search.scheduler.kind", "trials"], message.to_owned());
@@ -387,14 +416,17 @@ fn find_in_population(spec: &Spec, population: u32, interval: u64, found: &mut V
         push(&["search.scheduler.kind", "trials"], message.to_owned());
         return;
     }
+
     let epochs = spec.budget();
     if interval >= epochs {
         let message = format!("must be below train.epochs ({epochs}), found {interval}");
         push(&["search.scheduler.interval", "train.epochs"], message);
     }
+
     let Some(search) = &spec.search else {
         return;
     };
+
     if let Some(limit) = search.limit.trials.filter(|limit| *limit < population) {
         let paths = ["search.limit.trials", "search.scheduler.population"];
         let message = format!(
@@ -402,6 +434,7 @@ fn find_in_population(spec: &Spec, population: u32, interval: u64, found: &mut V
         );
         push(&paths, message);
     }
+
     let mut parameters = search.space.parameters().iter().peekable();
     if parameters.peek().is_some() && parameters.all(|p| is_kept_by_forks(&p.name)) {
         let message = "pbt changes parameters during training, and none of these can change then; add one that can, such as \
@@ -413,8 +446,8 @@ fn find_in_population(spec: &Spec, population: u32, interval: u64, found: &mut V
     }
 }
 
-/// Whether a fork must keep the value of a field. The exact check compares the specs when a fork is created; this one only looks at the
-/// field's name.
+/// Whether a fork must keep the value of a field. The exact check compares the specs when a fork is
+/// created; this one only looks at the field's name.
 pub fn is_kept_by_forks(path: &str) -> bool {
     let changeable_model_fields = ["model.dropout", "model.x", "model.sleep"];
     if field::at(path).any(|field| field.kinds == ["trees"]) {
@@ -467,8 +500,8 @@ pub(super) fn unknown_metric(spec: &Spec, metric: &str) -> Option<String> {
         name.rsplit('.').next().unwrap_or(name)
     }
     let word = last_part(metric);
-    let nearest = suggest::nearest(word, names.iter().map(|name| last_part(name)));
-    let nearest = nearest.and_then(|word| names.iter().find(|name| last_part(name) == word));
+    let nearest = suggest::nearest(word, names.iter().map(|name| last_part(name)))
+        .and_then(|word| names.iter().find(|name| last_part(name) == word));
     let hint = nearest.map_or_else(String::new, |name| format!("; did you mean {name}?"));
     Some(format!(
         "{metric:?} is not a metric of {owner}, which has {}{hint}",

@@ -28,12 +28,12 @@ impl SpecText {
         sink.is_empty().then_some(SpecText { root })
     }
 
-    /// The limits that differ from those of a sweep; `None` if there are other differences. Fields that are not in the text may have had
-    /// other defaults, or may be newer than the sweep.
+    /// The limits that differ from those of a sweep; `None` if there are other differences. Fields
+    /// that are not in the text may have had other defaults, or may be newer than the sweep.
     ///
     /// - `sweep`: its stored canonical spec.
-    /// - `spec`: parsed from this text, and completed with the sweep's dataset. The caller must check the sources of the dataset, of the
-    ///   validation rows and of `data.files`.
+    /// - `spec`: parsed from this text, and completed with the sweep's dataset. The caller must
+    ///   check the sources of the dataset, of the validation rows and of `data.files`.
     pub fn continues(&self, sweep: &str, spec: &Spec) -> Option<Limits> {
         let stored = Spec::from_canonical(sweep).ok()?;
         let mut wanted = spec.clone();
@@ -41,6 +41,7 @@ impl SpecText {
             let content = self.root.find(path).map(|node| &node.content);
             content.is_some_and(|c| !matches!(c, tree::Content::Scalar(_, word) if word == "auto"))
         });
+
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
             let is_old_default = old.limit.failed() == Some(OLD_FAILED_TRIALS);
             if is_old_default && !self.contains("search.limit.failed_trials") {
@@ -48,19 +49,23 @@ impl SpecText {
             }
             new.limit.forgiven = old.limit.forgiven;
         }
+
         wanted.step.file = stored.step.file;
         if wanted.step != stored.step || !wanted.objective.is_same(&stored.objective) {
             return None;
         }
+
         wanted.objective.value = stored.objective.value;
         if stored.limits.is_from_fleet && wanted.limits.time.is_none() {
             wanted.limits.time = stored.limits.time;
             wanted.limits.is_from_fleet = true;
         }
+
         let limits = Limits::between(&stored, &wanted);
         wanted.train.epochs = stored.train.epochs;
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
-            // A limit of parallel trials that was set later stays. Another one in the text is another spec.
+            // A limit of parallel trials that was set later stays. Another one in the text is
+            // another spec.
             let parallel = new.limit.parallel.or(old.limit.parallel);
             new.limit = old.limit;
             new.limit.parallel = parallel;
@@ -68,6 +73,7 @@ impl SpecText {
                 new.scheduler = new.scheduler.with_max(max);
             }
         }
+
         if let (Some(old), Some(new)) = (&stored.data, &mut wanted.data) {
             new.dataset.clone_from(&old.dataset);
             new.take_networks_of(old);
@@ -75,6 +81,7 @@ impl SpecText {
                 new.clone_from(old);
             }
         }
+
         if let (ModelSpec::Pretrained(old), ModelSpec::Pretrained(new)) =
             (&stored.model, &mut wanted.model)
             && new.may_be_stored_as(&old.name)
@@ -82,14 +89,17 @@ impl SpecText {
             new.name.clone_from(&old.name);
             new.network.clone_from(&old.network);
         }
+
         if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
             new.reads_data_like(old).then_some(())?;
             new.complete_from(old);
         }
+
         let url = &mut wanted.tracking.notify.url;
         if hidden_address(url) == stored.tracking.notify.url {
             url.clone_from(&stored.tracking.notify.url);
         }
+
         let is_same = stored.search == wanted.search && {
             wanted.search = None;
             let old = without_search(serde_json::from_str(sweep).ok()?);
@@ -99,13 +109,15 @@ impl SpecText {
         is_same.then_some(limits)
     }
 
-    /// Like [`SpecText::continues`], but the ranges of parameters and `search.confirm` may differ too. Also returns the edit that gives the
-    /// sweep those of the text, with its new `search.limit`; it is empty if they are the same.
+    /// Like [`SpecText::continues`], but the ranges of parameters and `search.confirm` may differ
+    /// too. Also returns the edit that gives the sweep those of the text, with its new
+    /// `search.limit`; it is empty if they are the same.
     pub fn edits(&self, sweep: &str, spec: &Spec) -> Option<(Limits, Vec<(String, String)>)> {
         let stored = Spec::from_canonical(sweep).ok()?;
         if parameter_names(&stored) != parameter_names(spec) {
             return None;
         }
+
         let mut wanted = spec.clone();
         let mut edits = Vec::new();
         let old = stored.search.as_ref()?;
@@ -116,6 +128,7 @@ impl SpecText {
                 edits.push((path, parameter_json(parameter).to_string()));
             }
         }
+
         // One that was added later stays.
         if let Some(confirm) = new.confirm.filter(|_| new.confirm != old.confirm) {
             edits.push((
@@ -123,6 +136,7 @@ impl SpecText {
                 field::get(&confirm)?.to_string(),
             ));
         }
+
         new.space = old.space.clone();
         new.confirm = old.confirm;
         let limits = self.continues(sweep, &wanted)?;
@@ -142,6 +156,7 @@ impl SpecText {
                 edits.push((format!("search.limit.{key}"), value));
             }
         }
+
         Some((limits, edits))
     }
 

@@ -8,13 +8,15 @@ use super::{Embedding, Split, is_default};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DataSpec {
-    /// As written: a file, a folder, a pattern or a dataset `name[@version]`. After submission `name@version`.
+    /// As written: a file, a folder, a pattern or a dataset `name[@version]`. After submission
+    /// `name@version`.
     pub dataset: String,
     /// Validation rows, written like `dataset`. After submission `name@` with the complete digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<String>,
     pub label: Option<String>,
-    /// The positive class. The command that submits the spec sets it if there are two classes; earlier versions did not.
+    /// The positive class. The command that submits the spec sets it if there are two classes;
+    /// earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub positive: Option<String>,
     /// The column with sample weights.
@@ -28,7 +30,8 @@ pub struct DataSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub augment: Augment,
     pub text: Option<TextColumn>,
-    /// The columns of a table that pretrained networks read. They are features, whatever the patterns in `features` and `drop` say.
+    /// The columns of a table that pretrained networks read. They are features, whatever the
+    /// patterns in `features` and `drop` say.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub embed: BTreeMap<String, Embedding>,
     pub types: BTreeMap<String, ColumnKind>,
@@ -38,7 +41,8 @@ pub struct DataSpec {
     pub features: Vec<String>,
     pub drop: Vec<String>,
     pub missing: Missing,
-    /// Feature views. A point-in-time join adds the newest values that were known at the time of each row.
+    /// Feature views. A point-in-time join adds the newest values that were known at the time of
+    /// each row.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub join: Vec<String>,
     /// The column with the entity key for `join`, such as a customer id.
@@ -47,8 +51,8 @@ pub struct DataSpec {
     /// The column with the time of a row, for `join`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
-    /// The columns whose weekday, month and so on are features. The command that submits the spec sets it if there are dates; earlier
-    /// versions did not.
+    /// The columns whose weekday, month and so on are features. The command that submits the spec
+    /// sets it if there are dates; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates: Option<Vec<String>>,
     /// `None` is 1. Only `init` and users choose 2, since a model may get other inputs with it.
@@ -62,12 +66,14 @@ impl DataSpec {
         self.dates.as_deref().unwrap_or_default()
     }
 
-    /// Whether numbers such as 20240131 are dates, and a part of a date is a feature as soon as all its values occur.
+    /// Whether numbers such as 20240131 are dates, and a part of a date is a feature as soon as all
+    /// its values occur.
     pub fn has_dates_version_2(&self) -> bool {
         self.dates_version == Some(2)
     }
 
-    /// The entity and time columns that are only used for `join`. Models learn from them if they are in `features`.
+    /// The entity and time columns that are only used for `join`. Models learn from them if they
+    /// are in `features`.
     pub fn join_only_columns(&self) -> impl Iterator<Item = &String> {
         let is_join_only = |name: &&String| {
             !self.features.contains(name) && self.split.column.as_ref() != Some(*name)
@@ -79,7 +85,8 @@ impl DataSpec {
     }
 }
 
-/// The values of `data.delimiter`. Both `space` and a blank stand for any number of blanks and tabs.
+/// The values of `data.delimiter`. Both `space` and a blank stand for any number of blanks and
+/// tabs.
 pub const DELIMITERS: &[&str] = &[",", ";", "|", "tab", "space", " ", ":", "^", "~"];
 
 /// How to read files. `None`: detect it.
@@ -100,7 +107,8 @@ pub struct Reading {
     /// Whether 01/02/2024 is the first of February.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub day_first: Option<bool>,
-    /// The columns whose times have offsets from UTC. It changes no value: new rows get a note if they are written otherwise.
+    /// The columns whose times have offsets from UTC. It changes no value: new rows get a note if
+    /// they are written otherwise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub offsets: Vec<String>,
     /// A label from the WHATWG encoding standard, such as `windows-1252`.
@@ -128,7 +136,8 @@ pub struct ImageColumn {
     pub column: String,
     /// For lists of pixels: channels, height, width. Zeros for encoded images.
     pub shape: [u32; 3],
-    /// For encoded images: the side of the square to which they are resized. `None`: that of the pretrained network.
+    /// For encoded images: the side of the square to which they are resized. `None`: that of the
+    /// pretrained network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u32>,
 }
@@ -139,7 +148,8 @@ impl ImageColumn {
         self.shape == [0; 3]
     }
 
-    /// Channels, height and width of what the model gets. Zeros if only the pretrained network says that.
+    /// Channels, height and width of what the model gets. Zeros if only the pretrained network says
+    /// that.
     pub fn sides(&self) -> [u32; 3] {
         self.size.map_or(self.shape, |size| [3, size, size])
     }
@@ -183,10 +193,12 @@ pub enum ColumnKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Missing {
-    /// Numbers are replaced by the training mean, and empty categories become a category. Rows without a label or an image are left out.
+    /// Numbers are replaced by the training mean, and empty categories become a category. Rows
+    /// without a label or an image are left out.
     Fill,
     Error,
-    /// Numbers are replaced by the training mean, categories by none (all inputs are zero), and texts by an empty one.
+    /// Numbers are replaced by the training mean, categories by none (all inputs are zero), and
+    /// texts by an empty one.
     Mean,
     Drop,
 }

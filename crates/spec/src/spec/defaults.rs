@@ -19,11 +19,12 @@ pub(super) const LOST_RETRIES: u32 = 100;
 /// Default of `search.scheduler.population`.
 pub(super) const POPULATION: u32 = 16;
 
-/// The metric with the number of a model's weights. It has a single value for each trial, and no history.
+/// The metric with the number of a model's weights. It has a single value for each trial, and no
+/// history.
 pub const MODEL_PARAMETERS: &str = "model.parameters";
 
-/// The metrics of a task that can be objectives, with their direction. The first one is the default. A spec without a task has the noop
-/// model.
+/// The metrics of a task that can be objectives, with their direction. The first one is the
+/// default. A spec without a task has the noop model.
 pub fn metrics(task: Option<Task>) -> Vec<(String, Goal)> {
     let of_task = Metric::ALL.iter().filter(|metric| metric.belongs_to(task));
     let size = task.map(|_| (MODEL_PARAMETERS.to_owned(), Goal::Minimize));
@@ -178,7 +179,8 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
     }
 }
 
-/// Defaults for a partial `data.image`. The shape or the size must be set, unless the model is pretrained.
+/// Defaults for a partial `data.image`. The shape or the size must be set, unless the model is
+/// pretrained.
 pub(super) fn image() -> ImageColumn {
     ImageColumn {
         column: "image".into(),
@@ -187,7 +189,8 @@ pub(super) fn image() -> ImageColumn {
     }
 }
 
-/// Defaults for a partial `data.text`, or for a language model without one: the only column of a text file.
+/// Defaults for a partial `data.text`, or for a language model without one: the only column of a
+/// text file.
 pub(super) fn text() -> TextColumn {
     TextColumn {
         column: "text".into(),

@@ -24,7 +24,8 @@ pub struct DeploymentSpec {
     pub model: String,
     /// Number of servers.
     pub replicas: u16,
-    /// Resources of each server, as they are written. They are passed on to the sweep of the servers.
+    /// Resources of each server, as they are written. They are passed on to the sweep of the
+    /// servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<Json>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -238,7 +239,8 @@ impl DeploymentSpec {
                 self.model
             ]);
         }
-        // Released versions use this form. With another one, an upgrade would replace the running servers.
+        // Released versions use this form. With another one, an upgrade would replace the running
+        // servers.
         json!(["bonfire", "serve", self.model, "--deployment", name])
     }
 
@@ -263,14 +265,16 @@ impl DeploymentSpec {
             "tracking": { "tags": { DEPLOYMENT_TAG: name } },
         });
         let mut spec = check(sweep.to_string().as_bytes(), &[])?;
-        // With another rounding, an upgrade would replace the running servers by ones with less of a GPU.
+        // With another rounding, an upgrade would replace the running servers by ones with less of
+        // a GPU.
         spec.resources.gpu_in_percent = false;
         Ok(spec)
     }
 }
 
-/// The spec of a deployment as the coordinator stores and shows it. It keeps the JSON that a client has sent, which may have keys of a
-/// later version, or be invalid. An invalid one has the default settings, and no servers.
+/// The spec of a deployment as the coordinator stores and shows it. It keeps the JSON that a client
+/// has sent, which may have keys of a later version, or be invalid. An invalid one has the default
+/// settings, and no servers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Json", into = "Json")]
 pub struct StoredDeploymentSpec {

@@ -4,8 +4,8 @@ use super::field::{self, Table};
 use super::problem::Sink;
 use super::tree::{Content, Entry, Node};
 
-/// Nests the keys that are paths of fields or groups, and reports what is then set twice. Keys inside the value of a field, such as the
-/// names of parameters, keep their dots.
+/// Nests the keys that are paths of fields or groups, and reports what is then set twice. Keys
+/// inside the value of a field, such as the names of parameters, keep their dots.
 pub(super) fn expand(table: Table, root: &mut Node, sink: &mut Sink) {
     expand_group(table, root, "", sink);
 }

@@ -47,15 +47,16 @@ pub struct Edit {
 }
 
 impl Spec {
-    /// Applies `--set path=value` to the spec of a sweep that has started. The result is checked like a file.
+    /// Applies `--set path=value` to the spec of a sweep that has started. The result is checked
+    /// like a file.
     ///
     /// # Errors
     /// Settings that cannot change, and invalid values.
     pub fn edit(&self, overrides: &[(String, String)]) -> Result<Edit, Vec<Problem>> {
-        let refused = overrides
+        let refused: Vec<Problem> = overrides
             .iter()
-            .filter_map(|(path, _)| Some(Problem::at_path(path.clone(), why_fixed(self, path)?)));
-        let refused: Vec<Problem> = refused.collect();
+            .filter_map(|(path, _)| Some(Problem::at_path(path.clone(), why_fixed(self, path)?)))
+            .collect();
         if !refused.is_empty() {
             return Err(refused);
         }
@@ -108,6 +109,7 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
         .iter()
         .any(|program| program.why_only_one_trial(false).is_some());
     let is_known = field::at(path).next().is_some() || SWEEP.is_group(path);
+
     let message = if !external::is_in(&KEYS, path) {
         if parameter_names(spec).contains(path) {
             return Some(format!(
@@ -201,10 +203,14 @@ fn describe(old: &Spec, new: &Spec) -> Vec<String> {
             compare(field.path, value(old), value(new));
         }
     }
+
     if let (Some(old), Some(new)) = (&old.search, &new.search) {
         for parameter in old.space.parameters() {
-            let mut changed = new.space.parameters().iter();
-            let changed = changed.find(|other| other.name == parameter.name);
+            let changed = new
+                .space
+                .parameters()
+                .iter()
+                .find(|other| other.name == parameter.name);
             let path = format!("{PARAMETERS}.{}", parameter.name);
             compare(
                 &path,
@@ -213,19 +219,24 @@ fn describe(old: &Spec, new: &Spec) -> Vec<String> {
             );
         }
     }
+
     changes
 }
 
-/// A value in the style of a spec, such as `{ min: 1, max: 3 }`. Switches that are off are left out.
+/// A value in the style of a spec, such as `{ min: 1, max: 3 }`. Switches that are off are left
+/// out.
 fn shown(value: Option<Json>) -> String {
     let text = match value {
         None => "none".to_owned(),
         Some(Json::String(text)) => text,
         Some(Json::Object(range)) => {
             let keys = ["min", "max", "log", "values", "ordered", "distance", "when"];
-            let set = keys.iter().filter_map(|key| Some((key, range.get(*key)?)));
-            let set = set.filter(|(_, value)| **value != false);
-            let set: Vec<String> = set.map(|(key, value)| format!("{key}: {value}")).collect();
+            let set: Vec<String> = keys
+                .iter()
+                .filter_map(|key| Some((key, range.get(*key)?)))
+                .filter(|(_, value)| **value != false)
+                .map(|(key, value)| format!("{key}: {value}"))
+                .collect();
             format!("{{ {} }}", set.join(", "))
         }
         Some(value) => value.to_string(),

@@ -1,4 +1,5 @@
-//! `trials: external`. Keys for training are refused. Parameters may have any names, and their ranges define their types.
+//! `trials: external`. Keys for training are refused. Parameters may have any names, and their
+//! ranges define their types.
 
 use super::field;
 use super::field_type::FieldType;
@@ -127,10 +128,12 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
         }
         return;
     }
+
     let has_objective = root.find("search.objective").is_some() || objectives::has_several(root);
     if !(has_objective || (is_program && is_job_array(root))) {
         report("search.objective", ": { metric: loss, goal: minimize }");
     }
+
     let has_rungs = root.find("search.scheduler.kind").is_some_and(|node| {
         let is_rung_based =
             |raw: &str| matches!(raw, "auto" | "asha" | "hyperband" | "pasha" | "bohb");
@@ -164,7 +167,8 @@ fn is_job_array(root: &Node) -> bool {
         && comparing.iter().all(|path| root.find(path).is_none())
 }
 
-/// Sets fields that depend on others: the length of a trial is its last rung, and the goal may follow from the metric.
+/// Sets fields that depend on others: the length of a trial is its last rung, and the goal may
+/// follow from the metric.
 pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     if let Some(max) = spec.search.as_ref().and_then(|s| s.scheduler.max()) {
         spec.train.epochs = u32::try_from(max).unwrap_or(u32::MAX);
@@ -183,8 +187,8 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     }
 }
 
-/// The type of a parameter, which follows from its range: integers if `min` and `max` are integers, otherwise real numbers. If a list
-/// of numbers contains a real number, all of them are.
+/// The type of a parameter, which follows from its range: integers if `min` and `max` are integers,
+/// otherwise real numbers. If a list of numbers contains a real number, all of them are.
 pub(super) fn type_of(parameter: &Entry) -> &'static FieldType {
     let scalar = |key: &str| match parameter.value.get(key).map(|e| &e.value.content) {
         Some(Content::Scalar(scalar, _)) => Some(scalar),

@@ -1,5 +1,6 @@
-//! The table of all fields of a spec: their path, type, kinds, and how to read and write them. `check`, trials, the resolved text and the
-//! JSON schema all use this table, so that they always match.
+//! The table of all fields of a spec: their path, type, kinds, and how to read and write them.
+//! `check`, trials, the resolved text and the JSON schema all use this table, so that they always
+//! match.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,7 +27,8 @@ pub(super) struct Field {
     pub(super) nullable: bool,
     /// Whether it can be searched.
     pub(super) searchable: bool,
-    /// The value in the form of the canonical spec, with `null` for the word in [`FieldType::Or`]. `None` if the spec has no such field.
+    /// The value in the form of the canonical spec, with `null` for the word in [`FieldType::Or`].
+    /// `None` if the spec has no such field.
     pub(super) get: Get,
     /// Sets a value that `ty` has read, which has the same form.
     pub(super) set: Set,
@@ -165,7 +167,8 @@ impl Table {
         keys
     }
 
-    /// A suggestion for an unknown path: a similar key in the same group, or the same key in another one.
+    /// A suggestion for an unknown path: a similar key in the same group, or the same key in
+    /// another one.
     pub(super) fn suggest_path(self, path: &str) -> String {
         let (group, key) = path.rsplit_once('.').unwrap_or(("", path));
         let siblings = self.keys_of(group);

@@ -40,7 +40,8 @@ pub(super) enum FieldType {
     Scalar,
     /// The value of a parameter: a scalar, null, or a list.
     Any,
-    /// One of several words. `unsupported`: other words, for which the error says that they are not supported.
+    /// One of several words. `unsupported`: other words, for which the error says that they are not
+    /// supported.
     Choice {
         words: &'static [&'static str],
         unsupported: &'static [&'static str],
@@ -243,11 +244,13 @@ impl FieldType {
                 FieldType::Map { of } | FieldType::MapOrList { values: of, .. },
                 Content::Map(entries),
             ) => {
-                let read = entries.iter().map(|entry| {
-                    let path = format!("{path}.{}", entry.key);
-                    Some((entry.key.clone(), of.read(&entry.value, &path, sink)?))
-                });
-                let read: Vec<_> = read.collect(); // first all, so that every problem is reported
+                let read: Vec<_> = entries
+                    .iter()
+                    .map(|entry| {
+                        let path = format!("{path}.{}", entry.key);
+                        Some((entry.key.clone(), of.read(&entry.value, &path, sink)?))
+                    })
+                    .collect(); // first all, so that every problem is reported
                 return read.into_iter().collect();
             }
             (FieldType::Record(fields), Content::Map(_)) => {
@@ -286,6 +289,7 @@ impl FieldType {
             (_, Content::Scalar(scalar, _)) => self.read_scalar(scalar),
             _ => Err(self.mismatch(&node.describe())),
         };
+
         result
             .map_err(|message| sink.push(node.at, path, message))
             .ok()

@@ -16,7 +16,8 @@ const SYNTAX: Syntax = Syntax::Lenient {
     is_key: |tag| fields::PAGES.iter().any(|(key, _)| *key == tag),
 };
 
-/// Stands for a text that is missing or invalid, so that the rules between other fields can still be checked.
+/// Stands for a text that is missing or invalid, so that the rules between other fields can still
+/// be checked.
 const PLACEHOLDER: &str = "?";
 
 /// The `kind` of a file.
@@ -46,7 +47,8 @@ impl FileKind {
         }
     }
 
-    /// The kind of a text. One without `kind` is taken for a sweep if it looks like one, so that its other problems are reported too.
+    /// The kind of a text. One without `kind` is taken for a sweep if it looks like one, so that
+    /// its other problems are reported too.
     ///
     /// # Errors
     /// The text is no YAML, or its kind is missing or unknown.
@@ -113,7 +115,8 @@ impl BrokenRule {
 
 /// Checks the text of a dataset, feature view or deployment. Sweeps have [`check`](super::check()).
 ///
-/// - `rules`: gets the file even if it has problems. Invalid texts are then placeholders, and other invalid fields are not set.
+/// - `rules`: gets the file even if it has problems. Invalid texts are then placeholders, and other
+///   invalid fields are not set.
 ///
 /// # Errors
 /// All problems in the order of the text.
@@ -133,6 +136,7 @@ pub fn check_file<T: DeserializeOwned>(
             .map(convert::to_json)
             .unwrap_or_default();
     }
+
     let file: T = match serde_json::from_value(json.into()) {
         Ok(file) => file,
         Err(error) if sink.is_empty() => {
@@ -142,11 +146,13 @@ pub fn check_file<T: DeserializeOwned>(
     };
     let mut broken = rules(&file);
     broken.retain(|rule| !rule.causes.iter().any(|path| sink.has_problem(path)));
+
     for rule in broken {
         let item = list_item(&root, &rule.path);
         let at = item.map_or_else(|| root.position_of(&rule.path), |item| item.at);
         sink.push(at, rule.path, rule.message);
     }
+
     if sink.is_empty() {
         Ok(file)
     } else {
@@ -180,6 +186,7 @@ fn read_group(
         sink.push(node.at, group, message);
         return None;
     };
+
     let mut json = Map::new();
     for entry in entries {
         let path = field::join(group, &entry.key);
@@ -196,6 +203,7 @@ fn read_group(
         };
         json.extend(value.map(|value| (entry.key.clone(), value)));
     }
+
     for field in table
         .all()
         .filter(|field| field.required && field.group() == group)
@@ -206,6 +214,7 @@ fn read_group(
         json.entry(field.key())
             .or_insert_with(|| PLACEHOLDER.into());
     }
+
     Some(json)
 }
 

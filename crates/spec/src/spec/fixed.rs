@@ -1,4 +1,5 @@
-//! `--set` for a searched parameter: all trials get this value, and the parameter is removed from the search.
+//! `--set` for a searched parameter: all trials get this value, and the parameter is removed from
+//! the search.
 
 use super::tree::{Content, Node, Scalar};
 use super::{external, program};
@@ -14,11 +15,13 @@ pub(super) fn fix(root: &mut Node, path: &str, value: &Node) -> Result<(), Strin
     if external::has_external_trials(root) || program::has_command(root) {
         return Ok(()); // its parameters are not fields of the spec
     }
+
     let names = parameters.iter().map(|entry| entry.key.clone());
     let (fixed, left): (Vec<String>, Vec<String>) = names.partition(|name| {
         name.strip_prefix(path)
             .is_some_and(|rest| contains(value, rest))
     });
+
     for name in &fixed {
         if let Some(reference) = find_reference(root, name, &left) {
             return Err(format!(
@@ -26,17 +29,20 @@ pub(super) fn fix(root: &mut Node, path: &str, value: &Node) -> Result<(), Strin
             ));
         }
     }
+
     if !fixed.is_empty() && left.is_empty() {
         return Err(
             "this is the only searched parameter, so nothing would be left to search; remove search from the spec"
                 .to_owned(),
         );
     }
+
     if let Some(parameters) = find_mut(root, &["search", "parameters"])
         && let Content::Map(entries) = &mut parameters.content
     {
         entries.retain(|entry| !fixed.contains(&entry.key));
     }
+
     Ok(())
 }
 
@@ -131,8 +137,11 @@ mod tests {
         match (found, expected) {
             (Ok(spec), Ok(names)) => {
                 let space = spec.search.map(|search| search.space);
-                let left = space.iter().flat_map(|space| space.parameters());
-                let left: Vec<&str> = left.map(|p| p.name.as_str()).collect();
+                let left: Vec<&str> = space
+                    .iter()
+                    .flat_map(|space| space.parameters())
+                    .map(|p| p.name.as_str())
+                    .collect();
                 assert_eq!(left, names, "{set}");
             }
             (Err(problems), Err(part)) => {

@@ -2,7 +2,8 @@
 
 use super::{Problem, Resources, Spec};
 
-/// The smallest part of a GPU, in percent. Earlier releases rounded all fractions up to a multiple of it.
+/// The smallest part of a GPU, in percent. Earlier releases rounded all fractions up to a multiple
+/// of it.
 const QUARTER: u32 = 25;
 
 impl Resources {
@@ -15,7 +16,8 @@ impl Resources {
         }
     }
 
-    /// Rounds to hundredths if that makes a difference. Other specs stay as earlier coordinators know them.
+    /// Rounds to hundredths if that makes a difference. Other specs stay as earlier coordinators
+    /// know them.
     pub(super) fn choose_gpu_rounding(&mut self) {
         self.gpu_in_percent = self.gpu > 0.0 && self.nearest_percent() != self.next_quarter();
     }
@@ -29,7 +31,8 @@ impl Resources {
     }
 }
 
-/// Warns if fewer trials share a GPU than the spec suggests, or if it asks for the memory of a GPU that it does not get.
+/// Warns if fewer trials share a GPU than the spec suggests, or if it asks for the memory of a GPU
+/// that it does not get.
 pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     let resources = &spec.resources;
     let gpu = resources.gpu;
@@ -48,7 +51,8 @@ pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     })
 }
 
-/// Warns if the processes of one trial may get the same GPU. That only works for programs that are written for it.
+/// Warns if the processes of one trial may get the same GPU. That only works for programs that are
+/// written for it.
 pub(super) fn group_warning(spec: &Spec) -> Option<Problem> {
     let resources = &spec.resources;
     let gpu = resources.gpu;

@@ -1,6 +1,8 @@
-//! `model.layers` of an mlp or cnn: the length of its list of widths, so that a search can vary the depth.
+//! `model.layers` of an mlp or cnn: the length of its list of widths, so that a search can vary the
+//! depth.
 //!
-//! Only the list itself is stored. Fewer layers use its first widths, and more layers repeat the last one.
+//! Only the list itself is stored. Fewer layers use its first widths, and more layers repeat the
+//! last one.
 
 use bonfire_search::{Condition, Parameter, Range, Value};
 
@@ -50,12 +52,13 @@ pub(super) fn check_written(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     }
 }
 
-/// If the number of layers is searched, the model in the spec gets the maximum, so that each layer has a width. Reports a list that is
-/// searched together with its entries or its length.
+/// If the number of layers is searched, the model in the spec gets the maximum, so that each layer
+/// has a width. Reports a list that is searched together with its entries or its length.
 pub(super) fn set_max_layers(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     let Some(parameters) = root.find(PARAMETERS) else {
         return;
     };
+
     let list = widths(&mut spec.model).map(|(path, widths)| (path, widths.len()));
     for entry in parameters.entries() {
         let list_path = match field::split_index(&entry.key) {
@@ -68,9 +71,11 @@ pub(super) fn set_max_layers(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             sink.push(entry.at, format!("{PARAMETERS}.{}", entry.key), message);
         }
     }
+
     let Some(((_, length), searched)) = list.zip(parameters.get(LAYERS)) else {
         return;
     };
+
     let integer = |node: &Node| match node.content {
         Content::Scalar(Scalar::Int(count), _) => Some(count),
         _ => None,
@@ -81,14 +86,19 @@ pub(super) fn set_max_layers(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         Content::List(items) => items,
         _ => &[],
     });
-    let layers = max.into_iter().chain(listed).filter_map(integer).max();
-    let layers = layers.filter(|layers| (1..=LAYERS_MAX).contains(layers));
+    let layers = max
+        .into_iter()
+        .chain(listed)
+        .filter_map(integer)
+        .max()
+        .filter(|layers| (1..=LAYERS_MAX).contains(layers));
     if let Some(layers) = layers.and_then(|layers| usize::try_from(layers).ok()) {
         set(&mut spec.model, layers.max(length));
     }
 }
 
-/// The width of a layer only exists in trials that have the layer. Adds this condition to searched widths without it.
+/// The width of a layer only exists in trials that have the layer. Adds this condition to searched
+/// widths without it.
 ///
 /// # Errors
 /// Widths of layers that no trial has.
@@ -97,6 +107,7 @@ pub(super) fn add_conditions(parameters: &mut [Parameter]) -> Result<(), Vec<(St
     let Some(range) = layers.map(|layers| layers.range.clone()) else {
         return Ok(());
     };
+
     let counts: Vec<i64> = match &range {
         Range::Integer { min, max, .. } => (*min..=*max).take(LAYERS_MAX as usize).collect(),
         Range::Choice { values, .. } | Range::ChoiceWithDistances { values, .. } => {
@@ -105,6 +116,7 @@ pub(super) fn add_conditions(parameters: &mut [Parameter]) -> Result<(), Vec<(St
         }
         Range::Real { .. } => Vec::new(),
     };
+
     let mut problems = Vec::new();
     for parameter in parameters {
         let Some((_, Some(index))) = field::split_index(&parameter.name) else {
@@ -128,6 +140,7 @@ pub(super) fn add_conditions(parameters: &mut [Parameter]) -> Result<(), Vec<(St
             });
         }
     }
+
     if problems.is_empty() {
         Ok(())
     } else {

@@ -12,7 +12,8 @@ pub struct SearchLimit {
     pub time: Option<Millis>,
     /// Number of failed trials that ends the sweep.
     pub failed_trials: u32,
-    /// `auto`: the sweep only ends if more than half of its trials have failed, too. `false` in old sweeps.
+    /// `auto`: the sweep only ends if more than half of its trials have failed, too. `false` in old
+    /// sweeps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub majority: bool,
     /// Failed trials that do not count, because the sweep was resumed after them. Not for users.
@@ -39,7 +40,8 @@ pub struct Limits {
 }
 
 impl SearchLimit {
-    /// The end of each [`SearchLimit::failed_reason`]. Stored sweeps are recognised by it, so it must not change.
+    /// The end of each [`SearchLimit::failed_reason`]. Stored sweeps are recognised by it, so it
+    /// must not change.
     pub const FAILED: &str = "trials failed (limit.failed_trials)";
 
     /// Number of failed trials that ends the sweep; `None` is `auto`.
@@ -114,11 +116,13 @@ impl Limits {
                 lowered.push(format!("{path} is {} and not {}", text(old), text(new)));
             }
         };
+
         if let Some(epochs) = self.epochs {
             let old = spec.train.epochs.into();
             check("train.epochs", Some(old), Some(epochs.into()));
             raised.train.epochs = epochs;
         }
+
         if let Some(search) = &mut raised.search {
             let limit = &mut search.limit;
             if let Some(trials) = self.trials {
@@ -127,12 +131,14 @@ impl Limits {
                 check("search.limit.trials", old, new);
                 limit.trials = trials;
             }
+
             if let Some(time) = self.time_ms {
                 let seconds = |ms: Option<u64>| ms.map(|ms| ms / 1_000);
                 let old = limit.time.map(|time| time.0);
                 check("search.limit.time (seconds)", seconds(old), seconds(time));
                 limit.time = time.map(Millis);
             }
+
             if let Some(failed) = self.failed_trials {
                 // `auto` allows more failures than its number.
                 if let (Some(old), Some(new)) = (limit.failed(), failed) {
@@ -141,17 +147,20 @@ impl Limits {
                 }
                 limit.set_failed(failed);
             }
+
             if let Some(max) = self.scheduler_max {
                 check("search.scheduler.max", search.scheduler.max(), Some(max));
                 search.scheduler = search.scheduler.with_max(max);
             }
         }
+
         if !lowered.is_empty() {
             let lowered = lowered.join(", ");
             return Err(format!(
                 "the limits of a sweep can be raised, not lowered: {lowered}"
             ));
         }
+
         let search = raised.search.as_ref();
         let is_population = search.is_some_and(|search| search.scheduler.population().is_some());
         if self.epochs.is_some() && is_population {
@@ -159,6 +168,7 @@ impl Limits {
                 "train.epochs of a population (pbt) cannot change: submit a new sweep".to_owned(),
             );
         }
+
         match clash::find(&raised).first() {
             Some(clash) => Err(format!("{}: {}", clash.paths[0], clash.message)),
             None => Ok(raised),

@@ -19,8 +19,9 @@ pub fn place(problems: &mut [Problem], text: &[u8]) {
     }
 }
 
-/// The position of the value at a dotted path, or of its key if the value begins on another line. For list entries, the position of the
-/// list. If the text does not contain the path, the position of its nearest parent.
+/// The position of the value at a dotted path, or of its key if the value begins on another line.
+/// For list entries, the position of the list. If the text does not contain the path, the position
+/// of its nearest parent.
 fn find(root: &Node, path: &str) -> Option<Pos> {
     let keys: Vec<&str> = match path.strip_prefix("search.parameters.") {
         Some(name) => vec!["search", "parameters", name], // a single key with dots

@@ -1,7 +1,7 @@
 //! The validated spec of a sweep, with all defaults.
 //!
-//! [`Spec`] is created by `check` from the text of a user, or from its own canonical JSON, which is stored in the log. It has no local
-//! paths: after submission, `data.dataset` is a dataset version.
+//! [`Spec`] is created by `check` from the text of a user, or from its own canonical JSON, which is
+//! stored in the log. It has no local paths: after submission, `data.dataset` is a dataset version.
 
 mod assign;
 mod blobs;
@@ -22,6 +22,7 @@ mod fields;
 mod file;
 mod fixed;
 mod gpu_share;
+mod kind;
 mod layers;
 mod limits;
 mod locate;
@@ -76,6 +77,7 @@ pub use deployment::{
 pub use edit::{Edit, is_placement_key};
 pub use embed::Embedding;
 pub use file::{BrokenRule, FileKind, check_file};
+pub use kind::{RETRAINING_TAG, SweepKind};
 pub use limits::{Limits, SearchLimit};
 pub use locate::place;
 pub(crate) use models::{Layer, ModelInput};
@@ -166,7 +168,8 @@ pub enum ModelSpec {
         norm: Norm,
     },
     Cnn {
-        /// Output channels of each block: convolution, normalization, activation, and 2x2 max pooling if the image is large enough.
+        /// Output channels of each block: convolution, normalization, activation, and 2x2 max
+        /// pooling if the image is large enough.
         channels: Vec<u32>,
         /// Side of the square kernel, odd.
         kernel: u32,
@@ -187,7 +190,8 @@ pub enum ModelSpec {
         name: String,
         options: BTreeMap<String, String>,
     },
-    /// A dummy model without data, for testing a fleet. Epoch e takes `sleep_ms` and reports `valid.loss` = (x - 0.3)^2 + 1/e.
+    /// A dummy model without data, for testing a fleet. Epoch e takes `sleep_ms` and reports
+    /// `valid.loss` = (x - 0.3)^2 + 1/e.
     Noop {
         x: f64,
         /// The setting is called `sleep` and is a duration.
@@ -198,7 +202,8 @@ pub enum ModelSpec {
     Pretrained(PretrainedSpec),
 }
 
-/// Milliseconds. Specs write `500ms`, `2s`, `30m`, `2h`, `1d`; the canonical form is the number with `ms`.
+/// Milliseconds. Specs write `500ms`, `2s`, `30m`, `2h`, `1d`; the canonical form is the number
+/// with `ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);
 
@@ -282,7 +287,8 @@ pub struct Resources {
     pub slots: u16,
     /// GPUs for each process. A fraction shares a GPU.
     pub gpu: f64,
-    /// Whether a fraction counts in hundredths. Sweeps of earlier releases round it up to quarters. See [`Resources::gpu_percent`].
+    /// Whether a fraction counts in hundredths. Sweeps of earlier releases round it up to quarters.
+    /// See [`Resources::gpu_percent`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub gpu_in_percent: bool,
     /// The least memory that each GPU must have, in bytes.
@@ -376,7 +382,8 @@ pub struct Notify {
 }
 
 impl Spec {
-    /// Whether a trial reports a result for each instance, such as a fold or seed, and its value is the mean.
+    /// Whether a trial reports a result for each instance, such as a fold or seed, and its value is
+    /// the mean.
     pub fn is_mean_over_instances(&self) -> bool {
         self.search
             .as_ref()
@@ -411,12 +418,14 @@ impl Spec {
         matches!(self.model, ModelSpec::Custom { .. })
     }
 
-    /// Whether the spec says how long a full training run is. Otherwise the program or the external client decides when it ends.
+    /// Whether the spec says how long a full training run is. Otherwise the program or the external
+    /// client decides when it ends.
     pub fn has_planned_length(&self) -> bool {
         self.train.epochs != u32::MAX
     }
 
-    /// Length of a trial that is not stopped early, in the scheduler's unit. `u32::MAX` if no length is planned.
+    /// Length of a trial that is not stopped early, in the scheduler's unit. `u32::MAX` if no
+    /// length is planned.
     pub fn budget(&self) -> u64 {
         u64::from(self.train.epochs)
     }

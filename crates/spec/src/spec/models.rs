@@ -1,6 +1,7 @@
 //! The built-in models: names, inputs, checks and layers.
 //!
-//! A new model needs a variant of [`ModelSpec`], its entries here, its fields in `fields/model.rs`, and a module in the engine.
+//! A new model needs a variant of [`ModelSpec`], its entries here, its fields in `fields/model.rs`,
+//! and a module in the engine.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ pub(crate) enum ModelInput {
     Nothing,
 }
 
-/// `count` equal layers, for estimating size and cost. A convolution is described by the dense layer that it applies at each position.
+/// `count` equal layers, for estimating size and cost. A convolution is described by the dense
+/// layer that it applies at each position.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Layer {
     /// The field that determines its size.
@@ -172,8 +174,8 @@ impl ModelSpec {
         }
     }
 
-    /// The model with all fields that a fork may change set to fixed values, for comparison. The noop model has no weights, so all of its
-    /// fields may change.
+    /// The model with all fields that a fork may change set to fixed values, for comparison. The
+    /// noop model has no weights, so all of its fields may change.
     #[must_use]
     pub fn with_changeable_fields_reset(&self) -> ModelSpec {
         let mut model = self.clone();

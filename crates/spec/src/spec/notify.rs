@@ -1,4 +1,5 @@
-//! Hides the addresses of notifications. Those of chat services are secrets: whoever knows one can post messages.
+//! Hides the addresses of notifications. Those of chat services are secrets: whoever knows one can
+//! post messages.
 
 use serde_json::Value as Json;
 
@@ -21,7 +22,8 @@ impl super::Notify {
     }
 }
 
-/// What is shown instead of an address. It ends with a short digest, so that specs with different addresses stay different.
+/// What is shown instead of an address. It ends with a short digest, so that specs with different
+/// addresses stay different.
 pub fn hidden_address(url: &str) -> String {
     if url.is_empty() || is_hidden_address(url) {
         url.to_owned()
@@ -41,7 +43,8 @@ pub fn notify_address(canonical: &str) -> String {
     url.unwrap_or_default().to_owned()
 }
 
-/// A canonical spec with another address. The text is not written anew, because it also shows which fields its release had.
+/// A canonical spec with another address. The text is not written anew, because it also shows which
+/// fields its release had.
 pub fn with_notify_address(canonical: &str, url: &str) -> String {
     let field = |url: &str| format!("\"notify\":{{\"url\":{}", Json::from(url));
     canonical.replace(&field(&notify_address(canonical)), &field(url))

@@ -51,6 +51,7 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
         Some(Problem::at_path(path, message))
     };
     let goals = spec.objectives().enumerate().filter_map(warning);
+
     let others = [
         super::confirm::warning(spec),
         super::shards::warning(spec),
@@ -70,16 +71,20 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     let Some(node) = root.find(PATH) else {
         return;
     };
+
     if root.find(OBJECTIVE).is_some() {
         let message = "cannot be combined with search.objectives; remove one of them";
         sink.push(root.position_of(OBJECTIVE), OBJECTIVE, message);
     }
+
     let Content::List(items) = &node.content else {
         return; // already reported
     };
+
     if sink.has_problem(PATH) {
         return;
     }
+
     let mut objectives: Vec<Objective> = Vec::new();
     for (i, item) in items.iter().enumerate() {
         let path = format!("{PATH}[{i}]");
@@ -93,6 +98,7 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
         objectives.push(objective);
     }
+
     debug_assert!(objectives.len() <= OBJECTIVES_MAX);
     let mut objectives = objectives.into_iter();
     if let (Some(first), Some(search)) = (objectives.next(), &mut spec.search) {
@@ -130,19 +136,23 @@ fn read_one(item: &Node, path: &str, spec: &Spec, sink: &mut Sink) -> Option<Obj
             }
         }
     }
+
     if sink.has_problem(path) {
         return None;
     }
+
     let Some(metric) = metric else {
         let path = format!("{path}.metric");
         sink.push(item.at, path, "is required: the metric to optimise");
         return None;
     };
+
     let goal = goal.or_else(|| known_goal(spec, &metric));
     if goal.is_none() && (spec.allows_any_names() || spec.has_custom_metrics()) {
         let path = format!("{path}.goal");
         sink.push(item.at, path, "is required: minimize or maximize");
     }
+
     Some(Objective {
         metric,
         goal: goal.unwrap_or(Goal::Minimize), // the unknown metric was already reported

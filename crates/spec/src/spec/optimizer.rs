@@ -62,7 +62,8 @@ pub enum ScheduleKind {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleSpec {
     pub kind: ScheduleKind,
-    /// Share of all steps in [0, 1) during which the learning rate increases linearly to `optimizer.lr`.
+    /// Share of all steps in [0, 1) during which the learning rate increases linearly to
+    /// `optimizer.lr`.
     pub warmup: f64,
     /// Only for `step`: epochs between two changes.
     pub every: u32,

@@ -6,8 +6,8 @@ use super::fixed;
 use super::problem::{Pos, Sink};
 use super::tree::{self, Content, Entry, Node};
 
-/// Sets each value at its path. Later ones replace earlier ones. Values are YAML, including lists and maps. They have no position, since
-/// they are not in the file.
+/// Sets each value at its path. Later ones replace earlier ones. Values are YAML, including lists
+/// and maps. They have no position, since they are not in the file.
 pub(super) fn apply(root: &mut Node, overrides: &[(String, String)], sink: &mut Sink) {
     let scheduler_kind = scheduler::kind_of(root);
     for (path, value) in overrides {
@@ -52,7 +52,8 @@ fn clear_positions(node: &mut Node) {
     }
 }
 
-/// Sets a value. Keys may contain dots, as in `search.parameters`, so the longest matching key is used.
+/// Sets a value. Keys may contain dots, as in `search.parameters`, so the longest matching key is
+/// used.
 fn set(node: &mut Node, path: &str, value: Node) -> Result<(), String> {
     if path.is_empty() || path.split('.').any(str::is_empty) {
         return Err("expected a path such as optimizer.lr".into());
@@ -70,12 +71,14 @@ fn set_below(
     if matches!(node.content, Content::Scalar(tree::Scalar::Null, _)) {
         node.content = Content::Map(Vec::new());
     }
+
     let Content::Map(entries) = &mut node.content else {
         return Err(format!(
             "cannot set {path:?} in {}, which is not a map",
             node.describe()
         ));
     };
+
     let existing = entries
         .iter()
         .enumerate()
@@ -99,6 +102,7 @@ fn set_below(
             None => set_item(&mut entries[i].value, rest, value),
         };
     }
+
     let (key, rest) = match path.split_once('.') {
         Some((key, rest)) if !has_dotted_keys => (key, Some(rest)),
         _ => (path, None),
@@ -108,11 +112,13 @@ fn set_below(
             "cannot set an entry of a list that is not in the file; set the whole list".into(),
         );
     }
+
     let mut entry = Entry {
         key: key.into(),
         at: Pos::default(),
         value,
     };
+
     if let Some(rest) = rest {
         let mut inner = Node {
             at: Pos::default(),
@@ -121,6 +127,7 @@ fn set_below(
         set_below(&mut inner, rest, entry.value, key == "parameters")?;
         entry.value = inner;
     }
+
     entries.push(entry);
     Ok(())
 }

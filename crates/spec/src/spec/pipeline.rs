@@ -1,4 +1,5 @@
-//! `after` and `inputs`: a sweep as a step of a pipeline. Also splits a file with several specs, and orders its steps.
+//! `after` and `inputs`: a sweep as a step of a pipeline. Also splits a file with several specs,
+//! and orders its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ pub struct Step {
     pub rows: Vec<String>,
     /// The sweep whose inputs this sweep takes over instead of waiting, as a repeat does.
     pub inputs_of: Option<String>,
-    /// Whether this is the job that imports rows or exports models for the sweep `inputs_of`. Only the coordinator sets it.
+    /// Whether this is the job that imports rows or exports models for the sweep `inputs_of`. Only
+    /// the coordinator sets it.
     pub hands_over: bool,
     /// The same for all steps that were submitted from one path.
     pub file: Option<Digest>,
@@ -118,7 +120,7 @@ impl Spec {
                 if program.here.is_some()
                     && program.keep.is_none()
                     && program.checkpoint_files.is_empty()
-                    && self.objective.metric.is_empty() =>
+                    && !self.has_objective() =>
             {
                 Some(
                     "runs in place, and hands over only what its keep names: add keep there, or use after",
@@ -139,6 +141,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     if spec.step.inputs.len() > STEPS_MAX {
         refuse("inputs", &format!("may have at most {STEPS_MAX} entries"));
     }
+
     for source in spec.step.sources() {
         if source.name.is_empty()
             || !source
@@ -162,12 +165,14 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             );
         }
     }
+
     if spec.file_sources().any(|source| is_input(source.text)) {
         refuse("data.files", FOR_PROGRAMS);
     }
     let Some(data) = &spec.data else {
         return;
     };
+
     if !spec.awaits_rows() && !data.valid.as_deref().is_some_and(is_input) {
         // After the import, the spec has a version of a dataset.
         if spec.program.is_none() && !spec.step.inputs.is_empty() && !data.dataset.contains('@') {
@@ -178,12 +183,14 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
         return;
     }
+
     if spec.program.is_some() {
         return refuse("data.dataset", FOR_PROGRAMS);
     }
     if !data.join.is_empty() {
         refuse("data.join", "cannot be combined with rows from an input");
     }
+
     spec.step.rows = std::iter::once(&data.dataset)
         .chain(&data.valid)
         .cloned()
@@ -213,7 +220,8 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 
 const FOR_PROGRAMS: &str = "a program gets an input as a path: put {inputs.NAME} into its command";
 
-/// The YAML documents of a text. Empty lines stand for the earlier documents, so that positions are those in the whole text.
+/// The YAML documents of a text. Empty lines stand for the earlier documents, so that positions are
+/// those in the whole text.
 pub fn split_documents(text: &[u8]) -> Vec<Vec<u8>> {
     let mut documents = Vec::new();
     let mut current = Vec::new();
@@ -246,7 +254,8 @@ pub fn split_documents(text: &[u8]) -> Vec<Vec<u8>> {
     documents
 }
 
-/// The indices of the steps of a file, each after its predecessors, and otherwise in the order of the file.
+/// The indices of the steps of a file, each after its predecessors, and otherwise in the order of
+/// the file.
 ///
 /// # Errors
 /// The index of a step, and its problem.
@@ -263,10 +272,12 @@ pub fn order_steps(specs: &[&Spec]) -> Result<Vec<usize>, (usize, Problem)> {
             ));
         }
     }
+
     let mut needs = Vec::new();
     for (index, spec) in specs.iter().enumerate() {
         needs.push(steps_before(spec, specs, &indices).map_err(|problem| (index, problem))?);
     }
+
     let mut left: BTreeSet<usize> = (0..specs.len()).collect();
     let mut order = Vec::new();
     while let Some(&first) = left.first() {
@@ -293,6 +304,7 @@ pub fn order_steps(specs: &[&Spec]) -> Result<Vec<usize>, (usize, Problem)> {
         left.remove(&last);
         order.push(last);
     }
+
     Ok(order)
 }
 

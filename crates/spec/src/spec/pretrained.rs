@@ -38,7 +38,8 @@ impl PretrainedSpec {
         name.rsplit('/').next().unwrap_or(name)
     }
 
-    /// Whether submitting this model may have given it this name. A sweep keeps its weights, so newer ones do not matter.
+    /// Whether submitting this model may have given it this name. A sweep keeps its weights, so
+    /// newer ones do not matter.
     pub(super) fn may_be_stored_as(&self, stored: &str) -> bool {
         let name = stored.rsplit_once('@').map_or(stored, |(name, _)| name);
         match self.name.rsplit_once('@') {
@@ -76,7 +77,8 @@ impl ModelSpec {
         }
     }
 
-    /// Whether only the head of a pretrained model is trained, on features that are computed in advance.
+    /// Whether only the head of a pretrained model is trained, on features that are computed in
+    /// advance.
     pub fn is_head(&self) -> bool {
         matches!(self, ModelSpec::Pretrained(model) if model.train == TrainedPart::Head)
     }
@@ -91,8 +93,10 @@ impl Spec {
     /// The learning rate of the body divided by that of the head. `None` if no body is trained.
     pub fn body_lr_share(&self) -> Option<f64> {
         let optimizer = &self.optimizer;
-        let share = optimizer.body_lr.map(|lr| lr / optimizer.lr);
-        let share = share.unwrap_or(BODY_LR_SHARE);
+        let share = optimizer
+            .body_lr
+            .map(|lr| lr / optimizer.lr)
+            .unwrap_or(BODY_LR_SHARE);
         self.model.trains_body().then_some(share)
     }
 }
@@ -107,9 +111,11 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         spec.optimizer.body_lr.is_some() && !spec.model.trains_body(),
         "only has an effect on a pretrained model with train: all; remove it",
     );
+
     let (ModelSpec::Pretrained(model), Some(data)) = (&spec.model, &spec.data) else {
         return;
     };
+
     refuse(
         &["model.name"],
         model.name.is_empty(),
@@ -125,6 +131,7 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         spec.task == Some(Task::LanguageModel),
         "pretrained cannot be a language model; use transformer",
     );
+
     refuse(
         &["train.engine", "model.kind"],
         spec.train.engine == EngineSpec::Torch,

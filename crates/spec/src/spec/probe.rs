@@ -1,5 +1,5 @@
-//! Checks possible trials of a search, with all values in lists and some values of ranges, so that invalid combinations are reported before
-//! anything runs.
+//! Checks possible trials of a search, with all values in lists and some values of ranges, so that
+//! invalid combinations are reported before anything runs.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,7 @@ pub(super) fn run(root: &Node, spec: &Spec, sink: &mut Sink) {
     if spec.allows_any_names() {
         return; // its parameters are not fields of the spec
     }
+
     let base = spec.without_search();
     let searched: BTreeSet<&str> = search
         .space
@@ -30,6 +31,7 @@ pub(super) fn run(root: &Node, spec: &Spec, sink: &mut Sink) {
         .map(|p| p.name.as_str())
         .collect();
     let reported: BTreeSet<String> = clash::find(&base).into_iter().map(|c| c.message).collect();
+
     for parameter in search.space.parameters() {
         for value in candidates_with_inside(&parameter.range) {
             let mut assignment = meet_conditions(&search.space, parameter);
@@ -52,6 +54,7 @@ pub(super) fn run(root: &Node, spec: &Spec, sink: &mut Sink) {
             }
         }
     }
+
     for (a, b) in clash::PAIRS {
         let find = |name| search.space.parameters().iter().find(|p| p.name == name);
         if let (Some(a), Some(b)) = (find(a), find(b)) {
@@ -98,8 +101,8 @@ fn try_pair(
     }
 }
 
-/// The first problem of a trial with these parameters. Ignores invalid combinations that were already reported, and those of other fields
-/// than `is_relevant` selects.
+/// The first problem of a trial with these parameters. Ignores invalid combinations that were
+/// already reported, and those of other fields than `is_relevant` selects.
 fn find_problem(
     base: &Spec,
     assignment: &Assignment,
@@ -143,7 +146,8 @@ pub(crate) fn candidates(range: &Range) -> Vec<Value> {
     }
 }
 
-/// Like [`candidates`], with up to 16 integers between the ends of a range: both ends of a kernel size may be odd, but not all sizes are.
+/// Like [`candidates`], with up to 16 integers between the ends of a range: both ends of a kernel
+/// size may be odd, but not all sizes are.
 fn candidates_with_inside(range: &Range) -> Vec<Value> {
     let mut values = candidates(range);
     if let Range::Integer { min, max, .. } = range {

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// A position in the text: line and column from 1, in characters. `0:0` for values that are not from the file.
+/// A position in the text: line and column from 1, in characters. `0:0` for values that are not
+/// from the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Pos {
     pub line: u32,
@@ -48,8 +49,10 @@ impl Problem {
             return format!("{subject}\n");
         }
         let mut out = format!("{file}:{}:{}: {subject}\n", self.line, self.column);
-        let found = text.lines().nth(self.line as usize - 1);
-        let found = found.filter(|source| source.chars().count() <= SOURCE_COLUMNS_MAX);
+        let found = text
+            .lines()
+            .nth(self.line as usize - 1)
+            .filter(|source| source.chars().count() <= SOURCE_COLUMNS_MAX);
         let Some(source) = found.filter(|source| !may_have_secret(source)) else {
             return out;
         };

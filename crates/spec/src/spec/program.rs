@@ -1,4 +1,5 @@
-//! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may have any names.
+//! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may
+//! have any names.
 
 mod arguments;
 mod build;
@@ -45,12 +46,15 @@ pub struct Program {
     pub serve: Vec<String>,
     /// Whether the scheduler counts steps instead of epochs.
     pub by_steps: bool,
-    /// Whether a trial pauses at a rung and continues later from its checkpoint. Otherwise it keeps running while it is compared.
+    /// Whether a trial pauses at a rung and continues later from its checkpoint. Otherwise it keeps
+    /// running while it is compared.
     pub pauses: bool,
-    /// Variables whose values come from the shell that submits the spec. The client adds the values to `env`.
+    /// Variables whose values come from the shell that submits the spec. The client adds the values
+    /// to `env`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_names: Vec<String>,
-    /// Patterns for the written files that become artifacts. `None`: all of them, up to a smaller size.
+    /// Patterns for the written files that become artifacts. `None`: all of them, up to a smaller
+    /// size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<Vec<String>>,
     /// For each metric, a regular expression that finds it in the output.
@@ -68,19 +72,23 @@ pub struct Program {
     /// Ranges of `command` whose arguments are left out together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Range<usize>>,
-    /// Patterns for the checkpoints that the program writes. It continues from the newest match of the first one.
+    /// Patterns for the checkpoints that the program writes. It continues from the newest match of
+    /// the first one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checkpoint_files: Vec<String>,
-    /// Whether metrics are read from the event files that the program writes for TensorBoard. `metrics` is then empty.
+    /// Whether metrics are read from the event files that the program writes for TensorBoard.
+    /// `metrics` is then empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tensorboard: bool,
     /// Whether its metrics are what it passes to W&B's `log`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wandb: bool,
-    /// A YAML or JSON file in the working directory, whose dotted keys get the parameters with these names.
+    /// A YAML or JSON file in the working directory, whose dotted keys get the parameters with
+    /// these names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameter_file: Option<String>,
-    /// Whether placeholders give `5.0e-6` for `5e-6`, which PyYAML takes for a text. Set for new sweeps that have such a number.
+    /// Whether placeholders give `5.0e-6` for `5e-6`, which PyYAML takes for a text. Set for new
+    /// sweeps that have such a number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dots_exponents: bool,
     /// `None`: separate, with a warning if the program seems to need a shared one.
@@ -112,10 +120,12 @@ pub struct Program {
     /// Whether a failure counts at once, without an attempt on another machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_once: bool,
-    /// The operator's limit for an interactive job with idle GPUs and no input. Only the coordinator sets it.
+    /// The operator's limit for an interactive job with idle GPUs and no input. Only the
+    /// coordinator sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_limit: Option<super::Millis>,
-    /// The folder from which `archive` was packed. What Python would import from there, a trial imports from its copy.
+    /// The folder from which `archive` was packed. What Python would import from there, a trial
+    /// imports from its copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project_folder: Option<String>,
 }
@@ -340,7 +350,8 @@ impl Spec {
         self.program.as_ref()?.build.as_ref()
     }
 
-    /// Whether it has a command, and a setting that is meant for programs with the crate `bonfire-trial`.
+    /// Whether it has a command, and a setting that is meant for programs with the crate
+    /// `bonfire-trial`.
     pub fn has_settings_for_rust(&self) -> bool {
         self.program.as_ref().is_some_and(|program| {
             program.build.is_some()

@@ -84,19 +84,22 @@ fn defaults_of(field: &Field, examples: &[Example]) -> Vec<DefaultValue> {
         if !field.exists_for(kind.unwrap_or_default()) {
             continue;
         }
-        let index = defaults.iter().position(|default| default.value == *value);
-        let index = index.unwrap_or_else(|| {
-            defaults.push(DefaultValue {
-                value: value.clone(),
-                kinds: Vec::new(),
-                tasks: Vec::new(),
+        let index = defaults
+            .iter()
+            .position(|default| default.value == *value)
+            .unwrap_or_else(|| {
+                defaults.push(DefaultValue {
+                    value: value.clone(),
+                    kinds: Vec::new(),
+                    tasks: Vec::new(),
+                });
+                defaults.len() - 1
             });
-            defaults.len() - 1
-        });
         let DefaultValue { kinds, tasks, .. } = &mut defaults[index];
         kinds.push(example.kind);
         tasks.extend((!tasks.contains(&example.task)).then_some(example.task));
     }
+
     defaults
 }
 
@@ -110,6 +113,7 @@ fn examples() -> Vec<Example> {
         spec.unwrap_or_else(|problems| panic!("{text}: {problems:?}"))
             .resolved()
     };
+
     let parameters = "  parameters: { optimizer.lr: { min: 0.1, max: 0.2 } }";
     let mut examples = Vec::new();
     for (kind, task, data) in MINIMAL_SPECS {
@@ -129,6 +133,7 @@ fn examples() -> Vec<Example> {
             resolved: resolved(&text, parameters),
         });
     }
+
     let search =
         "  parameters: { a: { min: 1, max: 2 } }\n  objective: { metric: a, goal: minimize }";
     let mut command = resolved("command: [a]", search);
@@ -188,6 +193,7 @@ fn row(field: &Field, defaults: &[DefaultValue]) -> String {
             each.collect::<Vec<_>>().join(", ")
         }
     };
+
     let star = if field.searchable { " *" } else { "" };
     let kinds = match field.kinds {
         [] => String::new(),
@@ -210,6 +216,7 @@ fn page() -> String {
         let top = field.path.split('.').next().unwrap_or_default();
         if SWEEP.is_group(top) { top } else { "" }
     };
+
     // `False` stands for a setting without an effect.
     let is_listed = |field: &&Field| !matches!(field.ty, FieldType::Unsupported | FieldType::False);
     let fields = || field::all().filter(is_listed);
@@ -218,6 +225,7 @@ fn page() -> String {
         let group = top(field);
         groups.extend((!groups.contains(&group)).then_some(group));
     }
+
     let mut page = HEAD.to_owned();
     for group in groups {
         let title = match group {
@@ -235,6 +243,7 @@ fn page() -> String {
             page += &row(field, &defaults);
         }
     }
+
     page
 }
 

@@ -1,4 +1,5 @@
-//! `search.require`, `search.start` and `search.from`: constraints on trials, configurations to try first, and earlier sweeps.
+//! `search.require`, `search.start` and `search.from`: constraints on trials, configurations to try
+//! first, and earlier sweeps.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ const REQUIRE: &str = "search.require";
 const START: &str = "search.start";
 const FROM: &str = "search.from";
 
-/// Checks constraints and start points against the valid parameters, and completes the start points.
+/// Checks constraints and start points against the valid parameters, and completes the start
+/// points.
 pub(super) fn read(root: &Node, types: &ParameterTypes<'_>, spec: &mut Spec, sink: &mut Sink) {
     let had_problem = sink.has_problem(REQUIRE);
     for (i, item) in items(root, REQUIRE).iter().enumerate() {
@@ -192,6 +194,7 @@ fn report_point(root: &Node, i: usize, error: &StartError, sink: &mut Sink) {
     };
     let entry = name.and_then(|name| item?.get(name));
     let at = entry.map_or(item.map_or(root.at, |item| item.at), |entry| entry.at);
+
     let message = match error {
         StartError::Outside { value, .. } => {
             format!(
@@ -208,6 +211,7 @@ fn report_point(root: &Node, i: usize, error: &StartError, sink: &mut Sink) {
         StartError::Twice { first } => format!("repeats the configuration {START}[{first}]"),
         error => error.to_string(),
     };
+
     let path = match name {
         Some(name) => format!("{START}[{i}].{name}"),
         None => format!("{START}[{i}]"),

@@ -55,8 +55,8 @@ impl Spec {
     }
 }
 
-/// Converts a value of the canonical spec into the form of a file. `None` if it is not set. For some types, this is a value that a file
-/// cannot have, such as an empty name or 0 folds.
+/// Converts a value of the canonical spec into the form of a file. `None` if it is not set. For
+/// some types, this is a value that a file cannot have, such as an empty name or 0 folds.
 pub(super) fn written(ty: &FieldType, value: Json) -> Option<Json> {
     Some(match (ty, value) {
         (FieldType::Or(word, _), Json::Null) => Json::from(*word),
@@ -89,8 +89,10 @@ pub(super) fn parameter_json(parameter: &Parameter) -> Json {
         }
     };
     if !parameter.when.is_empty() {
-        let conditions = parameter.when.iter();
-        let conditions = conditions.map(|c| (c.parameter.clone(), values_json(&c.any_of)));
+        let conditions = parameter
+            .when
+            .iter()
+            .map(|c| (c.parameter.clone(), values_json(&c.any_of)));
         json["when"] = conditions.collect();
     }
     json

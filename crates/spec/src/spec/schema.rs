@@ -10,7 +10,8 @@ use super::tree::TEXT_BYTES_MAX;
 
 /// The JSON schema (draft 2020-12) for a kind of file.
 ///
-/// It describes keys, types and ranges, and which keys are required. Other rules between fields are only checked by `check`.
+/// It describes keys, types and ranges, and which keys are required. Other rules between fields are
+/// only checked by `check`.
 pub fn json_schema(kind: FileKind) -> Json {
     let mut schema = group_json(kind.table(), "");
     let what = match kind {
@@ -19,6 +20,7 @@ pub fn json_schema(kind: FileKind) -> Json {
         FileKind::Sweep => "a sweep of trials, or a single trial without search",
         FileKind::Deployment => "a registered model that the fleet serves",
     };
+
     schema["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
     schema["title"] = json!(format!("bonfire {}", kind.name()));
     schema["description"] = json!(format!("{what}; at most {TEXT_BYTES_MAX} bytes"));
@@ -50,6 +52,7 @@ pub fn json_schema(kind: FileKind) -> Json {
             }
         }
     }
+
     schema
 }
 
@@ -113,6 +116,7 @@ fn group_json(table: Table, group: &str) -> Json {
             required.push(key);
         }
     }
+
     let mut schema = json!({
         "type": "object",
         "properties": properties,
@@ -121,10 +125,12 @@ fn group_json(table: Table, group: &str) -> Json {
     if !required.is_empty() {
         schema["required"] = json!(required);
     }
+
     if group == "search" {
         let single_trial = json!({ "required": ["objective"], "maxProperties": 1 });
         schema["anyOf"] = json!([{ "required": ["parameters"] }, single_trial]);
     }
+
     schema
 }
 
@@ -231,17 +237,19 @@ fn type_json(ty: &FieldType) -> Json {
 }
 
 fn record_json(fields: &[(&str, FieldType)]) -> Json {
-    let properties = fields.iter();
-    let properties = properties.map(|(key, ty)| ((*key).to_owned(), type_json(ty)));
+    let properties = fields
+        .iter()
+        .map(|(key, ty)| ((*key).to_owned(), type_json(ty)));
     let mut schema = json!({
         "type": "object",
         "properties": properties.collect::<Map<_, _>>(),
         "additionalProperties": false,
     });
-    let required = fields
+    let required: Vec<&str> = fields
         .iter()
-        .filter(|(_, ty)| matches!(ty, FieldType::Required(_)));
-    let required: Vec<&str> = required.map(|(key, _)| *key).collect();
+        .filter(|(_, ty)| matches!(ty, FieldType::Required(_)))
+        .map(|(key, _)| *key)
+        .collect();
     if !required.is_empty() {
         schema["required"] = json!(required);
     }
@@ -301,7 +309,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Paths of the leaves: everything except the maps with fixed keys that are no field themselves.
+    /// Paths of the leaves: everything except the maps with fixed keys that are no field
+    /// themselves.
     fn leaves(table: Table, schema: &Json, path: &str, found: &mut BTreeSet<String>) {
         let is_group = table.at(path).next().is_none();
         match schema["properties"].as_object().filter(|_| is_group) {

@@ -1,4 +1,5 @@
-//! The virtual shards of a batch: how many `auto` means, and how many rows a pass over the model takes.
+//! The virtual shards of a batch: how many `auto` means, and how many rows a pass over the model
+//! takes.
 
 use bonfire_search::Value;
 
@@ -7,11 +8,13 @@ use super::{Period, Problem, Spec};
 use crate::dataset::InputShape;
 
 pub(super) const PATH: &str = "train.virtual_shards";
-/// With batch normalisation, `auto` leaves this many rows in a shard, unless there are too many workers for that.
+/// With batch normalisation, `auto` leaves this many rows in a shard, unless there are too many
+/// workers for that.
 const NORMALISED_ROWS: u32 = 32;
 /// Statistics of fewer rows get a warning.
 const NORMALISED_ROWS_MIN: u32 = 16;
-/// A pass without gradients may have more rows than one in training, as long as all its layers output at most this many values.
+/// A pass without gradients may have more rows than one in training, as long as all its layers
+/// output at most this many values.
 const SMALL_PASS_VALUES: u64 = 1 << 20;
 /// From this number of parameters on, training saves memory at some cost in time.
 pub const LARGE_MODEL_PARAMETERS: u64 = 1 << 22;
@@ -23,7 +26,8 @@ const CALL_PRODUCTS: f64 = 3e5;
 const LAUNCH_PRODUCTS: f64 = 1e8;
 
 impl Spec {
-    /// Number of virtual shards in a batch. Stored sweeps depend on this meaning of `auto`; new ones may get a number instead.
+    /// Number of virtual shards in a batch. Stored sweeps depend on this meaning of `auto`; new
+    /// ones may get a number instead.
     pub fn virtual_shards(&self) -> u32 {
         match (self.train.virtual_shards, self.resources.workers) {
             (0, 1) => 1,
@@ -35,8 +39,8 @@ impl Spec {
         }
     }
 
-    /// Whether the rows are in version 2: large data is shuffled so that each virtual shard has a part of it to itself, and categories are
-    /// stored by their index.
+    /// Whether the rows are in version 2: large data is shuffled so that each virtual shard has a
+    /// part of it to itself, and categories are stored by their index.
     pub fn has_sharded_rows(&self) -> bool {
         self.train.rows_version == Some(2)
     }
@@ -52,8 +56,8 @@ impl Spec {
         batch.div_ceil(self.virtual_shards()).into()
     }
 
-    /// Minimum number of rows in the last batch of an epoch. Batch normalisation needs two in each virtual shard, and more for good
-    /// statistics.
+    /// Minimum number of rows in the last batch of an epoch. Batch normalisation needs two in each
+    /// virtual shard, and more for good statistics.
     pub(crate) fn last_batch_min(&self) -> u64 {
         let shards = u64::from(self.virtual_shards());
         if !self.model.uses_batch_norm() {
@@ -90,9 +94,9 @@ impl Spec {
         values.fold(0, u64::saturating_add)
     }
 
-    /// An estimate of the rows whose arithmetic takes as long as the fixed cost of a pass. On a CPU,
-    /// that cost is to read the weights and write their gradient. On a GPU, it is to launch the
-    /// kernels. `None` if the layers are not known.
+    /// An estimate of the rows whose arithmetic takes as long as the fixed cost of a pass. On a
+    /// CPU, that cost is to read the weights and write their gradient. On a GPU, it is to launch
+    /// the kernels. `None` if the layers are not known.
     pub fn overhead_rows(&self, input: &InputShape, outputs: u64) -> Option<f64> {
         let mut overhead = 0.0;
         let mut per_row = 0.0;
@@ -108,8 +112,9 @@ impl Spec {
         (per_row > 0.0).then(|| overhead / per_row)
     }
 
-    /// Whether training on the CPU waits until a checkpoint is written. Otherwise it needs a second copy of the weights and of the
-    /// optimiser's state, which is only worth it for small models and frequent checkpoints.
+    /// Whether training on the CPU waits until a checkpoint is written. Otherwise it needs a second
+    /// copy of the weights and of the optimiser's state, which is only worth it for small models
+    /// and frequent checkpoints.
     pub fn waits_for_checkpoints(&self, parameters: u64) -> bool {
         parameters >= LARGE_MODEL_PARAMETERS
             && self.resources.gpu == 0.0
@@ -138,7 +143,8 @@ impl Spec {
     }
 }
 
-/// Keeps shards large enough for batch normalisation: replaces `auto` by a number if necessary, and avoids a short last batch.
+/// Keeps shards large enough for batch normalisation: replaces `auto` by a number if necessary, and
+/// avoids a short last batch.
 pub(super) fn choose(spec: &mut Spec) {
     if !may_normalise_batches(spec) {
         return;
@@ -181,7 +187,8 @@ pub fn normalisation_notice(spec: &Spec, rows: u64) -> Option<String> {
     ))
 }
 
-/// The number of virtual shards and the rows in each, if a batch of this size leaves too few for batch normalisation.
+/// The number of virtual shards and the rows in each, if a batch of this size leaves too few for
+/// batch normalisation.
 fn small_shards(spec: &Spec, batch: u32) -> Option<(u32, u32)> {
     let shards = most_shards(spec);
     let rows = batch / shards;

@@ -30,6 +30,7 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     let Some(node) = root.find(PATH) else {
         return;
     };
+
     let Content::Map(entries) = &node.content else {
         let found = node.describe();
         let message = format!(
@@ -38,6 +39,7 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         sink.push(node.at, PATH, message);
         return;
     };
+
     if entries.is_empty() {
         sink.push(
             node.at,
@@ -45,11 +47,13 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             "lists no parameter; to run a single trial, remove the search section",
         );
     }
+
     let types: ParameterTypes<'_> = entries
         .iter()
         .filter_map(|entry| Some((entry.key.as_str(), find_type(root, spec, entry, sink)?)))
         .collect();
     let mut parameters = Vec::new();
+
     for entry in entries {
         let ty = types.get(entry.key.as_str()).copied();
         let range = read_range(entry, ty, sink);
@@ -62,10 +66,12 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             });
         }
     }
+
     let all_valid = parameters.len() == entries.len();
     if !spec.allows_any_names() {
         super::trees::add_conditions(&mut parameters);
     }
+
     if !spec.allows_any_names()
         && let Err(problems) = layers::add_conditions(&mut parameters)
     {
@@ -74,6 +80,7 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
         return;
     }
+
     match Space::new(parameters) {
         Ok(space) if all_valid => {
             if let Some(search) = &mut spec.search {
@@ -181,7 +188,8 @@ const KEYS: [&str; 8] = [
     "min", "max", "step", "log", "values", "ordered", "distance", "when",
 ];
 
-/// - `ty`: the type of the parameter; `None` if its name is invalid. Then only the keys of the range are checked.
+/// - `ty`: the type of the parameter; `None` if its name is invalid. Then only the keys of the
+///   range are checked.
 fn read_range(entry: &Entry, ty: Option<&'static FieldType>, sink: &mut Sink) -> Option<Range> {
     let path = format!("{PATH}.{}", entry.key);
     let Content::Map(inner) = &entry.value.content else {
@@ -190,6 +198,7 @@ fn read_range(entry: &Entry, ty: Option<&'static FieldType>, sink: &mut Sink) ->
         sink.push(entry.value.at, path, message);
         return None;
     };
+
     for unknown in inner
         .iter()
         .filter(|inner| !KEYS.contains(&inner.key.as_str()))
@@ -201,12 +210,14 @@ fn read_range(entry: &Entry, ty: Option<&'static FieldType>, sink: &mut Sink) ->
             format!("unknown key{hint}"),
         );
     }
+
     let get = |key: &str| entry.value.get(key);
     let mut refuse = |key: &str, message: String| {
         let at = get(key).map_or(entry.at, |entry| entry.at);
         sink.push(at, path.clone(), message);
         None
     };
+
     match (get("values"), get("min"), get("max")) {
         (Some(_), None, None) if get("log").or(get("step")).is_some() => {
             let key = if get("log").is_some() { "log" } else { "step" };
@@ -268,6 +279,7 @@ fn read_min_max(
         sink.push(entry.at, path, message);
         return None;
     }
+
     let mut read = |entry: &Entry| {
         let path = format!("{path}.{}", entry.key);
         number.read(&entry.value, &path, sink)
@@ -277,6 +289,7 @@ fn read_min_max(
     let min = min?;
     let max = max?;
     let log = log?;
+
     let range = match number {
         FieldType::Int { .. } => Range::Integer {
             min: min.as_i64()?,
@@ -289,6 +302,7 @@ fn read_min_max(
             log,
         },
     };
+
     match entry.value.get("step") {
         Some(step) => steps::read(step, range, &format!("{path}.step"), sink),
         None => Some(range),
@@ -341,6 +355,7 @@ fn read_when(
     let Some(when) = entry.value.get("when") else {
         return Some(Vec::new());
     };
+
     let path = format!("{PATH}.{}.when", entry.key);
     let Content::Map(conditions) = &when.value.content else {
         let found = when.value.describe();
@@ -348,6 +363,7 @@ fn read_when(
         sink.push(when.value.at, path, message);
         return None;
     };
+
     let mut read = Vec::new();
     for condition in conditions {
         let parent = condition.key.as_str();
@@ -361,6 +377,7 @@ fn read_when(
             read.push(None);
             continue;
         };
+
         let is_list = |node: &Node| matches!(node.content, Content::List(_));
         let takes_lists = matches!(ty, FieldType::List { .. });
         let items = match &condition.value.content {
@@ -377,6 +394,7 @@ fn read_when(
             any_of,
         }));
     }
+
     read.into_iter().collect()
 }
 
@@ -388,11 +406,13 @@ fn read_condition_value(node: &Node, ty: &FieldType, path: &str, sink: &mut Sink
     value
 }
 
-/// Checks the search as a whole: limits, and if there are no other problems, sampler, scheduler and invalid combinations.
+/// Checks the search as a whole: limits, and if there are no other problems, sampler, scheduler and
+/// invalid combinations.
 pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
     let Some(search) = &spec.search else {
         return;
     };
+
     let has_limit = search.limit.trials.is_some() || search.limit.time.is_some();
     let ends_by_itself =
         search.sampler == SamplerKind::Grid || search.scheduler.population().is_some();
@@ -407,17 +427,20 @@ pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
         let message = "needs trials or time, or the search would never end";
         sink.push(at, "search.limit", message);
     }
+
     let goal = spec.objective.goal;
     if !sink.is_empty() {
         return;
     }
+
     let scheduler = Scheduler::new(search.scheduler, goal, spec.budget());
-    let sampler = Sampler::new(search.sampler, search.space.clone(), goal, search.seed);
-    let sampler = sampler.and_then(|sampler| sampler.with_objectives(&spec.goals()));
-    let sampler = sampler.and_then(|sampler| match &scheduler {
-        Ok(scheduler) => sampler.with_scheduler(scheduler),
-        Err(_) => Ok(sampler), // reported below
-    });
+    let sampler = Sampler::new(search.sampler, search.space.clone(), goal, search.seed)
+        .and_then(|sampler| sampler.with_objectives(&spec.goals()))
+        .and_then(|sampler| match &scheduler {
+            Ok(scheduler) => sampler.with_scheduler(scheduler),
+            Err(_) => Ok(sampler), // reported below
+        });
+
     match sampler {
         Ok(sampler) => require::check(root, search, sampler, sink),
         Err(error) => sink.push(
@@ -426,6 +449,7 @@ pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
             error.to_string(),
         ),
     }
+
     probe::run(root, spec, sink);
     // `clash` already checks these rules, so this should not happen.
     if let Err(error) = scheduler {
@@ -437,7 +461,8 @@ pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
     }
 }
 
-/// A program's parameters have no types, so `{ min: 0, max: 1 }` is a range of integers. It is more often meant for a rate.
+/// A program's parameters have no types, so `{ min: 0, max: 1 }` is a range of integers. It is more
+/// often meant for a rate.
 pub(super) fn warnings(spec: &Spec) -> Vec<Problem> {
     let search = spec.search.iter().filter(|_| spec.allows_any_names());
     let parameters = search.flat_map(|search| search.space.parameters());

@@ -16,10 +16,12 @@ pub struct Split {
     /// Rows for a final measurement, which the search never uses. 0: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub test: f64,
-    /// A trial trains one model for each fold, which is validated on that fold and trained on the others. 0: a single model.
+    /// A trial trains one model for each fold, which is validated on that fold and trained on the
+    /// others. 0: a single model.
     #[serde(default, skip_serializing_if = "is_default")]
     pub folds: u32,
-    /// Whether folds by group get about the same share of each class. Otherwise they only get about the same number of rows.
+    /// Whether folds by group get about the same share of each class. Otherwise they only get about
+    /// the same number of rows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stratify: bool,
     pub seed: u64,
@@ -70,9 +72,10 @@ impl Spec {
             return;
         };
         let column = data.split.column.as_ref();
-        let kept_out = column.filter(|column| data.split.keeps_out(column, &data.features));
-        let kept_out = kept_out.map(|column| crate::glob::escape(column));
-        let kept_out = kept_out.filter(|column| !data.drop.contains(column));
+        let kept_out = column
+            .filter(|column| data.split.keeps_out(column, &data.features))
+            .map(|column| crate::glob::escape(column))
+            .filter(|column| !data.drop.contains(column));
         data.drop.extend(kept_out);
         data.split = Split {
             train: 1.0,
@@ -105,7 +108,8 @@ impl SplitBy {
 }
 
 impl Split {
-    /// Number of rows in each part. `fill_all`: training and validation get at least one of two rows, and testing one of three.
+    /// Number of rows in each part. `fill_all`: training and validation get at least one of two
+    /// rows, and testing one of three.
     pub fn shares(&self, rows: u64, fill_all: bool) -> Shares {
         let part = |share: f64| (share * rows as f64).round() as u64;
         let min = u64::from(fill_all && rows >= 2);
@@ -272,8 +276,7 @@ mod tests {
         let spec = spec_of(&format!("{model}{data}"));
         let again = spec::check(spec.resolved().to_string().as_bytes(), &[]);
         assert_eq!(again.as_ref(), Ok(&spec), "{data}");
-        let split = spec.data.map(|data| data.split);
-        let split = split.expect("a spec with data");
+        let split = spec.data.map(|data| data.split).expect("a spec with data");
         assert_eq!([split.train, split.valid, split.test], expected, "{data}");
     }
 

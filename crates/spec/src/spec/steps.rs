@@ -1,4 +1,5 @@
-//! `step` in a range: values from `min` to `max` at equal distances, which samplers use as an ordered list.
+//! `step` in a range: values from `min` to `max` at equal distances, which samplers use as an
+//! ordered list.
 
 use bonfire_search::{Range, VALUES_MAX, Value};
 
@@ -6,7 +7,8 @@ use super::field_type::FieldType;
 use super::problem::Sink;
 use super::tree::Entry;
 
-/// The values of a range with this step. If `min` is above `max`, returns the range unchanged, which is refused later.
+/// The values of a range with this step. If `min` is above `max`, returns the range unchanged,
+/// which is refused later.
 pub(super) fn read(step: &Entry, range: Range, path: &str, sink: &mut Sink) -> Option<Range> {
     let values = match range {
         Range::Integer { log: true, .. } | Range::Real { log: true, .. } => {
@@ -48,13 +50,17 @@ fn integers(min: i64, max: i64, step: i64) -> Result<Vec<Value>, String> {
     })
 }
 
-/// Like [`integers`], with decimal numbers: from 0.1 in steps of 0.1, the third value is 0.3 and not 0.30000000000000004.
+/// Like [`integers`], with decimal numbers: from 0.1 in steps of 0.1, the third value is 0.3 and
+/// not 0.30000000000000004.
 ///
 /// # Errors
 /// As [`integers`], or numbers with more than about 15 digits.
 fn reals(min: f64, max: f64, step: f64) -> Result<Vec<Value>, String> {
-    let digits = [min, max, step].map(decimals).into_iter().max();
-    let digits = digits.unwrap_or(0);
+    let digits = [min, max, step]
+        .map(decimals)
+        .into_iter()
+        .max()
+        .unwrap_or(0);
     let scale = 10f64.powi(i32::try_from(digits).unwrap_or(i32::MAX));
     let scaled = [min, max, step].map(|value| (value * scale).round());
     let is_exact = digits <= POWER_MAX && scaled.iter().all(|value| value.abs() < EXACT_INT_MAX);

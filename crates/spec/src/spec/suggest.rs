@@ -1,6 +1,7 @@
 //! Suggests similar words for typos.
 
-/// The most similar candidate, if at most a third of the letters differ. If several are equally similar, the first.
+/// The most similar candidate, if at most a third of the letters differ. If several are equally
+/// similar, the first.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let length = word.chars().count();
     if length > WORD_CHARS_MAX {
@@ -8,11 +9,13 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     }
     let allowed = (length / 3).clamp(1, 3);
     let word = word.to_lowercase();
-    let candidates = candidates.into_iter();
-    let candidates = candidates.filter(|other| other.chars().count().abs_diff(length) <= allowed);
+    let candidates = candidates
+        .into_iter()
+        .filter(|other| other.chars().count().abs_diff(length) <= allowed);
     let distance = |other: &str| strsim::osa_distance(&word, &other.to_lowercase());
-    let similar = candidates.map(|other| (distance(other), other));
-    let similar = similar.filter(|(distance, _)| *distance <= allowed);
+    let similar = candidates
+        .map(|other| (distance(other), other))
+        .filter(|(distance, _)| *distance <= allowed);
     let nearest = similar.min_by_key(|(distance, _)| *distance);
     nearest.map(|(_, other)| other)
 }

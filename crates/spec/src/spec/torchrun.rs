@@ -1,6 +1,8 @@
-//! Commands that start PyTorch's launcher `torchrun`: finds its options, and reports those that do not fit the spec.
+//! Commands that start PyTorch's launcher `torchrun`: finds its options, and reports those that do
+//! not fit the spec.
 //!
-//! Each worker of a trial is one node of torchrun. The worker supplies the address, the number of nodes and the rank.
+//! Each worker of a trial is one node of torchrun. The worker supplies the address, the number of
+//! nodes and the rank.
 
 use std::ops::Range;
 
@@ -59,14 +61,16 @@ impl<'a> Torchrun<'a> {
             .iter()
             .position(|word| SHELLS.contains(&file_name(word)));
         let shell_text = shell.and_then(|shell| {
-            let flags = command[shell + 1..].iter();
-            let mut flags = flags.take_while(|word| word.starts_with('-'));
+            let mut flags = command[shell + 1..]
+                .iter()
+                .take_while(|word| word.starts_with('-'));
             Some(
                 shell
                     + 2
                     + flags.position(|flag| !flag.starts_with("--") && flag.ends_with('c'))?,
             )
         });
+
         let words: Vec<(usize, &str)> = match shell_text {
             Some(at) => {
                 let words = command
@@ -77,6 +81,7 @@ impl<'a> Torchrun<'a> {
             }
             None => command.iter().map(String::as_str).enumerate().collect(),
         };
+
         let launcher = words
             .iter()
             .position(|(_, word)| LAUNCHERS.contains(&file_name(word)))?;
@@ -85,25 +90,29 @@ impl<'a> Torchrun<'a> {
         if shell_text.is_none() && words[..launcher].iter().any(is_script) {
             return None;
         }
+
         Some(Torchrun {
             options: read_options(&words[launcher + 1..]),
             is_in_shell: shell_text.is_some(),
         })
     }
 
-    /// The number of processes on each node. `None` if torchrun counts the GPUs or cores, or the number is not known yet.
+    /// The number of processes on each node. `None` if torchrun counts the GPUs or cores, or the
+    /// number is not known yet.
     pub fn processes(&self) -> Option<u32> {
         self.option("nproc-per-node")
             .map_or(Some(1), |option| option.value.parse().ok())
     }
 
-    /// The arguments that set `--master-port`. The worker leaves them out, because each trial needs a port of its own.
+    /// The arguments that set `--master-port`. The worker leaves them out, because each trial needs
+    /// a port of its own.
     pub fn port_arguments(&self) -> Range<usize> {
         let port = self.option("master-port").filter(|_| !self.is_in_shell);
         port.map_or(0..0, |port| port.arguments.clone())
     }
 
-    /// The arguments that set `--nnodes`. The worker leaves them out if the number of workers varies.
+    /// The arguments that set `--nnodes`. The worker leaves them out if the number of workers
+    /// varies.
     pub fn nodes_arguments(&self) -> Range<usize> {
         let nodes = self.option("nnodes").filter(|_| !self.is_in_shell);
         nodes.map_or(0..0, |nodes| nodes.arguments.clone())
@@ -125,6 +134,7 @@ impl<'a> Torchrun<'a> {
                 .filter(|option| option.is_fixed() && is_wrong(option.value));
             found.extend(option.map(|option| (option, format!("torchrun's --{name} {why}"))));
         };
+
         let min = spec.resources.min_workers();
         let is_not_workers = |nodes: &str| {
             let (from, to) = nodes.split_once(':').unwrap_or((nodes, nodes));
@@ -139,6 +149,7 @@ impl<'a> Torchrun<'a> {
             "differs from resources.workers, which is {range}: remove it, and set the number of nodes in resources.workers"
         );
         refuse("nnodes", &is_not_workers, &why);
+
         let why = "is set by bonfire for each start of the program; remove it";
         let cannot_be_left_out = self.is_in_shell && min < workers;
         refuse(
@@ -148,6 +159,7 @@ impl<'a> Torchrun<'a> {
         );
         let why = "is set by bonfire for each worker; remove it";
         refuse("node-rank", &|rank| workers > 1 || rank != "0", why);
+
         if workers > 1 {
             let why = format!(
                 "would train a separate model on each of the {workers} workers; remove it, or remove resources.workers"
@@ -158,6 +170,7 @@ impl<'a> Torchrun<'a> {
             refuse("rdzv-endpoint", &|_| true, why);
             refuse("rdzv-backend", &|backend| backend != "static", why);
         }
+
         if spec.search.is_some() && self.option("standalone").is_none() {
             let why = "gives all trials the same port; remove it, and bonfire chooses a port for each trial";
             refuse("master-port", &|_| self.is_in_shell, why);
@@ -172,6 +185,7 @@ impl<'a> Torchrun<'a> {
                 );
             }
         }
+
         let lacks_gpus = |processes: &str| match processes.parse::<u32>() {
             Ok(count) => gpus > 0.0 && f64::from(count) > gpus.ceil(),
             Err(_) => processes == "gpu" && gpus <= 0.0,
@@ -231,7 +245,8 @@ fn read_options<'a>(words: &[(usize, &'a str)]) -> Vec<LaunchOption<'a>> {
 mod tests {
     use super::*;
 
-    /// Compares the number of processes and the arguments with the port. Arguments are divided by commas.
+    /// Compares the number of processes and the arguments with the port. Arguments are divided by
+    /// commas.
     #[track_caller]
     fn check(command: &str, expected: Option<(Option<u32>, Range<usize>)>) {
         let command: Vec<String> = command.split(',').map(str::to_owned).collect();

@@ -24,18 +24,22 @@ pub struct TrainSpec {
     /// `None`: synchronous training, which adds up the gradients in each step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<LocalUpdates>,
-    /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier versions did not.
+    /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier
+    /// versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trees_version: Option<u32>,
-    /// See [`super::TreeMethod`]. The command that submits the spec sets it if a column has many categories.
+    /// See [`super::TreeMethod`]. The command that submits the spec sets it if a column has many
+    /// categories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub small_categories: Option<bool>,
-    /// See [`super::Spec::has_sharded_rows`]. The command that submits the spec sets it for large data; earlier versions did not.
+    /// See [`super::Spec::has_sharded_rows`]. The command that submits the spec sets it for large
+    /// data; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows_version: Option<u32>,
 }
 
-/// Each virtual shard trains its own copy of the model for some steps. Then the weight changes of all copies are combined.
+/// Each virtual shard trains its own copy of the model for some steps. Then the weight changes of
+/// all copies are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LocalUpdates {
@@ -46,13 +50,15 @@ pub struct LocalUpdates {
     pub outer_lr: f64,
     /// Momentum with which the mean weight change is applied.
     pub outer_momentum: f64,
-    /// Whether the sum of the changes is rounded to `int8`, too. Sweeps of earlier releases send it as f32.
+    /// Whether the sum of the changes is rounded to `int8`, too. Sweeps of earlier releases send it
+    /// as f32.
     #[serde(skip_serializing_if = "is_default")]
     pub rounds_sum: bool,
 }
 
-/// The paper that docs/reference/fleet.md refers to has a momentum of 0.9. That goes on applying the large changes of the first rounds for another
-/// ten, and overshoots if there are not many more.
+/// The paper that docs/reference/fleet.md refers to has a momentum of 0.9. That goes on applying
+/// the large changes of the first rounds for another ten, and overshoots if there are not many
+/// more.
 impl Default for LocalUpdates {
     fn default() -> LocalUpdates {
         LocalUpdates {

@@ -1,7 +1,7 @@
 //! Parses a spec into a tree of nodes with positions. Knows YAML, but no fields.
 //!
-//! Supports the necessary part of YAML 1.2: one document, no tags, directives or merge keys. JSON is also valid YAML.
-//! [`Syntax::Lenient`] accepts more.
+//! Supports the necessary part of YAML 1.2: one document, no tags, directives or merge keys. JSON
+//! is also valid YAML. [`Syntax::Lenient`] accepts more.
 
 mod lenient;
 
@@ -23,7 +23,8 @@ pub(super) enum Syntax {
     /// That of sweeps.
     #[default]
     Strict,
-    /// That of the other kinds of file, with directives, tags, merge keys, and the scalars of YAML 1.1.
+    /// That of the other kinds of file, with directives, tags, merge keys, and the scalars of YAML
+    /// 1.1.
     Lenient {
         /// Whether a tag stands for a key: `!key value` is then `{ key: value }`.
         is_key: fn(&str) -> bool,
@@ -135,6 +136,7 @@ impl Scalar {
             ".nan" | ".NaN" | ".NAN" => return Scalar::Real(f64::NAN),
             _ => {}
         }
+
         let (sign, digits) = match text.strip_prefix('-') {
             Some(rest) => ("-", rest),
             None => ("", text.strip_prefix('+').unwrap_or(text)),
@@ -147,6 +149,7 @@ impl Scalar {
             };
             return Scalar::Real(infinity);
         }
+
         for (prefix, radix) in [("0x", 16), ("0o", 8)] {
             let value = text
                 .strip_prefix(prefix)
@@ -155,6 +158,7 @@ impl Scalar {
                 return Scalar::Int(value);
             }
         }
+
         // Rust also parses words such as "inf" and "nan", which are texts in YAML.
         let starts_like_number = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
         let has_only_number_chars = digits
@@ -163,6 +167,7 @@ impl Scalar {
         if !starts_like_number || !has_only_number_chars {
             return Scalar::Text(text.to_owned());
         }
+
         let number = format!("{sign}{digits}");
         match (number.parse::<i64>(), number.parse::<f64>()) {
             (Ok(value), _) => Scalar::Int(value),
@@ -193,6 +198,7 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
             format!("the file has more than {TEXT_BYTES_MAX} bytes, so it is probably not a spec"),
         );
     }
+
     let text = match std::str::from_utf8(text) {
         Ok(text) => text,
         Err(error) => {
@@ -203,12 +209,14 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
             );
         }
     };
+
     if let Some(index) = text.find('\0') {
         return fail(
             end_of(&text[..index]),
             "a NUL byte: this is not a text file".into(),
         );
     }
+
     let mut builder = Builder {
         syntax,
         ..Builder::default()
@@ -216,6 +224,7 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
     let mut options = Options::default();
     options.disallow_directives = matches!(syntax, Syntax::Strict);
     options.set_emit_comments(false);
+
     for event in Parser::new_from_str_with_options(text, options) {
         let done = match event {
             Ok((event, span)) => match syntax {
@@ -237,6 +246,7 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
             return Err(builder.problems);
         }
     }
+
     match builder.root {
         _ if !builder.problems.is_empty() => Err(builder.problems),
         Some(root) => Ok(root),

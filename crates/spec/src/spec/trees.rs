@@ -1,4 +1,5 @@
-//! Gradient-boosted trees: their settings, the settings that they do not have, and searches over `model.kind`.
+//! Gradient-boosted trees: their settings, the settings that they do not have, and searches over
+//! `model.kind`.
 
 use bonfire_search::{Condition, Parameter, Value};
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,8 @@ pub const FEW_CATEGORIES: usize = 16;
 /// The kinds that one search can compare. They read the same columns.
 const COMPARABLE: [&str; 3] = ["trees", "mlp", "linear"];
 
-/// The settings of gradient-boosted trees. An epoch is a round, which adds one tree, or one for each of more than two classes.
+/// The settings of gradient-boosted trees. An epoch is a round, which adds one tree, or one for
+/// each of more than two classes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TreesSpec {
     /// Factor for the leaves of each tree.
@@ -62,8 +64,8 @@ impl ModelSpec {
 }
 
 impl Spec {
-    /// Whether trees get their columns as they are, and are grown by bonfire. In version 1, they get the inputs of a network, and forust
-    /// grows them.
+    /// Whether trees get their columns as they are, and are grown by bonfire. In version 1, they
+    /// get the inputs of a network, and forust grows them.
     pub fn has_own_grower(&self) -> bool {
         self.train.trees_version == Some(VERSION)
     }
@@ -121,7 +123,8 @@ fn searched_kinds(parameters: &[Parameter]) -> &[Value] {
         .unwrap_or_default()
 }
 
-/// If `model.kind` is searched, a parameter only exists for the kinds that have it. Adds this condition to parameters without it.
+/// If `model.kind` is searched, a parameter only exists for the kinds that have it. Adds this
+/// condition to parameters without it.
 pub(super) fn add_conditions(parameters: &mut [Parameter]) {
     let kinds = searched_kinds(parameters).to_vec();
     for parameter in parameters {
@@ -151,6 +154,7 @@ pub(super) fn check_written(root: &Node, spec: &Spec, sink: &mut Sink) {
     if spec.allows_any_names() {
         return;
     }
+
     let search = spec.search.as_ref();
     let parameters = search.map_or(&[][..], |search| search.space.parameters());
     let searched = searched_kinds(parameters);
@@ -165,14 +169,17 @@ pub(super) fn check_written(root: &Node, spec: &Spec, sink: &mut Sink) {
             push(&parameter.name, NO_EFFECT.to_owned());
         }
     }
+
     if kinds.is_empty() {
         return;
     }
+
     let mut all = kinds.iter().map(String::as_str).chain([written]);
     if let Some(kind) = all.find(|kind| !COMPARABLE.contains(kind)) {
         let message = format!("a search can compare trees, mlp and linear, but not {kind}");
         return push(KIND, message);
     }
+
     for entry in root
         .get("model")
         .map_or(&[][..], |model| model.value.entries())
@@ -196,6 +203,7 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
     if !spec.model.is_trees() {
         return;
     }
+
     let train = &spec.train;
     let on_one_worker = "trees train on the CPU of one worker, in f32; remove this setting";
     let mut refuse = |path, is_set: bool, message: &str| {
@@ -208,6 +216,7 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
             refuse("resources.gpu", spec.resources.gpu > 0.0, on_one_worker);
         }
     }
+
     refuse(
         "resources.workers",
         spec.resources.workers > 1,
@@ -224,11 +233,13 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         train.precision != Precision::F32,
         on_one_worker,
     );
+
     refuse(
         "train.engine",
         train.engine == EngineSpec::Torch,
         on_one_worker,
     );
+
     // In a search over kinds, these are for the other kinds.
     let search = spec.search.as_ref();
     if search.is_none_or(|search| searched_kinds(search.space.parameters()).is_empty()) {

@@ -28,8 +28,9 @@ impl Objective {
 }
 
 impl Spec {
-    /// Whether later values of a program replace those of the same epoch and of a discarded start, and whether a last value of NaN fails
-    /// its trial. False in sweeps of earlier releases, so that all their trials are measured alike.
+    /// Whether later values of a program replace those of the same epoch and of a discarded start,
+    /// and whether a last value of NaN fails its trial. False in sweeps of earlier releases, so
+    /// that all their trials are measured alike.
     pub fn replaces_values(&self) -> bool {
         self.program.is_some() && self.objective.value.is_some()
     }
@@ -38,12 +39,13 @@ impl Spec {
 /// Marks the spec of a new program, see [`Spec::replaces_values`].
 pub(super) fn complete(spec: &mut Spec) {
     if spec.objective.trial_value() == TrialValue::Best {
-        let is_marked = spec.program.is_some() && !spec.objective.metric.is_empty();
+        let is_marked = spec.program.is_some() && spec.has_objective();
         spec.objective.value = is_marked.then_some(TrialValue::Best);
     }
 }
 
-/// Whether a field is left out when the spec is written. Earlier releases refuse this key, so it is not written with its default.
+/// Whether a field is left out when the spec is written. Earlier releases refuse this key, so it is
+/// not written with its default.
 pub(super) fn is_hidden(spec: &Spec, path: &str) -> bool {
     path == PATH && spec.objective.trial_value() == TrialValue::Best
 }

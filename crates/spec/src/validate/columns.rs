@@ -22,7 +22,8 @@ use crate::weights;
 pub enum Rows {
     /// All rows of the dataset.
     All(u64),
-    /// Only the first rows. Later ones may have more classes and change the size of the last batch, so these are not checked.
+    /// Only the first rows. Later ones may have more classes and change the size of the last batch,
+    /// so these are not checked.
     First(u64),
     /// Rows from all over about `of` rows. As little is checked as with the first ones.
     Sample { rows: u64, of: u64 },
@@ -65,24 +66,29 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     let (Some(data), Some(task)) = (&spec.data, spec.task) else {
         return Vec::new(); // a model without data
     };
+
     let mut checker = Checker::new(columns);
     checker.check_kind_of_input(&spec.model, data);
     if !checker.problems.is_empty() {
         return checker.problems;
     }
+
     checker.check_names(data);
     checker.check_dates(data);
     checker.check_weights(data);
     checker.check_embedded(data, task, rows);
     checker.check_split(data, task, rows);
+
     if let Some(label) = &data.label {
         checker.check_label(spec, data, task, label, rows);
     }
+
     match (&data.image, &data.text) {
         (Some(image), _) => checker.check_image(&spec.model, data, image),
         (None, Some(text)) => checker.check_text(&spec.model, data, task, text, rows),
         (None, None) => checker.check_features(data, rows, spec.takes_many_categories()),
     }
+
     if checker.problems.is_empty() {
         let (input, outputs) = expected_shape(data, task, columns);
         let large = layer_problem(&spec.model, &input, outputs)
@@ -91,12 +97,13 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
         let problems = large.into_iter().chain(batch);
         checker.problems.extend(problems);
     }
+
     checker.problems
 }
 
-/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, the
-/// columns of a table that cannot be features, and its dates. Also sets the versions of trees and rows. Must be called before
-/// a dataset is prepared.
+/// Fills in settings that depend on the data: the column with the images or the texts of a model if
+/// there is only one, the columns of a table that cannot be features, and its dates. Also sets the
+/// versions of trees and rows. Must be called before a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
     let is_program = spec.program.is_some();
@@ -126,8 +133,8 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     spec
 }
 
-/// The columns that a model uses, in the order of the dataset: the image, the text or all features. Unknown names are ignored, since
-/// [`validate`] refuses them.
+/// The columns that a model uses, in the order of the dataset: the image, the text or all features.
+/// Unknown names are ignored, since [`validate`] refuses them.
 pub fn feature_columns<'a>(data: &DataSpec, columns: &'a [Column]) -> Vec<&'a Column> {
     let input_column = match (&data.image, &data.text) {
         (Some(image), _) => Some(&image.column),
@@ -230,7 +237,8 @@ impl<'a> Checker<'a> {
             if let Some(column) = self.find(&path, name)
                 && column.kind != *kind
             {
-                // The spec sets the kinds of columns when files are imported. It cannot change those of an existing dataset version.
+                // The spec sets the kinds of columns when files are imported. It cannot change
+                // those of an existing dataset version.
                 let found = column.kind.name();
                 let kind = kind.name();
                 let message = format!(

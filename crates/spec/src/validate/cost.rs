@@ -1,7 +1,8 @@
 //! Estimates the cost of a sweep from its spec and columns: weights, operations and time.
 //!
-//! Operations are exact except for normalization and activations. The time is that of processor cores, not of GPUs. It is computed from the
-//! measured speed of a core and a fixed overhead for each step, epoch and attempt.
+//! Operations are exact except for normalization and activations. The time is that of processor
+//! cores, not of GPUs. It is computed from the measured speed of a core and a fixed overhead for
+//! each step, epoch and attempt.
 
 use bonfire_search::{Goal, Sampler, SamplerKind, Suggestion};
 
@@ -52,10 +53,11 @@ impl Cost {
     }
 }
 
-/// Multiplies the mean cost of an epoch by the number of planned epochs. `None` if epochs are not planned (with only a time limit, or
-/// external trials), or the data is unknown.
+/// Multiplies the mean cost of an epoch by the number of planned epochs. `None` if epochs are not
+/// planned (with only a time limit, or external trials), or the data is unknown.
 ///
-/// - `speed`: floating-point operations that a slot computes in a second while it trains a model of this kind.
+/// - `speed`: floating-point operations that a slot computes in a second while it trains a model of
+///   this kind.
 pub fn cost(
     spec: &Spec,
     plan: &Preview,
@@ -66,6 +68,7 @@ pub fn cost(
     if spec.allows_any_names() {
         return None;
     }
+
     let epochs = plan.epochs? as f64;
     let last = plan.rungs.last().map_or(spec.budget(), |rung| rung.target) as f64;
     let spec = complete(spec, columns, size.map_or(u64::MAX, |size| size.rows));
@@ -73,6 +76,7 @@ pub fn cost(
     if trials.iter().any(|trial| trial.model.is_trees()) {
         return None; // their size and time depend on the splits that they find
     }
+
     let trials: Vec<Epoch> = trials
         .iter()
         .filter_map(|trial| Epoch::of(trial, columns, size, speed))
@@ -84,6 +88,7 @@ pub fn cost(
     let max = trials.iter().map(weights).max()?;
     let seconds = mean(|epoch| epoch.seconds);
     let attempts: f64 = plan.rungs.iter().map(|rung| f64::from(rung.trials)).sum();
+
     // A model without computations loads and saves nothing.
     let attempt = if max > 0 { ATTEMPT_SECONDS } else { 0.0 };
     Some(Cost {
@@ -131,6 +136,7 @@ impl Epoch {
                 seconds: NOOP_SECONDS + sleep as f64 / 1e3,
             });
         }
+
         let data = trial.data.as_ref()?;
         let task = trial.task?;
         let size = size?;
@@ -144,16 +150,19 @@ impl Epoch {
         if task == Task::Classification && label.and_then(|label| label.distinct).is_none() {
             return None; // the number of classes, and so of outputs, is unknown
         }
+
         let (input, outputs) = expected_shape(data, task, columns);
         let layers = trial.model.layers(&input, outputs);
         if layers.is_empty() {
             return None; // a custom model
         }
+
         // Validation only needs the forward pass.
         let validated = models * all_samples * data.split.valid;
         let operations =
             training_operations(&trial.model, &input, outputs) * (samples + validated / 3.0);
         let steps = (samples / f64::from(data.batch.max(1))).ceil();
+
         Some(Epoch {
             weights: layers.iter().map(weights).sum::<f64>() as u64,
             samples,
@@ -171,7 +180,8 @@ pub(super) fn weights(layer: &Layer) -> f64 {
     layer.count as f64 * (layer.inputs as f64 * layer.outputs as f64 + biases as f64)
 }
 
-/// Floating-point operations to train with one sample. The backward pass needs twice those of the forward pass.
+/// Floating-point operations to train with one sample. The backward pass needs twice those of the
+/// forward pass.
 pub fn training_operations(model: &ModelSpec, input: &InputShape, outputs: u64) -> f64 {
     let layers = model.layers(input, outputs);
     let products = |layer: &Layer| {

@@ -6,7 +6,8 @@ use crate::glob::Patterns;
 use crate::meaning::Accepted;
 use crate::spec::{ColumnKind, DataSpec, SplitBy};
 
-/// Sets `data.dates` if it is not set and a table has dates. So a stored sweep keeps its features, whatever later versions take for a date.
+/// Sets `data.dates` if it is not set and a table has dates. So a stored sweep keeps its features,
+/// whatever later versions take for a date.
 pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
     // Version 1 cannot read such a column, so no stored sweep names one.
     let needs_version_2 = |column: &Column| {
@@ -38,7 +39,8 @@ pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
 }
 
 impl DataSpec {
-    /// Whether the numbers of a column are read as dates such as 20240131. The settings must be complete.
+    /// Whether the numbers of a column are read as dates such as 20240131. The settings must be
+    /// complete.
     pub fn reads_digit_dates(&self, column: &Column) -> bool {
         self.has_dates_version_2()
             && self.date_columns().contains(&column.name)

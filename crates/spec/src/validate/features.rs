@@ -15,6 +15,7 @@ impl<'a> Checker<'a> {
             let message = "no column is left to learn from; check data.features and data.drop";
             self.push("data.features", message);
         }
+
         let mut width = 0u64;
         for &column in &features {
             let name = &column.name;
@@ -22,6 +23,7 @@ impl<'a> Checker<'a> {
                 width += embedding.width();
                 continue;
             }
+
             match column.kind {
                 ColumnKind::Numeric if rows == Rows::All(column.nulls) => {
                     let message = format!("{name:?} has no values; put it in data.drop");
@@ -69,9 +71,11 @@ impl<'a> Checker<'a> {
                     self.push("data.features", message);
                 }
             }
+
             self.check_missing("data.missing", data, column);
             self.check_finite("data.features", column);
         }
+
         if width > FEATURES_MAX {
             let widest = features
                 .iter()
@@ -85,8 +89,8 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Whether all values are different, as in a column with ids or names. Up to half of them may be missing: empty, or the same text, such as
-/// `unknown`.
+/// Whether all values are different, as in a column with ids or names. Up to half of them may be
+/// missing: empty, or the same text, such as `unknown`.
 pub(crate) fn identifies_rows(column: &Column, rows: u64) -> bool {
     if column.distinct.is_none() {
         // There are too many values to count them, but the most frequent ones are known.

@@ -137,14 +137,17 @@ impl Checker<'_> {
                 );
                 self.push("data.image.shape", message);
             }
+
             self.check_missing("data.image.column", data, &column);
             self.check_finite("data.image.column", &column);
         }
+
         if let Some((network, size)) = model.network().zip(image.size)
             && let Some(message) = network.architecture.refuses_size(size)
         {
             self.push("data.image.size", message);
         }
+
         let [_, height, width] = image.sides();
         if let Some(kernel) = model.kernel_if_larger_than(height, width) {
             let message = format!("{kernel} is larger than the image, {height} by {width}");
@@ -190,7 +193,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that each part of a language model's text is long enough for the context and the next byte.
+    /// Checks that each part of a language model's text is long enough for the context and the next
+    /// byte.
     fn check_windows(&mut self, data: &DataSpec, text: &TextColumn, bytes: u64) {
         const PATH: &str = "data.text.context";
         let context = u64::from(text.context);
@@ -199,8 +203,9 @@ impl Checker<'_> {
             ("train", data.split.train, shares.train),
             ("valid", data.split.valid, shares.valid),
             ("test", data.split.test, shares.test),
-        ];
-        let parts = parts.into_iter().filter(|(_, share, _)| *share > 0.0);
+        ]
+        .into_iter()
+        .filter(|(_, share, _)| *share > 0.0);
         let Some((part, _, part_bytes)) = parts.min_by_key(|(_, _, bytes)| *bytes) else {
             return;
         };

@@ -21,6 +21,7 @@ impl Checker<'_> {
         let Some(column) = self.find(PATH, label) else {
             return;
         };
+
         let name = &column.name;
         self.check_missing_labels(PATH, data, &column);
         self.check_finite(PATH, &column);
@@ -94,12 +95,14 @@ impl Checker<'_> {
             Some(_) => {}
             None => self.push(PATH, format!("{name:?} has too many values to be classes")),
         }
+
         let classes = column.top.iter().map(|(class, _)| class.as_str());
         if let Some(problem) = self.problems.get_mut(problems_before)
             && let Some(note) = super::several_labels(name, classes)
         {
             problem.message = format!("{}; {note}", problem.message);
         }
+
         self.check_positive(spec, column, rows);
         if is_all {
             self.check_class_weights(spec, column);

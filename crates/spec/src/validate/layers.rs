@@ -22,7 +22,8 @@ pub fn layer_problem(model: &ModelSpec, input: &InputShape, outputs: u64) -> Opt
     Some(Problem::at_path(layer.path, message))
 }
 
-/// The expected input and output of a model, before data is prepared. Also counts categories that only appear in validation rows.
+/// The expected input and output of a model, before data is prepared. Also counts categories that
+/// only appear in validation rows.
 pub(super) fn expected_shape(data: &DataSpec, task: Task, columns: &[Column]) -> (InputShape, u64) {
     let inputs = |column: &Column| match (data.embed.get(&column.name), column.kind) {
         (Some(embedding), _) => embedding.width(),

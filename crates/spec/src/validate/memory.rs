@@ -13,9 +13,11 @@ use crate::spec::{OptimizerKind, Precision, Problem, Spec};
 const VALUE_BYTES: f64 = 4.0;
 /// The memory of an executor without a model.
 const PROCESS_BYTES: f64 = 32.0 * 1_048_576.0;
-/// For each output of a layer, training also keeps those of its normalisation and activation, and their gradients.
+/// For each output of a layer, training also keeps those of its normalisation and activation, and
+/// their gradients.
 const OUTPUT_COPIES: f64 = 4.0;
-/// What a pretrained network takes on a GPU whatever its size: the driver's context, and the pieces of unfolded images.
+/// What a pretrained network takes on a GPU whatever its size: the driver's context, and the pieces
+/// of unfolded images.
 const GPU_PROCESS_BYTES: f64 = 768.0 * 1_048_576.0;
 /// Number of tensors of the largest size that a layer has at once while it computes.
 const WORKING_TENSORS: f64 = 4.0;
@@ -31,8 +33,8 @@ pub struct Memory {
     pub parameters: u64,
 }
 
-/// The memory of the smallest and of the largest among some random trials. `None` for programs, trees, custom models, and
-/// pretrained ones on the CPU.
+/// The memory of the smallest and of the largest among some random trials. `None` for programs,
+/// trees, custom models, and pretrained ones on the CPU.
 pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Memory)> {
     if spec.allows_any_names() {
         return None;
@@ -72,7 +74,8 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     let mut copies = state + gradients(spec);
     let shards = spec.virtual_shards();
     if spec.train.strategy.is_some() {
-        copies += 2.0 * models + 2.0; // start of the round and outer velocity; a copy's values and their change
+        // Start of the round and outer velocity; a copy's values and their change.
+        copies += 2.0 * models + 2.0;
     }
     if spec.resources.gpu == 0.0 && !spec.waits_for_checkpoints(parameters as u64) {
         copies += state;
@@ -89,7 +92,8 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     })
 }
 
-/// `None` on the CPU, and before the network's files are read. `tests/soak/cuda-kernels/test_memory.py` compares the result with a trial's allocations.
+/// `None` on the CPU, and before the network's files are read.
+/// `tests/soak/cuda-kernels/test_memory.py` compares the result with a trial's allocations.
 fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
     let data = spec.data.as_ref()?;
@@ -107,17 +111,20 @@ fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     } else {
         0.5
     };
+
     let working = WORKING_TENSORS * body.largest_bytes;
     let (copies_min, copies, of_pass) = if is_head {
         (1.0, 1.0 + rounded, body.rows_at_once * working)
     } else {
         let models = f64::from(data.split.models());
         let state = models * (1.0 + states(spec));
-        // Each model also has a learning rate for each parameter. A gradient is computed in parts, and then copied into one vector.
+        // Each model also has a learning rate for each parameter. A gradient is computed in parts,
+        // and then copied into one vector.
         let copies = state + models + gradients(spec) + 1.0 + rounded;
         let of_pass = spec.rows_per_pass() as f64 * (body.kept_bytes + working);
         (state + 1.0, copies, of_pass)
     };
+
     let tensors = copies * parameters * VALUE_BYTES + of_pass;
     Some(Memory {
         bytes_min: (copies_min * parameters * VALUE_BYTES) as u64,
@@ -126,7 +133,8 @@ fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     })
 }
 
-/// Number of gradients that a worker has at once: that of a virtual shard, and the sums of subtrees that wait for their siblings.
+/// Number of gradients that a worker has at once: that of a virtual shard, and the sums of subtrees
+/// that wait for their siblings.
 fn gradients(spec: &Spec) -> f64 {
     let shards = spec.virtual_shards();
     if shards <= 1 {

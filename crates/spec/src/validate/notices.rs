@@ -1,4 +1,5 @@
-//! Notes about a table: columns that are not used, empty cells that are filled, and possible mistakes. None of them stops a sweep.
+//! Notes about a table: columns that are not used, empty cells that are filled, and possible
+//! mistakes. None of them stops a sweep.
 
 use super::columns::{feature_columns, label_column, rows_without_value};
 use super::features::{ID_ROWS_MIN, identifies_rows};
@@ -78,11 +79,13 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
     let Some(data) = spec.data.as_ref().filter(|_| spec.program.is_none()) else {
         return Vec::new();
     };
+
     let mut found = Vec::new();
     let complete = super::complete(spec, columns, rows);
     let Some(completed) = &complete.data else {
         return found;
     };
+
     let dropped = glob::Patterns::new(&completed.drop);
     let features = feature_columns(data, columns).into_iter();
     let unusable = features
@@ -95,6 +98,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
         });
     found.extend(not_used(unusable));
     let features = feature_columns(completed, columns);
+
     let is_table = completed.image.is_none() && completed.text.is_none();
     for column in features.iter().filter(|_| is_table) {
         if looks_like_row_number(column, rows) {
@@ -104,6 +108,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
             ));
         }
     }
+
     let (embedded, features): (Vec<&Column>, Vec<&Column>) =
         (features.into_iter()).partition(|column| data.embed.contains_key(&column.name));
     let are_kept = matches!(data.missing, Missing::Fill | Missing::Mean);
@@ -115,6 +120,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
         column.name,
         rows_without_value(column)
     )));
+
     if data.missing == Missing::Fill && spec.task != Some(Task::LanguageModel) {
         found.extend(missing_values(
             data,
@@ -123,6 +129,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
             spec.model.is_trees(),
         ));
     }
+
     found.extend(normalisation_notice(spec, rows));
     found
 }
@@ -148,6 +155,7 @@ fn missing_values(
             ));
         }
     }
+
     let number = if is_trees {
         "missing values, for which trees learn a branch"
     } else {
@@ -176,11 +184,12 @@ fn missing_values(
             rows_without_value(first)
         ));
     }
+
     found
 }
 
-/// Whether a column seems to have the numbers 0, 1, 2, ... or 1, 2, 3, ... in any order, judging by its minimum, maximum, mean and
-/// deviation. A few may be missing.
+/// Whether a column seems to have the numbers 0, 1, 2, ... or 1, 2, 3, ... in any order, judging by
+/// its minimum, maximum, mean and deviation. A few may be missing.
 fn looks_like_row_number(column: &Column, rows: u64) -> bool {
     let (Some(min), Some(max), Some(mean), Some(std)) =
         (column.min, column.max, column.mean, column.std)

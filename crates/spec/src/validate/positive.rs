@@ -10,8 +10,8 @@ use crate::spec::{Spec, Task, nearest};
 
 pub(super) const PATH: &str = "data.positive";
 
-/// Sets `data.positive` to the name of a class: the one that it means, or else the default. So all trials, folds and later models of a
-/// sweep have the same one, whichever rows they get.
+/// Sets `data.positive` to the name of a class: the one that it means, or else the default. So all
+/// trials, folds and later models of a sweep have the same one, whichever rows they get.
 pub fn name_positive(spec: &mut Spec, columns: &[Column]) {
     let is_classification = spec.task == Some(Task::Classification);
     let Some(data) = spec.data.as_mut().filter(|_| is_classification) else {
@@ -29,7 +29,8 @@ pub fn name_positive(spec: &mut Spec, columns: &[Column]) {
     }
 }
 
-/// The classes of a label in the order of a model, and their numbers of rows. `None` if the column does not list them all.
+/// The classes of a label in the order of a model, and their numbers of rows. `None` if the column
+/// does not list them all.
 pub(crate) fn all_classes(label: &Column) -> Option<(Vec<String>, Vec<u64>)> {
     let merged = merged_classes(label);
     let names = order_classes(&merged);
@@ -53,7 +54,8 @@ pub(super) fn positive_problem(spec: &Spec, names: &[String]) -> Option<String> 
     Some(format!("the label has no class {positive:?}{hint}"))
 }
 
-/// The problem if there are more than two classes, and a metric of the spec is about a class that it does not name.
+/// The problem if there are more than two classes, and a metric of the spec is about a class that
+/// it does not name.
 fn missing_positive(spec: &Spec) -> Option<String> {
     let mut metrics = spec.secondary_metrics();
     metrics.insert(&spec.objective.metric);

@@ -39,6 +39,7 @@ pub fn validate_prepared(
         let message = format!("{} does not use data", spec.model.kind());
         return Err(vec![Problem::at_path("model.kind", message)]);
     };
+
     for (path, rows) in [
         ("data.split.train", Some(prepared.train.rows)),
         (
@@ -54,9 +55,11 @@ pub fn validate_prepared(
             push(path, "the split is empty".into());
         }
     }
+
     if let Some(message) = input_problem(&spec.model, &prepared.input) {
         push("model.kind", message);
     }
+
     if let InputShape::Image([_, height, width]) = &prepared.input
         && let Some(kernel) = spec.model.kernel_if_larger_than(*height, *width)
     {
@@ -65,6 +68,7 @@ pub fn validate_prepared(
             format!("{kernel} is larger than the image, {height} by {width}"),
         );
     }
+
     if let OutputShape::Classes { names, counts } = &prepared.output {
         if names.len() < 2 {
             push(
@@ -82,15 +86,18 @@ pub fn validate_prepared(
             push("loss.class_weights", message);
         }
     }
+
     problems.extend(layer_problem(
         &spec.model,
         &prepared.input,
         outputs_of(&prepared.output),
     ));
     problems.extend(batch_problem(spec, prepared.train.rows));
+
     if !problems.is_empty() {
         return Err(problems);
     }
+
     let steps_per_epoch = batches_per_epoch(spec, prepared.train.rows);
     let full_batches = (steps_per_epoch - 1) * u64::from(data.batch);
     Ok(ModelPlan {
@@ -103,8 +110,8 @@ pub fn validate_prepared(
     })
 }
 
-/// Number of batches in an epoch. The last one has the remaining rows. If these are too few for batch normalisation, they are added to the
-/// batch before.
+/// Number of batches in an epoch. The last one has the remaining rows. If these are too few for
+/// batch normalisation, they are added to the batch before.
 pub fn batches_per_epoch(spec: &Spec, rows: u64) -> u64 {
     let batch = spec.data.as_ref().map_or(1, |data| data.batch.max(1));
     let full = rows / u64::from(batch);

@@ -11,21 +11,24 @@ pub struct Preview {
     pub trials: Option<u64>,
     /// Expected number of forks in a population; `None` for other schedulers.
     pub forks: Option<u64>,
-    /// Number of different configurations, if possible only those that `require` allows; `None` for continuous spaces.
+    /// Number of different configurations, if possible only those that `require` allows; `None` for
+    /// continuous spaces.
     pub points: Option<u128>,
     pub parameters: usize,
-    /// Expected number of trials that reach each rung. One entry if nothing is stopped early; empty if there is only a time limit, or
-    /// trials have no fixed length.
+    /// Expected number of trials that reach each rung. One entry if nothing is stopped early; empty
+    /// if there is only a time limit, or trials have no fixed length.
     pub rungs: Vec<RungPlan>,
-    /// Planned epochs of all trials; `None` if there is only a time limit, or trials have no fixed length.
+    /// Planned epochs of all trials; `None` if there is only a time limit, or trials have no fixed
+    /// length.
     pub epochs: Option<u64>,
     /// The same without early stopping.
     pub epochs_full: Option<u64>,
     pub time: Option<Millis>,
 }
 
-/// Counts trials and epochs. The savings of median, Wilcoxon and plateau rules are unknown, so they are not included. For PASHA this is the
-/// maximum; for Hyperband the sum of its brackets; for a population the epochs of all members with their replacements.
+/// Counts trials and epochs. The savings of median, Wilcoxon and plateau rules are unknown, so they
+/// are not included. For PASHA this is the maximum; for Hyperband the sum of its brackets; for a
+/// population the epochs of all members with their replacements.
 pub fn preview(spec: &Spec) -> Preview {
     let budget = spec.budget();
     let Some(search) = &spec.search else {
@@ -44,10 +47,12 @@ pub fn preview(spec: &Spec) -> Preview {
             time: None,
         };
     };
+
     let points = spec.sampler().and_then(|sampler| sampler.points());
     let points_u64 = points.map(|points| u64::try_from(points).unwrap_or(u64::MAX));
     let population = search.scheduler.population().map(u64::from);
-    // Forks only train the epochs that the replaced members do not, so their number does not matter.
+    // Forks only train the epochs that the replaced members do not, so their number does not
+    // matter.
     let limit = population.or(search.limit.trials.map(u64::from));
     // In a finite space, no point is tried twice.
     let trials = match (limit, points_u64) {
@@ -58,14 +63,18 @@ pub fn preview(spec: &Spec) -> Preview {
         (None, points) => points,
     };
     let planned = trials.filter(|_| spec.has_planned_length());
+
     let scheduler = Scheduler::new(search.scheduler, spec.objective.goal, budget).ok();
-    let rungs = planned.zip(scheduler).map(|(trials, scheduler)| {
-        let trials = u32::try_from(trials).unwrap_or(u32::MAX);
-        scheduler.plan(trials)
-    });
-    let rungs = rungs.unwrap_or_default();
+    let rungs = planned
+        .zip(scheduler)
+        .map(|(trials, scheduler)| {
+            let trials = u32::try_from(trials).unwrap_or(u32::MAX);
+            scheduler.plan(trials)
+        })
+        .unwrap_or_default();
     let mut epochs = 0u64;
     let mut before = 0;
+
     for rung in &rungs {
         epochs += rung
             .target
@@ -73,6 +82,7 @@ pub fn preview(spec: &Spec) -> Preview {
             .saturating_mul(rung.trials.into());
         before = rung.target;
     }
+
     let last = rungs.last().map_or(budget, |rung| rung.target);
     Preview {
         trials,

@@ -1,4 +1,5 @@
-//! Decides whether a new sweep gets `train.rows_version: 2`. Small data gains nothing from it, and so still runs on earlier workers.
+//! Decides whether a new sweep gets `train.rows_version: 2`. Small data gains nothing from it, and
+//! so still runs on earlier workers.
 
 use super::columns::feature_columns;
 use super::layers::expected_shape;
@@ -7,7 +8,8 @@ use crate::spec::{DataSpec, Spec, Task};
 
 /// Rows get version 2 if they would have at least this size in version 1.
 const SHARDED_BYTES_MIN: u64 = 32 << 20;
-/// The size of a prepared image if only a pretrained network knows it. Most take 224 pixels on each side.
+/// The size of a prepared image if only a pretrained network knows it. Most take 224 pixels on each
+/// side.
 const USUAL_IMAGE_BYTES: u64 = 3 * 224 * 224;
 
 /// Sets the version if there is none, the data is large, and trials may train networks.

@@ -1,7 +1,7 @@
 //! Checks searched values against the data.
 //!
-//! Checks some possible trials with all their parameters, so that only real problems are reported. Problems with other combinations are
-//! found when the data is prepared.
+//! Checks some possible trials with all their parameters, so that only real problems are reported.
+//! Problems with other combinations are found when the data is prepared.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +39,7 @@ pub(super) fn search_problems(
     let Some(search) = &spec.search else {
         return Vec::new();
     };
+
     let space = &search.space;
     let require = &search.require;
     let mut reported: BTreeSet<String> = known
@@ -72,11 +73,13 @@ pub(super) fn search_problems(
             });
             new.map(|problem| (value, problem))
         });
+
         if let Some((value, problem)) = found {
             problems.push(problem_of_value(parameter, value, &problem));
             reported.insert(problem.message);
         }
     }
+
     problems
 }
 

@@ -32,6 +32,7 @@ pub fn several_labels<'a>(
                 }
         })
     };
+
     let example = ['|', ';', ',', '+', '/', '&', ' ']
         .into_iter()
         .find_map(joined_by)?;
@@ -44,8 +45,9 @@ pub fn several_labels<'a>(
 fn parts(class: &str, separator: char) -> BTreeSet<&str> {
     // Ranges such as `(0, 10]` are one class.
     let is_range = class.starts_with('(') || (class.starts_with('[') && class.ends_with(')'));
-    let parts = class.split(|c| c == separator && !is_range);
-    let parts = parts.map(|part| part.trim_matches([' ', '[', ']', '{', '}', '"', '\'']));
+    let parts = class
+        .split(|c| c == separator && !is_range)
+        .map(|part| part.trim_matches([' ', '[', ']', '{', '}', '"', '\'']));
     parts.filter(|part| !part.is_empty()).collect()
 }
 

@@ -1,4 +1,5 @@
-//! Decides whether a new sweep gets `train.small_categories`. Other tables gain nothing from it, and so still run on earlier workers.
+//! Decides whether a new sweep gets `train.small_categories`. Other tables gain nothing from it,
+//! and so still run on earlier workers.
 
 use super::columns::feature_columns;
 use crate::dataset::Column;

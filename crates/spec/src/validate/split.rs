@@ -1,4 +1,5 @@
-//! Checks the split: empty parts, missing groups and times, and different columns in the validation rows.
+//! Checks the split: empty parts, missing groups and times, and different columns in the validation
+//! rows.
 
 use super::columns::{Checker, Rows, label_column, rows_without_value};
 use crate::dataset::{BLOCK_ROWS, Column, days_of_digits};
@@ -16,9 +17,11 @@ impl Checker<'_> {
             self.push("data.dataset", "the data has no rows");
             return;
         }
+
         if data.label.is_none() {
             return; // the samples of a language model are parts of the text, not rows
         }
+
         for (path, share) in [
             ("data.split.train", data.split.train),
             ("data.split.valid", data.split.valid),
@@ -31,11 +34,13 @@ impl Checker<'_> {
                 );
             }
         }
+
         if let Some(name) = &data.split.column
             && let Some(column) = self.find(COLUMN, name)
         {
             self.check_split_column(data, &column, rows);
         }
+
         if let Rows::All(count) = rows
             && data.split.by == SplitBy::Row
         {
@@ -43,7 +48,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports folds without rows. Each class is distributed on its own, so the largest one must have a row for each fold.
+    /// Reports folds without rows. Each class is distributed on its own, so the largest one must
+    /// have a row for each fold.
     fn check_folds(&mut self, data: &DataSpec, task: Task, rows: u64) {
         let has_classes = task == Task::Classification;
         let label = label_column(data, self.columns);
@@ -71,6 +77,7 @@ impl Checker<'_> {
             );
             return;
         }
+
         if column.nulls > 0 && data.missing != Missing::Drop {
             let message = format!(
                 "{name:?} is empty in {}, and each row needs a {unit}; fill in these cells, or leave the rows out with data.missing: drop",
@@ -78,6 +85,7 @@ impl Checker<'_> {
             );
             self.push(COLUMN, message);
         }
+
         self.check_finite(COLUMN, column);
         let parts = data.split.parts();
         // Later rows may have other values.
@@ -92,6 +100,7 @@ impl Checker<'_> {
             );
             self.push(COLUMN, message);
         }
+
         let mut ends = column.min.into_iter().chain(column.max);
         if data.split.by == SplitBy::Time
             && data.reads_digit_dates(column)
@@ -102,6 +111,7 @@ impl Checker<'_> {
             );
             self.push(COLUMN, message);
         }
+
         if data.split.by == SplitBy::Time && column.kind != ColumnKind::Numeric {
             let texts = column.top.iter().map(|(text, _)| text.as_str());
             // Other dates may show which number is the month.
@@ -114,7 +124,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports classes of the validation rows that the dataset lacks, if all classes of the dataset are known.
+    /// Reports classes of the validation rows that the dataset lacks, if all classes of the dataset
+    /// are known.
     ///
     /// - `label`: the column in the dataset.
     /// - `valid`: the same column in the validation rows.
@@ -139,7 +150,8 @@ impl Checker<'_> {
     }
 }
 
-/// Checks the columns of `data.valid` against those of the dataset. Only columns that are used must exist.
+/// Checks the columns of `data.valid` against those of the dataset. Only columns that are used must
+/// exist.
 ///
 /// - `spec`: after [`super::complete`].
 ///
@@ -154,10 +166,12 @@ pub fn validate_validation_rows(
     let Some(data) = &spec.data else {
         return Ok(());
     };
+
     let mut checker = Checker::new(valid);
     if rows.count() == 0 {
         checker.push(VALID, "has no rows");
     }
+
     let label = label_column(data, columns);
     let mut left_out_max = 0;
     for column in super::feature_columns(data, columns)
@@ -191,9 +205,11 @@ pub fn validate_validation_rows(
         }
         checker.check_finite(VALID, &other);
     }
+
     for name in data.join_only_columns() {
         find_in_valid(&mut checker, name);
     }
+
     if checker.problems.is_empty() {
         Ok(())
     } else {

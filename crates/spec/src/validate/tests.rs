@@ -39,7 +39,8 @@ fn column(name: &str, kind: ColumnKind) -> Column {
     }
 }
 
-/// Numeric columns age and height, categorical ones town and class with three values, a text body, and a photo with 784 pixels.
+/// Numeric columns age and height, categorical ones town and class with three values, a text body,
+/// and a photo with 784 pixels.
 fn columns() -> Vec<Column> {
     use ColumnKind::{Categorical, Image, Numeric, Text};
     let mut photo = column("photo", Image);
@@ -125,6 +126,7 @@ fn a_single_image_or_text_column_is_found_automatically() {
             "data.image: a cnn needs images; choose the column, for example data.image: { column: image, shape: [1, 28, 28] }",
         ],
     );
+
     check(
         transformer,
         without_both,
@@ -195,6 +197,7 @@ fn labels_that_cannot_be_predicted() {
         unchanged,
         &["data.label: \"photo\" is an image, not classes"],
     );
+
     check_data(
         "label: class, features: [age], missing: error",
         |columns| {
@@ -317,6 +320,7 @@ fn images_and_texts() {
             "model.kernel: 9 is larger than the image, 8 by 8",
         ],
     );
+
     check(
         &format!("{cnn}{{ column: photo, shape: [1, 28, 28] }}, missing: error }}"),
         |columns| {
@@ -330,6 +334,7 @@ fn images_and_texts() {
     );
     let language_model = "task: language_model\nmodel: { kind: transformer }\ndata: { dataset: d }";
     check(language_model, unchanged, 90, &[]);
+
     check(
         language_model,
         |columns| columns[4].kind = ColumnKind::Categorical,
@@ -376,9 +381,9 @@ fn prepared(input: InputShape, train: u64, valid: u64, classes: usize) -> Prepar
 fn check_prepared(model: &str, prepared: &PreparedManifest, expected: Result<(u64, u32), &[&str]>) {
     let text =
         format!("task: classification\ndata: {{ dataset: d, label: y, batch: 64 }}\n{model}");
-    let found = validate_prepared(&spec_of(&text), prepared);
-    let found = found.map(|plan| (plan.steps_per_epoch, plan.last_batch));
-    let found = found.map_err(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let found = validate_prepared(&spec_of(&text), prepared)
+        .map(|plan| (plan.steps_per_epoch, plan.last_batch))
+        .map_err(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
     let expected =
         expected.map_err(|all| all.iter().map(|&one| one.to_owned()).collect::<Vec<_>>());
     assert_eq!(found, expected, "{model}");
@@ -442,6 +447,7 @@ fn notices_explain_unused_columns_and_filled_cells() {
         let spec = spec_of(&format!("{TABLE}data: {{ dataset: d.csv, {data} }}"));
         super::notices(&spec, &columns, 90)
     };
+
     assert_eq!(
         notices("label: class", &|_| {}),
         [
@@ -449,6 +455,7 @@ fn notices_explain_unused_columns_and_filled_cells() {
             "column \"photo\" is not used as a feature: it has images or lists; set data.image to use them",
         ]
     );
+
     let with_nulls = |columns: &mut Vec<Column>| {
         columns[0].nulls = 1;
         columns[0].first_null = Some(3);
@@ -457,6 +464,7 @@ fn notices_explain_unused_columns_and_filled_cells() {
         columns[3].nulls = 1;
         columns[3].first_null = Some(5);
     };
+
     assert_eq!(
         notices("label: class, drop: [body, photo]", &with_nulls),
         [
@@ -472,6 +480,7 @@ fn notices_explain_unused_columns_and_filled_cells() {
         )
         .is_empty()
     );
+
     let mut columns = columns();
     columns[5].nulls = 2;
     let cnn = "task: classification\nmodel: { kind: cnn }\ndata: { dataset: d, label: class }";

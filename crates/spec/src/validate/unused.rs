@@ -11,7 +11,8 @@ use crate::spec::{ColumnKind, Spec};
 /// Maximum number of columns that a note names.
 const NAMED_MAX: usize = 20;
 
-/// Notes about the columns that the settings of a spec leave out. [`super::notices`] has those that no model can use.
+/// Notes about the columns that the settings of a spec leave out. [`super::notices`] has those that
+/// no model can use.
 ///
 /// - `spec`: as the user has written it.
 pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
@@ -19,17 +20,20 @@ pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String>
     let (Some(written), Some(data), None) = (&spec.data, &completed.data, &spec.program) else {
         return Vec::new();
     };
+
     let features = feature_columns(data, columns).into_iter().map(|c| &c.name);
-    let used = features
+    let used: BTreeSet<&String> = features
         .chain(&data.label)
         .chain(&data.split.column)
-        .chain(&data.weight);
-    let used: BTreeSet<&String> = used.chain(data.join_only_columns()).collect();
+        .chain(&data.weight)
+        .chain(data.join_only_columns())
+        .collect();
     let image = data
         .image
         .as_ref()
         .map(|image| ("data.image", &image.column));
     let input = image.or(data.text.as_ref().map(|text| ("data.text", &text.column)));
+
     let listed = Patterns::new(&written.features);
     let dropped = Patterns::new(&written.drop);
     let why = |name: &str| match input {
@@ -40,6 +44,7 @@ pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String>
         Some((_, only)) => Some(beside(only)),
         None => (!written.features.is_empty()).then(|| "is not in data.features".to_owned()),
     };
+
     let unused = own_columns(columns)
         .iter()
         .filter(|c| !used.contains(&c.name));
@@ -89,8 +94,9 @@ pub(crate) fn not_used<'a>(columns: impl IntoIterator<Item = (&'a str, String)>)
 
 /// The first names in quotes, and the number of the others.
 pub fn column_list(names: &[impl AsRef<str>]) -> String {
-    let shown = names.iter().take(NAMED_MAX);
-    let shown: Vec<String> = shown
+    let shown: Vec<String> = names
+        .iter()
+        .take(NAMED_MAX)
         .map(|name| format!("{:?}", excerpt(name.as_ref())))
         .collect();
     match names.len() - shown.len() {

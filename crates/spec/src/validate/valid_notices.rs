@@ -8,7 +8,8 @@ use crate::dataset::{Column, DatasetManifest};
 use crate::meaning::{Accepted, Categories, Tally, TimeUnit};
 use crate::spec::{ColumnKind, Spec};
 
-/// Notes about the features of the validation rows, one sentence each. They are based on the statistics of both datasets.
+/// Notes about the features of the validation rows, one sentence each. They are based on the
+/// statistics of both datasets.
 pub fn valid_notices(
     spec: &Spec,
     dataset: &DatasetManifest,
@@ -30,14 +31,15 @@ pub fn valid_notices(
         }
         Some(tally(column, &accepted, other, valid.rows).notes(&accepted))
     };
-    let features = feature_columns(data, &dataset.columns).into_iter();
-    let features = features.filter(|column| is_table && !data.embed.contains_key(&column.name));
-    let notes = features.filter_map(notes);
-    let notes = notes.flatten().chain(unused);
+    let features = feature_columns(data, &dataset.columns)
+        .into_iter()
+        .filter(|column| is_table && !data.embed.contains_key(&column.name));
+    let notes = features.filter_map(notes).flatten().chain(unused);
     notes.map(|note| format!("data.valid: {note}")).collect()
 }
 
-/// Counts the values of `other`, which has this number of rows. Those that the statistics do not list count as known.
+/// Counts the values of `other`, which has this number of rows. Those that the statistics do not
+/// list count as known.
 fn tally(column: &Column, accepted: &Accepted, other: &Column, rows: u64) -> Tally {
     let mut tally = Tally::default();
     tally.add_missing(other.nulls);

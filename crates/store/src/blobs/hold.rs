@@ -8,7 +8,8 @@ use super::LocalBlobs;
 use crate::Lock;
 
 impl LocalBlobs {
-    /// Lets all processes wait with deleting blobs in a directory until the result is dropped. `None` if the directory cannot be locked.
+    /// Lets all processes wait with deleting blobs in a directory until the result is dropped.
+    /// `None` if the directory cannot be locked.
     ///
     /// # Errors
     /// Another process deletes a blob or holds deletions at this moment.

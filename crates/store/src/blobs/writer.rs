@@ -12,7 +12,8 @@ use super::{LocalBlobs, sync_dir};
 use crate::Lock;
 use crate::StoreError;
 
-/// A blob that is being written. If it is dropped, the partial file is kept, so that the upload can continue.
+/// A blob that is being written. If it is dropped, the partial file is kept, so that the upload can
+/// continue.
 #[derive(Debug)]
 pub struct BlobWriter {
     pub(super) blobs: LocalBlobs,
@@ -43,7 +44,8 @@ impl BlobWriter {
     /// Checks the digest, syncs the file and renames it. Returns its size.
     ///
     /// # Errors
-    /// [`StoreError::DigestMismatch`], or the file cannot be synced: the partial file is then deleted.
+    /// [`StoreError::DigestMismatch`], or the file cannot be synced: the partial file is then
+    /// deleted.
     pub fn finish(self) -> Result<u64, StoreError> {
         let found = Digest(*self.hash.finalize().as_bytes());
         if found != self.digest {
@@ -54,7 +56,8 @@ impl BlobWriter {
             });
         }
         if let Err(error) = self.file.sync_data() {
-            // The kernel may have dropped data that it could not write, and a second sync would not report that.
+            // The kernel may have dropped data that it could not write, and a second sync would not
+            // report that.
             let _ = fs::remove_file(&self.part);
             return Err(self.io_error("sync", error));
         }
@@ -71,8 +74,8 @@ impl BlobWriter {
         Ok(self.bytes)
     }
 
-    /// Like [`BlobWriter::finish`], for an upload whose digest was unknown. The digest given to [`LocalBlobs::begin`] then only names the
-    /// partial file.
+    /// Like [`BlobWriter::finish`], for an upload whose digest was unknown. The digest given to
+    /// [`LocalBlobs::begin`] then only names the partial file.
     ///
     /// # Errors
     /// As [`BlobWriter::finish`], except for a wrong digest.
@@ -98,14 +101,16 @@ impl BlobWriter {
     }
 }
 
-/// Opens and locks a partial file; `None` if it is already locked. While it is open, no other upload or deletion uses its path.
+/// Opens and locks a partial file; `None` if it is already locked. While it is open, no other
+/// upload or deletion uses its path.
 pub(super) fn lock(how: Lock, part: &Path) -> io::Result<Option<File>> {
     loop {
         let file = match how.take(part) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             locked => locked?,
         };
-        // The previous owner of the lock may have renamed or deleted the file. Then the path has another file or none, and is opened again.
+        // The previous owner of the lock may have renamed or deleted the file. Then the path has
+        // another file or none, and is opened again.
         let opened = file.metadata()?;
         match fs::metadata(part) {
             Ok(at_path) if (at_path.dev(), at_path.ino()) == (opened.dev(), opened.ino()) => {

@@ -1,4 +1,5 @@
-//! The mark by which the owner of a folder shows that it runs, and what another process concludes from that mark.
+//! The mark by which the owner of a folder shows that it runs, and what another process concludes
+//! from that mark.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +8,8 @@ use std::time::Duration;
 const FORMAT: &str = "bonfire-owner-1";
 /// A mark that is not renewed for this time is stale.
 pub(super) const STALE: Duration = Duration::from_secs(30);
-/// The clocks of two machines may differ. So even a mark that looks old is watched for several renewals.
+/// The clocks of two machines may differ. So even a mark that looks old is watched for several
+/// renewals.
 pub(super) const WATCH_MIN: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +84,8 @@ impl Mark {
     }
 }
 
-/// Decides whether the process that has left the mark `found` still owns the folder. The process `own` has been granted the lock.
+/// Decides whether the process that has left the mark `found` still owns the folder. The process
+/// `own` has been granted the lock.
 pub(super) fn decide(found: &Mark, own: &Mark, is_running: bool) -> Verdict {
     // Another machine, or this one before its restart.
     if found.boot != own.boot {

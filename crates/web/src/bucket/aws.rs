@@ -57,6 +57,7 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         find_credentials(&profile, &trust)?
     };
     let has_own_hint = !matches!(credentials, Credentials::Settings(_));
+
     builder = match credentials {
         Credentials::Settings(settings) => {
             let settings = settings.into_iter();
@@ -66,11 +67,15 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         Credentials::Program(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
         Credentials::Container(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
     };
+
     check(&builder)?;
     let requests = Requests::new(&trust)?;
     let archived = requests.archived.clone();
-    let store = builder.with_http_connector(requests).build();
-    let store = store.map_err(|e| BucketError::invalid_settings(&e, HINT))?;
+    let store = builder
+        .with_http_connector(requests)
+        .build()
+        .map_err(|e| BucketError::invalid_settings(&e, HINT))?;
+
     if is_public {
         return Ok(Bucket {
             archived,
@@ -78,6 +83,7 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         }
         .without_signer("AWS_SKIP_SIGNATURE is set"));
     }
+
     let found = store.credentials().get_credential().await;
     found.map_err(|error| {
         if has_own_hint {
@@ -86,6 +92,7 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
             BucketError::no_credentials(&error, HINT)
         }
     })?;
+
     let bucket = Bucket {
         archived,
         ..Bucket::new(store)
@@ -109,6 +116,7 @@ fn configure(profile: &Profile) -> Result<AmazonS3Builder, BucketError> {
             given => Ok(given),
         }
     };
+
     let s3 = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
     let s3 = endpoint("s3", s3.or_else(|| variable("AWS_ENDPOINT")))?;
     let sts = endpoint("sts", variable("AWS_ENDPOINT_URL_STS"))?;
@@ -124,6 +132,7 @@ fn configure(profile: &Profile) -> Result<AmazonS3Builder, BucketError> {
         (Key::StsEndpoint, sts),
         (Key::MetadataEndpoint, metadata),
     ];
+
     let mut builder = AmazonS3Builder::new();
     for (key, value) in settings::<Key>("AWS_") {
         let is_credential = KEYS.contains(&key) || OTHER_CREDENTIALS.contains(&key);
@@ -131,11 +140,13 @@ fn configure(profile: &Profile) -> Result<AmazonS3Builder, BucketError> {
             builder = builder.with_config(key, value);
         }
     }
+
     for (key, value) in chosen {
         if let Some(value) = value {
             builder = builder.with_config(key, value);
         }
     }
+
     Ok(builder)
 }
 
@@ -145,6 +156,7 @@ fn find_credentials(profile: &Profile, trust: &Trust) -> Result<Credentials, Buc
     if variable("AWS_ACCESS_KEY_ID").is_some() {
         return keys(environment, "the environment");
     }
+
     let has = |key: &str| profile.get(key).is_some();
     let aws = || Ok(Credentials::Program(Program::aws(&profile.name)));
     if has("role_arn") && !has("web_identity_token_file") {
@@ -153,17 +165,22 @@ fn find_credentials(profile: &Profile, trust: &Trust) -> Result<Credentials, Buc
     if let Some(identity) = web_identity(profile) {
         return identity;
     }
+
     profile.check_exists()?;
     let in_file = |section: &BTreeMap<String, String>| {
         let value = |key: Key| Some((key, section.get(key.as_ref())?.clone()));
-        let found = KEYS.into_iter().filter_map(value);
-        let found: Vec<_> = found.filter(|(_, value)| !value.is_empty()).collect();
+        let found: Vec<_> = KEYS
+            .into_iter()
+            .filter_map(value)
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
         let has_id = found.iter().any(|(key, _)| *key == Key::AccessKeyId);
         has_id.then(|| {
             let fixed = keys(found, &format!("the profile {}", profile.name))?;
             Ok(ProfileKeys::new(profile).map_or(fixed, Credentials::Profile))
         })
     };
+
     if has("sso_session") || has("sso_start_url") {
         aws()
     } else if let Some(keys) = in_file(&profile.credentials) {
@@ -206,8 +223,10 @@ fn web_identity(profile: &Profile) -> Option<Result<Credentials, BucketError>> {
         let hint = "set AWS_ROLE_ARN, or role_arn in the profile";
         return Some(Err(BucketError::new("the web identity has no role", hint)));
     };
-    let settings = [file, role].into_iter();
-    let settings = settings.chain(setting(Key::RoleSessionName)).collect();
+    let settings = [file, role]
+        .into_iter()
+        .chain(setting(Key::RoleSessionName))
+        .collect();
     Some(Ok(Credentials::Settings(settings)))
 }
 

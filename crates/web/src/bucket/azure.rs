@@ -1,4 +1,5 @@
-//! Finds the settings for Azure: the variables of the program `az` first, then identities in the order of Microsoft's libraries.
+//! Finds the settings for Azure: the variables of the program `az` first, then identities in the
+//! order of Microsoft's libraries.
 
 mod sign;
 
@@ -43,8 +44,10 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
             .iter()
             .fold(builder, |b, (k, v)| b.with_config(*k, v));
         let builder = builder.with_retry(retry.clone());
-        let store = builder.with_http_connector(requests.clone()).build();
-        let store = store.map_err(|e| BucketError::invalid_settings(&e, HINT))?;
+        let store = builder
+            .with_http_connector(requests.clone())
+            .build()
+            .map_err(|e| BucketError::invalid_settings(&e, HINT))?;
         if is_public {
             return Ok(Bucket::new(store).without_signer("AZURE_SKIP_SIGNATURE is set"));
         }
@@ -53,6 +56,7 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
             Err(error) => problems.push(explain(&error).problem.trim().to_owned()),
         }
     };
+
     let credentials = Arc::clone(store.credentials());
     let mut bucket = Bucket::new(store);
     let is_set = |key: Key| is_on(settings.get(&key).cloned());
@@ -71,6 +75,7 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         let signer = AzureSigner::new(service, &account, container, key, credentials)?;
         bucket.signer = Ok(Arc::new(signer));
     }
+
     Ok(bucket)
 }
 
@@ -91,8 +96,8 @@ fn find_settings(account: Option<&str>) -> Settings {
     found
 }
 
-/// A connection string, such as `AccountName=shop;AccountKey=...`, takes the place of single settings. It is not used if the address
-/// names another account.
+/// A connection string, such as `AccountName=shop;AccountKey=...`, takes the place of single
+/// settings. It is not used if the address names another account.
 fn apply_connection_string(settings: &mut Settings, text: &str, in_address: Option<&str>) {
     let get = |wanted: &str| {
         let mut pairs = text.split(';').filter_map(|s| s.trim().split_once('='));
@@ -111,6 +116,7 @@ fn apply_connection_string(settings: &mut Settings, text: &str, in_address: Opti
             return;
         }
     }
+
     let given = [
         (Key::AccessKey, get("AccountKey")),
         (Key::SasKey, get("SharedAccessSignature")),
@@ -121,6 +127,7 @@ fn apply_connection_string(settings: &mut Settings, text: &str, in_address: Opti
     if given[..2].iter().any(|(_, secret)| secret.is_some()) {
         settings.retain(|key, _| !SECRETS.contains(key));
     }
+
     settings.extend(given.into_iter().filter_map(|(k, v)| Some((k, v?))));
     if let (Some(suffix), Some(account)) = (get("EndpointSuffix"), settings.get(&Key::AccountName))
     {
@@ -128,6 +135,7 @@ fn apply_connection_string(settings: &mut Settings, text: &str, in_address: Opti
         let endpoint = format!("{scheme}://{account}.blob.{suffix}");
         settings.entry(Key::Endpoint).or_insert(endpoint);
     }
+
     if let Some(endpoint) = settings.get_mut(&Key::Endpoint) {
         endpoint.truncate(endpoint.trim_end_matches('/').len());
         // The library wants a name, although requests with a SAS token contain none.

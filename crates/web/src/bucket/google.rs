@@ -1,5 +1,5 @@
-//! Finds the credentials for Google Cloud Storage as Google's libraries do: the file that the environment names, the file of `gcloud`, the
-//! account of the machine.
+//! Finds the credentials for Google Cloud Storage as Google's libraries do: the file that the
+//! environment names, the file of `gcloud`, the account of the machine.
 
 mod login;
 
@@ -26,11 +26,13 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
     for (key, value) in settings::<Key>("GOOGLE_") {
         builder = builder.with_config(key, value);
     }
+
     check_endpoint("GOOGLE_BASE_URL", builder.get_config_value(&Key::BaseUrl))?;
     let has = |key: Key| builder.get_config_value(&key).is_some();
     let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
     // Why addresses cannot be signed.
     let mut obstacle = None;
+
     if is_on(builder.get_config_value(&Key::SkipSignature)) {
         // With a token, which is never sent, the library reads no file.
         builder = builder.with_bearer_token("");
@@ -40,8 +42,10 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
     } else if !has_key {
         (builder, obstacle) = with_default_credentials(builder)?;
     }
-    let store = builder.build();
-    let store = store.map_err(|e| BucketError::invalid_settings(&e, HINT))?;
+
+    let store = builder
+        .build()
+        .map_err(|e| BucketError::invalid_settings(&e, HINT))?;
     let found = store.credentials().get_credential().await;
     found.map_err(|e| BucketError::no_credentials(&e, HINT))?;
     Ok(match obstacle {

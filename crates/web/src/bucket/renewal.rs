@@ -1,4 +1,5 @@
-//! Keeps credentials that expire, and gets new ones in the background while the old ones are still valid.
+//! Keeps credentials that expire, and gets new ones in the background while the old ones are still
+//! valid.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,9 +11,11 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::{Problem, RequestBuilder};
 
-/// Credentials are renewed this long before they expire, or after half of their time if that is later.
+/// Credentials are renewed this long before they expire, or after half of their time if that is
+/// later.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
-/// They are not used in this last part of their time, since a request may be on its way for a while.
+/// They are not used in this last part of their time, since a request may be on its way for a
+/// while.
 const UNUSED: Duration = Duration::from_secs(60);
 /// Those that arrive expired are tried for this long, because this machine's clock may be wrong.
 const LIFETIME_MIN: Duration = Duration::from_secs(2);
@@ -40,8 +43,10 @@ struct Schedule {
 
 impl Schedule {
     fn new(now: SystemTime, expires: SystemTime) -> Schedule {
-        let left = expires.duration_since(now).unwrap_or_default();
-        let left = left.max(LIFETIME_MIN);
+        let left = expires
+            .duration_since(now)
+            .unwrap_or_default()
+            .max(LIFETIME_MIN);
         Schedule {
             renew_at: now + left - RENEWAL.min(left / 2),
             use_until: now + left - UNUSED.min(left / 10),
@@ -152,7 +157,8 @@ impl<T: Send + Sync + 'static> CredentialProvider for Renewed<T> {
     }
 }
 
-/// Sends a request for credentials, and returns the body of the response. Errors contain neither the address nor secrets.
+/// Sends a request for credentials, and returns the body of the response. Errors contain neither
+/// the address nor secrets.
 pub(super) async fn ask(request: impl Fn() -> RequestBuilder) -> Result<String, String> {
     let mut attempts = 1;
     loop {
@@ -180,17 +186,21 @@ pub(super) async fn ask(request: impl Fn() -> RequestBuilder) -> Result<String, 
 /// The code in an error response, such as `invalid_grant`.
 fn error_code(body: &str) -> Option<String> {
     let json: Value = serde_json::from_str(body).unwrap_or_default();
-    let code = json["error"].as_str().or(json["error"]["status"].as_str());
-    let code = code.or_else(|| super::error_code(body))?;
+    let code = json["error"]
+        .as_str()
+        .or(json["error"]["status"].as_str())
+        .or_else(|| super::error_code(body))?;
     let is_word = code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
     is_word.then(|| code.to_owned())
 }
 
 /// A text in JSON that can be sent in a header.
 pub(super) fn text_at(json: &Value, key: &str) -> Result<String, String> {
-    let text = json[key].as_str().filter(|text| !text.is_empty());
-    let text = text.filter(|text| !text.contains(char::is_control));
-    let text = text.ok_or_else(|| format!("it has no JSON with a valid {key}"))?;
+    let text = json[key]
+        .as_str()
+        .filter(|text| !text.is_empty())
+        .filter(|text| !text.contains(char::is_control))
+        .ok_or_else(|| format!("it has no JSON with a valid {key}"))?;
     Ok(text.to_owned())
 }
 

@@ -1,4 +1,5 @@
-//! Sends the requests of `object_store` with the client for outside addresses, and tells it which failures are not worth another attempt.
+//! Sends the requests of `object_store` with the client for outside addresses, and tells it which
+//! failures are not worth another attempt.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use object_store::client::{
 
 use crate::{Client, Problem, Trust, WebError};
 
-/// Timeout for a response, and for each further part of it. The library then continues where it stopped.
+/// Timeout for a response, and for each further part of it. The library then continues where it
+/// stopped.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for sending a body and receiving the response.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -85,7 +87,8 @@ impl HttpConnector for Requests {
     }
 }
 
-/// The library puts the token of a web identity into the address, which servers and proxies log. AWS's own tools send it as a form.
+/// The library puts the token of a web identity into the address, which servers and proxies log.
+/// AWS's own tools send it as a form.
 fn with_token_in_body(mut request: HttpRequest) -> HttpRequest {
     let url = request.uri().to_string();
     if let Some((address, form)) = url.split_once('?')
@@ -112,8 +115,10 @@ impl HttpService for Requests {
             (false, false) => &self.uploads,
         };
         let url = request.uri().to_string();
-        let response = HttpService::call(client, request).await;
-        let response = response.map_err(|error| self.explain(error, &url, is_metadata))?;
+        let response = HttpService::call(client, request)
+            .await
+            .map_err(|error| self.explain(error, &url, is_metadata))?;
+
         self.has_answered.store(true, Ordering::Relaxed);
         if response.status() == StatusCode::MOVED_PERMANENTLY
             && let Some(region) = response.headers().get("x-amz-bucket-region")
@@ -126,6 +131,7 @@ impl HttpService for Requests {
             };
             return Err(HttpError::new(HttpErrorKind::Unknown, problem));
         }
+
         if response.status().is_success() && url.contains("list-type=2") {
             let (head, body) = response.into_parts();
             let listing = body.bytes().await?;
@@ -133,6 +139,7 @@ impl HttpService for Requests {
                 .add_listing(&String::from_utf8_lossy(&listing));
             return Ok(HttpResponse::from_parts(head, listing.into()));
         }
+
         Ok(response)
     }
 }

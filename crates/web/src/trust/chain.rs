@@ -1,5 +1,5 @@
-//! Has webpki verify a chain of certificates, and adds the rules of OpenSSL that webpki leaves out: those for the trusted certificate
-//! itself, and those for the uses of a key.
+//! Has webpki verify a chain of certificates, and adds the rules of OpenSSL that webpki leaves out:
+//! those for the trusted certificate itself, and those for the uses of a key.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -25,7 +25,8 @@ const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1
 /// Bits of `nsCertType`.
 const NETSCAPE_SERVER: u8 = 0x40;
 const NETSCAPE_AUTHORITY: u8 = 0x04;
-/// Bits of `keyUsage`. A server needs one of `digitalSignature`, `keyEncipherment` and `keyAgreement`.
+/// Bits of `keyUsage`. A server needs one of `digitalSignature`, `keyEncipherment` and
+/// `keyAgreement`.
 const SERVES: u8 = 0xa8;
 const SIGNS_CERTIFICATES: u8 = 0x04;
 const SIGNS_LISTS: u8 = 0x02;
@@ -100,11 +101,14 @@ impl Rules<'_> {
         let restated = server.restated(server.constrained_names()?)?;
         let mut copies: Vec<&Restated> = self.crls.iter().map(|list| &list.restated).collect();
         copies.push(&restated);
-        let on_originals = self.algorithms.iter().map(|&algorithm| OnOriginals {
-            algorithm,
-            copies: &copies,
-        });
-        let on_originals: Vec<_> = on_originals.collect();
+        let on_originals: Vec<_> = self
+            .algorithms
+            .iter()
+            .map(|&algorithm| OnOriginals {
+                algorithm,
+                copies: &copies,
+            })
+            .collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             on_originals.iter().map(|one| one as _).collect();
 
@@ -115,9 +119,9 @@ impl Rules<'_> {
             }
         }
         let crls: Vec<_> = crls.iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&crls).ok();
-        let revocation =
-            revocation.map(|r| r.with_expiration_policy(ExpirationPolicy::Enforce).build());
+        let revocation = RevocationOptionsBuilder::new(&crls)
+            .ok()
+            .map(|r| r.with_expiration_policy(ExpirationPolicy::Enforce).build());
         if revocation.is_none() && !self.crls.is_empty() {
             return Err(webpki::Error::UnknownRevocationStatus.into());
         }
@@ -160,14 +164,16 @@ impl Rules<'_> {
 
     fn check_path(&self, server: &Certificate, path: &VerifiedPath<'_>) -> Result<(), Refusal> {
         let mut trusted = self.trusted.anchors.iter().zip(&self.trusted.certificates);
-        let last = trusted.find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
-        let last = last.map(|(_, certificate)| certificate);
+        let last = trusted
+            .find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()))
+            .map(|(_, certificate)| certificate);
         if last.is_some_and(|last| last.der == server.der) {
             return Ok(());
         }
-        let intermediates = path.intermediate_certificates();
-        let intermediates = intermediates.map(|certificate| Certificate::parse(&certificate.der()));
-        let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
+        let intermediates = path
+            .intermediate_certificates()
+            .map(|certificate| Certificate::parse(&certificate.der()))
+            .collect::<Result<Vec<_>, _>>()?;
         let mut signed = server;
         let mut below = 0;
         for authority in intermediates.iter().chain(last) {
@@ -194,6 +200,7 @@ impl Rules<'_> {
                     || has_bit(authority, NETSCAPE_TYPE, NETSCAPE_AUTHORITY)? == Some(true)
             }
         };
+
         require(
             is_authority && may_sign != Some(false),
             Refusal::NO_AUTHORITY,
@@ -208,6 +215,7 @@ impl Rules<'_> {
             self.crls.is_empty() || signs_lists,
             webpki::Error::IssuerNotCrlSigner.into(),
         )?;
+
         // webpki does not look for the trusted certificate in the lists.
         let mut crls = self.crls.iter().map(|list| &list.fields);
         let list = crls.find(|list| list.issuer == authority.fields.issuer);

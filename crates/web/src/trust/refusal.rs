@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use super::read_certificates;
 use crate::{Problem, variable};
 
-/// Begins the text of a refusal. The libraries for HTTP, databases and streams pass on little more than texts.
+/// Begins the text of a refusal. The libraries for HTTP, databases and streams pass on little more
+/// than texts.
 const MARK: &str = "invalid peer certificate: ";
 const REPLACE: &str = "ask the owner of the server for another certificate";
 const RENEW_LIST: &str =

@@ -1,4 +1,5 @@
-//! A hand-written loop. The marked lines make it a trial that continues exactly after any step, on any number of workers.
+//! A hand-written loop. The marked lines make it a trial that continues exactly after any step, on
+//! any number of workers.
 
 use bonfire_burn::{DataLoaderBuilder, OwnLoop, state}; // 1: instead of burn's DataLoaderBuilder
 use burn::optim::GradientsParams;

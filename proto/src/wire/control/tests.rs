@@ -31,6 +31,7 @@ fn requests_round_trip() {
             system: "linux x86_64".into(),
         },
     });
+
     for action in [
         SweepAction::Pause,
         SweepAction::Resume,
@@ -47,6 +48,7 @@ fn requests_round_trip() {
             action,
         });
     }
+
     let train_longer = TrialAction::TrainTo { epochs: 40 };
     for action in [TrialAction::Stop, TrialAction::Resume, train_longer] {
         check_round_trip::<ControlTrial, pb::ControlTrialRequest>(ControlTrial {
@@ -54,6 +56,7 @@ fn requests_round_trip() {
             action,
         });
     }
+
     let parameters = [("optimizer.lr".to_owned(), Value::Real(1e-4))].into();
     check_round_trip::<Fork, pb::ForkRequest>(Fork {
         request_id: 1,
@@ -61,6 +64,7 @@ fn requests_round_trip() {
         step: Some(0),
         parameters,
     });
+
     check_round_trip::<AddArtifact, pb::AddArtifactRequest>(AddArtifact {
         trial: "digits-k2f/3".into(),
         name: "plots/a.png".into(),
@@ -69,6 +73,7 @@ fn requests_round_trip() {
             bytes: 12,
         },
     });
+
     check_round_trip::<AddDataset, pb::AddDatasetRequest>(AddDataset {
         name: "digits".into(),
         manifest: "{}".into(),
@@ -77,6 +82,7 @@ fn requests_round_trip() {
         trial: "a/1".into(),
         step: 3,
     });
+
     for admit in [Admit::Open, Admit::Close, Admit::Drain, Admit::Quarantine] {
         check_round_trip::<SetAdmission, pb::AdmitRequest>(SetAdmission {
             worker: "host".into(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId, WallMs};
 
 const ID: AttemptId = AttemptId {
@@ -30,6 +30,7 @@ fn events_round_trip() {
         epoch: 1,
         value: 0.25,
     });
+
     check_round_trip(WorkerEvent::Measured {
         id: ID,
         step: 5,
@@ -37,6 +38,7 @@ fn events_round_trip() {
         value: 0.25,
         metrics: [("valid.loss".to_owned(), 0.5)].into(),
     });
+
     check_round_trip(WorkerEvent::Prepared {
         key: Digest([7; 32]),
         manifest: "{}".into(),
@@ -56,6 +58,7 @@ fn events_round_trip() {
             written: WallMs(77),
         }),
     });
+
     let blob = BlobRef {
         digest: Digest([2; 32]),
         bytes: 3,
@@ -74,6 +77,7 @@ fn events_round_trip() {
         BTreeMap::new(),
         replaces,
     ));
+
     let digest = "sha256:1f".to_owned();
     let id = ID;
     let topic = "a".to_owned();
@@ -83,11 +87,12 @@ fn events_round_trip() {
     check_round_trip(WorkerEvent::CountsEpochs { id, from_zero });
     let packages = vec!["numpy==2.1.0".to_owned()];
     check_round_trip(WorkerEvent::Imported { id, packages });
-    let seen = bonfire_domain::cluster::SeenFiles {
+    let seen = bonfire_domain::model::observation::SeenFiles {
         git: None,
         files: [("train.py".to_owned(), bonfire_domain::Digest::of(b"pass"))].into(),
     };
     check_round_trip(WorkerEvent::SawFiles { id, seen });
+
     check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
     let failures = [
         Failure::Unusable,
@@ -110,6 +115,7 @@ fn events_round_trip() {
         failure,
         detail: "last lines".into(),
     });
+
     let lost = [
         LostCause::WorkerGone,
         LostCause::Killed,
@@ -166,6 +172,7 @@ fn errors_name_the_invalid_field() {
         }),
         "observed.attempt",
     );
+
     let many = (0..=super::super::METRICS_MAX).map(|i| (i.to_string(), 1.0));
     check_rejected(
         Event::Observed(pb::Observed {
@@ -179,6 +186,7 @@ fn errors_name_the_invalid_field() {
     let lost = pb::AttemptEnd {
         end: Some(attempt_end::End::Lost(99)),
     };
+
     check_rejected(
         Event::Ended(pb::Ended {
             attempt,
@@ -192,6 +200,7 @@ fn errors_name_the_invalid_field() {
         chunks,
         ..Default::default()
     });
+
     check_rejected(
         Event::Checkpointed(pb::Checkpointed {
             attempt,

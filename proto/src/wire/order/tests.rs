@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 use super::*;
-use bonfire_domain::ability::Abilities;
+use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::search::Value;
 use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId};
 
@@ -40,6 +40,7 @@ fn orders_round_trip() {
         no_progress: None,
     };
     check_round_trip(Order::RaiseLimits { id: ID, limits });
+
     check_round_trip(Order::TakeBack { id: ID });
     check_round_trip(Order::Attach { id: ID, request: 9 });
     check_round_trip(Order::Stacks { id: ID, request: 9 });
@@ -54,6 +55,7 @@ fn orders_round_trip() {
             Value::List(vec![Value::Int(64), Value::Int(32)]),
         ),
     ];
+
     check_round_trip(Order::Start(Box::new(StartOrder {
         id: ID,
         label: "digits-k2f/17".into(),
@@ -76,12 +78,13 @@ fn orders_round_trip() {
             },
         }],
     })));
+
     check_round_trip(Order::Meet {
         id: ID.of_member(3),
         peers: vec![Peer {
             number: 5,
             address: "10.0.0.1:4000 ab".into(),
-            abilities: Abilities::ALL,
+            capabilities: Capabilities::ALL,
         }],
     });
 }

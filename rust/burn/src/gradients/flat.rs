@@ -2,7 +2,8 @@
 
 use burn::tensor::{DType, Device, Tensor, TensorData};
 
-/// With fusion, burn compiles one kernel for all parts of a concatenation. For hundreds of parts, that takes minutes.
+/// With fusion, burn compiles one kernel for all parts of a concatenation. For hundreds of parts,
+/// that takes minutes.
 const PARTS_PER_KERNEL_MAX: usize = 16;
 
 pub(crate) fn upload(values: Vec<f32>, device: &Device) -> Tensor<1> {
@@ -30,7 +31,8 @@ pub(super) fn concatenate(parts: Vec<Tensor<1>>) -> Option<Tensor<1>> {
     parts.pop()
 }
 
-/// The values from `start` on, with the shape, the type and the device of `model`, and without autodiff.
+/// The values from `start` on, with the shape, the type and the device of `model`, and without
+/// autodiff.
 pub(super) fn part_like<const D: usize>(
     model: &Tensor<D>,
     vector: &Tensor<1>,

@@ -1,8 +1,9 @@
 //! The mean of the gradients of a batch, and of the changes of the running statistics.
 //!
-//! The workers exchange one flat vector, which is the same on the CPU and on a GPU: the gradient of each trained tensor, the changes of
-//! the statistics, and a flag for each trained tensor. A flag is 0 if no shard has a gradient for the tensor. The flags are needed because
-//! an optimiser skips a tensor without a gradient, but not a tensor whose gradient is zero.
+//! The workers exchange one flat vector, which is the same on the CPU and on a GPU: the gradient of
+//! each trained tensor, the changes of the statistics, and a flag for each trained tensor. A flag
+//! is 0 if no shard has a gradient for the tensor. The flags are needed because an optimiser skips
+//! a tensor without a gradient, but not a tensor whose gradient is zero.
 
 use bonfire_trial::sums::{ShardSums, WeightedSegments, weight};
 use bonfire_trial::{Batch, Group, Result, Shard, Trial};
@@ -63,7 +64,8 @@ impl GradientMean {
         }
     }
 
-    /// Exchanges the sums with the other workers. Returns the mean gradients, and the mean changes of the statistics.
+    /// Exchanges the sums with the other workers. Returns the mean gradients, and the mean changes
+    /// of the statistics.
     pub fn finish(
         self,
         model: &impl Module,
@@ -79,9 +81,11 @@ impl GradientMean {
             Sums::OnCpu(sums) => {
                 let mut segments = sums.reduce_in_place(group, &lengths)?;
                 let flags = segments.pop().unwrap_or_default();
-                let changes = segments.pop().filter(|changes| !changes.is_empty());
-                let changes = changes.zip(model.devices().first().cloned());
-                let changes = changes.map(|(changes, device)| upload(changes, &device));
+                let changes = segments
+                    .pop()
+                    .filter(|changes| !changes.is_empty())
+                    .zip(model.devices().first().cloned())
+                    .map(|(changes, device)| upload(changes, &device));
                 Ok((on_cpu::unpack(model, segments, &flags), changes))
             }
             Sums::OnGpu(sums, _) if Trial::current()?.workers() == 1 => {

@@ -1,4 +1,5 @@
-//! Takes the memory of the gradients out of their tensors, and gives the memory back. Neither copies the values.
+//! Takes the memory of the gradients out of their tensors, and gives the memory back. Neither
+//! copies the values.
 
 use burn::module::{Module, ModuleVisitor, Param};
 use burn::optim::GradientsParams;

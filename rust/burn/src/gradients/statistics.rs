@@ -1,6 +1,8 @@
-//! Running statistics, as in `BatchNorm`. Each virtual shard begins with the same statistics, and the shards' changes are averaged.
+//! Running statistics, as in `BatchNorm`. Each virtual shard begins with the same statistics, and
+//! the shards' changes are averaged.
 //!
-//! burn shares the statistics between the clones of a module. So mapping a clone changes the statistics of the original, and nothing else.
+//! burn shares the statistics between the clones of a module. So mapping a clone changes the
+//! statistics of the original, and nothing else.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,14 +22,16 @@ pub(crate) struct RunningStatistics {
     vector: Option<Tensor<1>>,
 }
 
-/// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
+/// burn holds the update of a pass back until the next pass, so a record would lack it. Making a
+/// module for validation applies the update.
 pub(crate) fn apply_pending_update(model: &impl Module) {
     model.valid();
 }
 
 impl RunningStatistics {
-    /// To a visitor, statistics look like frozen weights. So this function reshapes both kinds in a clone, and sees which tensors have
-    /// changed in the next clone. Frozen weights, which may be large, are not read.
+    /// To a visitor, statistics look like frozen weights. So this function reshapes both kinds in a
+    /// clone, and sees which tensors have changed in the next clone. Frozen weights, which may be
+    /// large, are not read.
     pub fn of(model: &impl Module) -> RunningStatistics {
         /// Gives each untrained tensor another shape, and keeps the original.
         struct ShapeMarker {
@@ -48,6 +52,7 @@ impl RunningStatistics {
                 param.map(|old| Tensor::empty(shape, (&old.device(), DType::F32)))
             }
         }
+
         /// Restores and collects the tensors whose shape has changed.
         struct StatisticsRestorer {
             originals: TensorContainer<ParamId>,
@@ -55,6 +60,7 @@ impl RunningStatistics {
             parts: Vec<Tensor<1>>,
             length: usize,
         }
+
         impl ModuleMapper for StatisticsRestorer {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
                 let old = self.originals.remove::<Tensor<D>>(&param.id);
@@ -68,11 +74,13 @@ impl RunningStatistics {
                 param.map(|_| old)
             }
         }
+
         apply_pending_update(model);
         let mut mark = ShapeMarker {
             originals: TensorContainer::new(),
         };
         model.clone().map(&mut mark);
+
         let mut restore = StatisticsRestorer {
             originals: mark.originals,
             statistics: RunningStatistics::default(),
@@ -92,9 +100,11 @@ impl RunningStatistics {
         self.vector.as_ref().map(Tensor::device)
     }
 
-    /// Returns what a pass has changed, and restores the model's statistics. `None` if the model has no statistics.
+    /// Returns what a pass has changed, and restores the model's statistics. `None` if the model
+    /// has no statistics.
     pub fn take_changes(&self, model: &impl Module) -> Option<Tensor<1>> {
-        /// Puts the old statistics in place of the new statistics, and collects the new statistics by their positions.
+        /// Puts the old statistics in place of the new statistics, and collects the new statistics
+        /// by their positions.
         struct StatisticsSwapper<'a> {
             old: &'a RunningStatistics,
             new: BTreeMap<usize, Tensor<1>>,

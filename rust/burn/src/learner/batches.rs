@@ -1,7 +1,7 @@
 //! Checks that the same rows give the same batch after a restart, and on all workers.
 //!
-//! The fingerprints of items show neither tensors nor the work of the batcher, such as a vocabulary in the order of a `HashSet`. Only the
-//! model can look into a batch, so this compares gradients.
+//! The fingerprints of items show neither tensors nor the work of the batcher, such as a vocabulary
+//! in the order of a `HashSet`. Only the model can look into a batch, so this compares gradients.
 
 use bonfire_trial::{Result, Shard};
 use burn::module::{Module, ModuleVisitor, Param};
@@ -15,7 +15,8 @@ use crate::gradients::{RunningStatistics, read};
 use crate::loader::{self, ShardRows};
 use crate::stage::{FirstPass, ROWS_DIFFER, Stage, tolerance_on};
 
-/// Rounding changes which values pass a ReLU. So a gradient may differ so many times more than an item.
+/// Rounding changes which values pass a ReLU. So a gradient may differ so many times more than an
+/// item.
 const GRADIENT_TOLERANCE_FACTOR: f64 = 10.0;
 
 /// `None` if the stage has already recorded a pass, or will never be restarted.
@@ -43,7 +44,8 @@ fn conditions_of(stage: &Stage, model: &impl Module) -> String {
 }
 
 impl<M: LearnerModel> TrainingLoop<'_, M> {
-    /// Must come before the checkpoint is loaded, while the program's model can still get its first weights.
+    /// Must come before the checkpoint is loaded, while the program's model can still get its first
+    /// weights.
     pub fn repeat_first_pass(&mut self, train: &TrainLoader<M>) -> Result<()> {
         let Some(first) = self.usable_first_pass() else {
             return Ok(());
@@ -57,7 +59,8 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             self.stage.trial.warn("unchecked-rows", text)?;
         }
         let found = self.gradient_of(&model, train, &first.shard)?;
-        // Without a comparable record, a second pass still shows random numbers that do not come from burn.
+        // Without a comparable record, a second pass still shows random numbers that do not come
+        // from burn.
         let expected = if has_same_weights && has_same_conditions {
             first.gradient
         } else {
@@ -69,7 +72,8 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         Ok(())
     }
 
-    /// Must come after the last step of this process, because reading may advance a generator of the dataset.
+    /// Must come after the last step of this process, because reading may advance a generator of
+    /// the dataset.
     pub fn compare_batches_of_workers(&mut self, train: &TrainLoader<M>) -> Result<()> {
         if self.stage.trial.workers() == 1 {
             return Ok(());

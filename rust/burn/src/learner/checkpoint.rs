@@ -22,7 +22,8 @@ pub fn write<M: LearnerModel>(
     learner: &Learner<M>,
     store: &EventStoreClient,
 ) -> Result<(), BoxedError> {
-    // A Learner shows its optimiser only to this type. Dropping the checkpointer waits for its threads.
+    // A Learner shows its optimiser only to this type. Dropping the checkpointer waits for its
+    // threads.
     let errors = Interrupter::new();
     LearningCheckpointer::new(
         AsyncCheckpointer::new(RecordWriter(Some(folder.join(MODEL_FILE))))
@@ -55,7 +56,8 @@ pub fn read<M: LearnerModel>(
         &folder.join(OPTIMIZER_FILE),
         &ids,
     )?)?);
-    // The record of a schedule may have the learning rate itself, which a fork would then keep instead of the new rate.
+    // The record of a schedule may have the learning rate itself, which a fork would then keep
+    // instead of the new rate.
     for _ in 0..saved.state.step {
         learner.lr_step();
     }

@@ -42,7 +42,8 @@ impl KeptModels {
         }
     }
 
-    /// burn's default, which burn does not show: the last two epochs, and the epoch with the lowest loss.
+    /// burn's default, which burn does not show: the last two epochs, and the epoch with the lowest
+    /// loss.
     pub fn by_default(folder: PathBuf) -> KeptModels {
         let best = MetricCheckpointingStrategy::new(
             &LossMetric::new(),
@@ -105,7 +106,8 @@ impl CheckpointingStrategy for WatchedStrategy {
         store: &EventStoreClient,
     ) -> Vec<CheckpointingAction> {
         let mut actions = self.kept.decide(epoch, store);
-        // burn's threads take an action only when they have finished the one before. There is no epoch 0.
+        // burn's threads take an action only when they have finished the one before. There is no
+        // epoch 0.
         actions.extend(self.waits.then_some(CheckpointingAction::Delete(0)));
         actions
     }

@@ -1,4 +1,5 @@
-//! Receives burn's metrics, and answers the questions of its early stopping, also about the epochs before a restart.
+//! Receives burn's metrics, and answers the questions of its early stopping, also about the epochs
+//! before a restart.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -14,7 +15,8 @@ use crate::stage::MetricHistory;
 /// Only this logger has a value for this name.
 const PROBE: &str = "bonfire probe";
 
-/// A metric logger that keeps the values in memory. The training loop shares the logger with burn's thread for loggers.
+/// A metric logger that keeps the values in memory. The training loop shares the logger with burn's
+/// thread for loggers.
 #[derive(Clone, Default)]
 pub struct TrialMetricLogger(Arc<Mutex<LoggedMetrics>>);
 
@@ -35,7 +37,8 @@ impl TrialMetricLogger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the files from which `LearnerSummary` reads. Each has only the value of its whole epoch.
+    /// Writes the files from which `LearnerSummary` reads. Each has only the value of its whole
+    /// epoch.
     pub fn write_files(&self, folder: &Path) -> io::Result<()> {
         let logged = self.lock();
         for (epoch, values) in &logged.history {
@@ -64,7 +67,8 @@ impl TrialMetricLogger {
     }
 }
 
-/// Moves burn's files of metrics. Other files stay, since `train` may also be the folder of a dataset.
+/// Moves burn's files of metrics. Other files stay, since `train` may also be the folder of a
+/// dataset.
 pub fn move_files(from: &Path, to: &Path) -> io::Result<()> {
     for split in [Split::Train, Split::Valid] {
         let epochs = (1..).map(|epoch: usize| format!("{split}/epoch-{epoch}"));
@@ -80,7 +84,8 @@ pub fn move_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until the loggers have all that was sent to the store. Returns whether our logger answers queries: only the first logger does.
+/// Waits until the loggers have all that was sent to the store. Returns whether our logger answers
+/// queries: only the first logger does.
 pub fn probe(store: &EventStoreClient) -> bool {
     store
         .find_metric(PROBE, 1, Aggregate::Mean, &Split::Valid)

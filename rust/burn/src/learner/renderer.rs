@@ -1,4 +1,5 @@
-//! The renderer of a trial. Without a terminal, burn's own renderer prints a line for each batch, and no metrics.
+//! The renderer of a trial. Without a terminal, burn's own renderer prints a line for each batch,
+//! and no metrics.
 
 use burn::train::LearnerSummary;
 use burn::train::logger::{EvaluationProgressLogger, TrainingProgressLogger};
@@ -15,7 +16,8 @@ impl MetricsRendererTraining for QuietRenderer {
     fn update_train(&mut self, _: MetricState) {}
     fn update_valid(&mut self, _: MetricState) {}
 
-    /// With burn's own `SupervisedTraining`, a trial writes no files of metrics, so a summary would describe an earlier run by hand.
+    /// With burn's own `SupervisedTraining`, a trial writes no files of metrics, so a summary would
+    /// describe an earlier run by hand.
     fn on_train_end(
         &mut self,
         _: Option<LearnerSummary>,

@@ -39,7 +39,8 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         Ok(false)
     }
 
-    /// burn's early stopping and `LearnerSummary` would take the files of an earlier stage for those of this stage.
+    /// burn's early stopping and `LearnerSummary` would take the files of an earlier stage for
+    /// those of this stage.
     fn set_old_metrics_aside(&self) -> Result<()> {
         let earlier = self.stage.earlier_stages();
         let begins_anew =
@@ -60,8 +61,10 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
     fn restore(&mut self, mut saved: StateFile) -> Result<bool> {
         self.stage
             .read_checkpoint(|folder| checkpoint::read(folder, &saved, self.learner))?;
-        // Early stopping and the choice of burn's checkpoints have no record. So they see the finished epochs again, one by one.
+        // Early stopping and the choice of burn's checkpoints have no record. So they see the
+        // finished epochs again, one by one.
         let mut has_converged = false;
+
         for epoch in self.components.checkpoint.unwrap_or(0) + 1..=saved.state.epochs {
             self.options
                 .metrics
@@ -73,11 +76,13 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             }
             has_converged = self.has_converged(epoch)?;
         }
+
         self.options
             .metrics
             .lock()
             .history
             .append(&mut saved.metrics);
+
         if let Some(kept) = self
             .options
             .kept
@@ -87,6 +92,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             self.stage
                 .read_checkpoint(|folder| Ok(kept.restore(folder)?))?;
         }
+
         Ok(has_converged)
     }
 }

@@ -77,7 +77,8 @@ impl<M: LearnerModel> SupervisedTraining<M> {
         }
     }
 
-    /// A strategy with one device works everywhere. A trial refuses any other strategy, which by hand runs as in burn.
+    /// A strategy with one device works everywhere. A trial refuses any other strategy, which by
+    /// hand runs as in burn.
     pub fn with_training_strategy(mut self, strategy: TrainingStrategy<M>) -> Self {
         self.strategy = Some(strategy);
         self
@@ -129,8 +130,9 @@ impl<M: LearnerModel> SupervisedTraining<M> {
             .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Like [`LaunchTrial::launch_trial`], for a stage that another training follows. The stage keeps its own `num_epochs`, and returns on all
-    /// workers. After a restart, a finished stage returns its model without training.
+    /// Like [`LaunchTrial::launch_trial`], for a stage that another training follows. The stage
+    /// keeps its own `num_epochs`, and returns on all workers. After a restart, a finished stage
+    /// returns its model without training.
     ///
     /// ```no_run
     /// # use burn::{module::Module, train::{Learner, LearnerModel}};
@@ -176,12 +178,14 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
         let of_model = learner.model().devices().into_iter().next();
         let recomputes = of_model.and_then(|device| device.gradient_checkpointing_strategy())
             == Some(GradientCheckpointingStrategy::Balanced);
-        // burn only switches the batches, and then panics, because the weights keep the setting with which they were made.
+        // burn only switches the batches, and then panics, because the weights keep the setting
+        // with which they were made.
         if self.has_gradient_checkpointing && !recomputes {
             return Err(Error::new(
                 "gradient_checkpointing cannot change the weights of a model: also create the model on device.autodiff().gradient_checkpointing()",
             ));
         }
+
         if let Some(strategy) = self.strategy {
             let device = match only_device(&strategy) {
                 Ok(device) => device.inner().autodiff(),
@@ -200,6 +204,7 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
                 device
             });
         }
+
         super::launch(inner, learner, self.options)
     }
 }

@@ -1,6 +1,7 @@
 //! The training loop. The steps, the optimiser, the schedule and the metrics are the user's.
 //!
-//! burn's metrics cannot be merged. So the first worker validates alone, and only its shards count for the metrics of the training rows.
+//! burn's metrics cannot be merged. So the first worker validates alone, and only its shards count
+//! for the metrics of the training rows.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ use crate::stage::{RemainingEpoch, Stage, StateFile, TrainingEnd};
 
 /// Time between two reports within an epoch.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// A stopped program has 50 seconds. A validation that goes on for this long is given up, so that the trained epoch can be saved.
+/// A stopped program has 50 seconds. A validation that goes on for this long is given up, so that
+/// the trained epoch can be saved.
 const VALIDATION_GRACE: Duration = Duration::from_secs(10);
 
 /// One worker's training loop, which trains, validates, reports metrics and saves checkpoints.
@@ -42,9 +44,11 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         self.stage.valid = loader::handle_of(&*valid);
         let has_converged = self.start(&train)?;
         let mut end = self.agree_on_end(has_converged)?;
+
         if self.stage.lacks_checkpoint() {
             self.save()?;
         }
+
         loop {
             if let Some(end) = end {
                 self.write_metric_files()?;
@@ -104,10 +108,12 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             batches,
             mut inputs,
         } = self.stage.begin_epoch(&**loader)?;
+
         // The checkpoint is from a validation that was given up.
         if batches.is_empty() {
             return Ok(None);
         }
+
         self.stage.state.lacks_train_metrics = self.stage.state.rows_done > 0;
         self.send(LearnerEvent::StartSplit {
             epoch_number: epoch,
@@ -128,6 +134,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 }
             }
         }
+
         self.send(LearnerEvent::EndSplit(epoch))?;
         Ok(end)
     }
@@ -146,6 +153,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 .shards
                 .first()
                 .and_then(|shard| batches::first_pass(&self.stage, &model, shard));
+
             let gradients = crate::gradients(&model, &mut self.stage.group, batch, |shard| {
                 let input = loader::next_input(inputs)?;
                 self.device.seed(shard.seed);
@@ -158,11 +166,13 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 Ok(output.grads)
             })?;
             accumulated.accumulate(&model, gradients);
+
             if number == batches.len() {
                 self.learner.lr_step();
                 self.learner.optimizer_step(accumulated.grads());
                 self.stage.state.step += 1;
             }
+
             self.stage.state.rows_done = batch.positions.end;
             self.stage.state.batches_done += 1;
             for output in outputs {
@@ -175,10 +185,12 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 self.send(LearnerEvent::ProcessedItem(item))?;
             }
         }
+
         Ok(())
     }
 
-    /// On the first worker: validates and reports an epoch. Returns whether early stopping ends the training.
+    /// On the first worker: validates and reports an epoch. Returns whether early stopping ends the
+    /// training.
     fn finish_epoch(&mut self, loader: &ValidLoader<M>) -> Result<bool> {
         let epoch = self.stage.state.epochs + 1;
         if !self.validate(epoch, loader)? {
@@ -208,6 +220,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 .process_valid(event)
                 .map_err(Error::new)
         };
+
         send(LearnerEvent::StartSplit {
             epoch_number: epoch,
             total_items: loader.num_items(),
@@ -220,7 +233,9 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 seed,
             },
         );
-        // See `TrainingState::position`: the only step of an epoch cannot be saved before its validation.
+
+        // See `TrainingState::position`: the only step of an epoch cannot be saved before its
+        // validation.
         let can_save =
             self.stage.state.batches_done > self.components.grad_accumulation.unwrap_or(1);
         let mut number = 0;
@@ -241,6 +256,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 None,
             )))?;
         }
+
         self.stage.state.validated_batches = number as u64;
         send(LearnerEvent::EndSplit(epoch))?;
         Ok(true)

@@ -1,4 +1,5 @@
-//! The part of a loader that does not depend on its types: the order of the rows, and the fingerprints of some rows that were loaded.
+//! The part of a loader that does not depend on its types: the order of the rows, and the
+//! fingerprints of some rows that were loaded.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,8 @@ use super::request::{EpochRequest, EpochResponse};
 use super::resumable::LoaderOptions;
 use crate::fingerprint::{Fingerprint, mix};
 
-/// So many rows get a fingerprint. If the items only show one of two labels, another split still changes half of these rows.
+/// So many rows get a fingerprint. If the items only show one of two labels, another split still
+/// changes half of these rows.
 const RECORDED_ROWS: usize = 64;
 /// Only so many rows of a shard count, so that the rows come from all parts of an epoch.
 const ROWS_OF_SHARD: usize = 16;
@@ -67,7 +69,8 @@ impl LoaderHandle {
         self.recording().shards.clone_from(&record.shards);
     }
 
-    /// This may advance a generator of the dataset, so an undisturbed training must not go on afterwards.
+    /// This may advance a generator of the dataset, so an undisturbed training must not go on
+    /// afterwards.
     pub fn read_again(&self, shard: &ShardRows) -> Result<Vec<Fingerprint>> {
         self.device.seed(shard.loading_seed());
         (self.read)(shard.rows.clone())

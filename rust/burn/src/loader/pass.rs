@@ -42,9 +42,11 @@ pub(super) struct ShardLoader<O> {
     load: LoadFn<O>,
     device: Device,
     threads: usize,
-    /// One queue for each thread. The threads are reused, because burn keeps a GPU stream for each thread that it has ever seen.
+    /// One queue for each thread. The threads are reused, because burn keeps a GPU stream for each
+    /// thread that it has ever seen.
     queues: OnceLock<Vec<Sender<LoadRequest<O>>>>,
-    /// Whether loading takes random numbers from burn's generator, which all threads share with the model.
+    /// Whether loading takes random numbers from burn's generator, which all threads share with the
+    /// model.
     uses_generator: OnceLock<bool>,
 }
 
@@ -72,7 +74,8 @@ impl<O: Send + 'static> ShardLoader<O> {
         queue
     }
 
-    /// Loads with a seed that only depends on the shard. The first call finds out whether seeding is necessary.
+    /// Loads with a seed that only depends on the shard. The first call finds out whether seeding
+    /// is necessary.
     fn load_seeded(&self, shard: ShardRows) -> LoadResult<O> {
         let seed = shard.loading_seed();
         self.device.seed(seed);
@@ -101,7 +104,8 @@ pub(crate) fn draw_random_bits(device: &Device) -> u64 {
 /// One pass over a dataset, which yields the model's input for each shard.
 pub(super) struct EpochIterator<'a, O> {
     source: &'a ShardLoader<O>,
-    /// Whether the caller seeds burn's generator before each use, so that this iterator may seed the generator, too.
+    /// Whether the caller seeds burn's generator before each use, so that this iterator may seed
+    /// the generator, too.
     may_seed: bool,
     error: Option<Error>,
     /// Here and below, each shard comes with the end of its batch.

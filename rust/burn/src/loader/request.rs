@@ -1,7 +1,8 @@
 //! How a training loop talks to a loader of this crate.
 //!
-//! burn hands the loop a `dyn DataLoader`, which can neither be downcast nor be given arguments, and which may be the user's wrapper around
-//! our loader. So cells carry a request and its response through one call of the loader.
+//! burn hands the loop a `dyn DataLoader`, which can neither be downcast nor be given arguments,
+//! and which may be the user's wrapper around our loader. So cells carry a request and its response
+//! through one call of the loader.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ pub(crate) struct EpochResponse {
     pub hash_of_batches: u64,
 }
 
-/// The iterator has an input for each shard of the response. Only the loaders of this crate respond.
+/// The iterator has an input for each shard of the response. Only the loaders of this crate
+/// respond.
 pub(crate) fn request<O>(
     loader: &dyn DataLoader<O>,
     request: EpochRequest,
@@ -76,7 +78,8 @@ pub(crate) fn next_input<O>(inputs: &mut dyn DataLoaderIterator<O>) -> Result<O>
     input.map_err(Error::new)
 }
 
-/// `None` for another crate's loader. This asks through `num_items`, because `iter` would advance the shuffle of burn's loader.
+/// `None` for another crate's loader. This asks through `num_items`, because `iter` would advance
+/// the shuffle of burn's loader.
 pub(crate) fn handle_of<O>(loader: &dyn DataLoader<O>) -> Option<Arc<LoaderHandle>> {
     HANDLES.set(Some(Vec::new()));
     loader.num_items();

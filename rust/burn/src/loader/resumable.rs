@@ -78,6 +78,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> ResumableLoader<I, O> 
                 fingerprint,
             ))
         };
+
         let handle = Arc::new(LoaderHandle {
             device: options.device.clone().unwrap_or_default(),
             options,
@@ -88,6 +89,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> ResumableLoader<I, O> 
             has_files: items.has_files,
             next_epoch: AtomicUsize::new(1),
         });
+
         let load = {
             let dataset = Arc::clone(&items.dataset);
             let batcher = Arc::clone(&batcher);
@@ -98,11 +100,13 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> ResumableLoader<I, O> 
                 Ok(batcher.batch(items, device))
             }
         };
+
         let source = ShardLoader::new(
             Arc::new(load),
             handle.device.clone(),
             handle.options.threads,
         );
+
         ResumableLoader {
             items,
             batcher,

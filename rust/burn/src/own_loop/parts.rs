@@ -19,8 +19,9 @@ use crate::gradients::{RunningStatistics, apply_pending_update};
 use crate::records::{BoxedError, param_ids, with_ids};
 use crate::stage::StateFile;
 
-/// Names the variables that [`OwnLoop`](crate::OwnLoop) saves and restores: modules, optimisers, schedules of the learning rate, and values
-/// with serde's traits. A checkpoint has a file with the name of each variable, such as `model.bpk`.
+/// Names the variables that [`OwnLoop`](crate::OwnLoop) saves and restores: modules, optimisers,
+/// schedules of the learning rate, and values with serde's traits. A checkpoint has a file with the
+/// name of each variable, such as `model.bpk`.
 ///
 /// ```no_run
 /// # fn example(mut model: burn::nn::Linear, mut optimizer: burn::optim::ModuleOptimizer) {
@@ -61,7 +62,8 @@ pub trait IntoStatePart<'a, const KIND: u8> {
 }
 
 impl<'a, T: Serialize + DeserializeOwned> StateVariable<'a, T> {
-    /// To burn, a number is also a module, whose record is empty. The compiler prefers this method to the trait's.
+    /// To burn, a number is also a module, whose record is empty. The compiler prefers this method
+    /// to the trait's.
     pub fn into_part(self) -> StatePart<'a> {
         StatePart {
             name: self.0,
@@ -120,8 +122,11 @@ impl StatePart<'_> {
 
     /// `*model` has the file `model.bpk`, and `nets[0]` has `nets.0.bpk`.
     fn file_in(&self, folder: &Path) -> PathBuf {
-        let words = self.name.split(|c: char| !c.is_alphanumeric() && c != '_');
-        let mut words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        let mut words: Vec<_> = self
+            .name
+            .split(|c: char| !c.is_alphanumeric() && c != '_')
+            .filter(|word| !word.is_empty())
+            .collect();
         words.push(if matches!(self.content, PartContent::Value(_)) {
             "msgpack"
         } else {

@@ -45,8 +45,9 @@ impl<'a, O> RunningLoop<'a, O> {
         files: Vec<PathBuf>,
         parts: &mut [StatePart<'_>],
     ) -> Result<Self> {
-        let device = parts.iter().find_map(|part| part.module()?.device());
-        let device = device
+        let device = parts
+            .iter()
+            .find_map(|part| part.module()?.device())
             .ok_or_else(|| Error::new("state! names no module with weights: add the model"))?;
         stage.train = loader::handle_of(train);
         let optimizers = parts
@@ -57,9 +58,11 @@ impl<'a, O> RunningLoop<'a, O> {
         if optimizers + parts.iter().filter_map(StatePart::module).count() == parts.len() {
             stage.trial.confirm_learning_rate()?;
         }
+
         if optimizers == 0 {
             stage.trial.warn("no-optimizer", "state! names no optimiser, so a restart loses the optimiser's momentum: add the optimiser")?;
         }
+
         if stage.resume_and_seed(&device)?.is_some() {
             stage.read_checkpoint(|folder| parts::read(parts, folder))?;
             for (number, file) in files.iter().enumerate() {
@@ -74,9 +77,11 @@ impl<'a, O> RunningLoop<'a, O> {
                 }
             }
         }
+
         if stage.lacks_checkpoint() {
             stage.save(|folder| parts::write(parts, folder))?;
         }
+
         let names = parts.iter().map(|part| part.name).collect();
         Ok(RunningLoop {
             stage,
@@ -115,7 +120,8 @@ impl<'a, O> RunningLoop<'a, O> {
         Ok(end)
     }
 
-    /// Gives the program's code outside the steps the same random numbers, with and without a restart.
+    /// Gives the program's code outside the steps the same random numbers, with and without a
+    /// restart.
     pub fn seed_outside_steps(&self) {
         let state = &self.stage.state;
         self.device.seed(mix(
@@ -136,10 +142,12 @@ impl<'a, O> RunningLoop<'a, O> {
         if let Some(step) = &self.step {
             return self.load(step.batch.shards.get(step.shard).cloned());
         }
+
         apply_pending_updates(parts);
         if self.epoch.is_none() {
             self.begin_epoch(parts)?;
         }
+
         let Some(batch) = self
             .epoch
             .as_ref()
@@ -149,6 +157,7 @@ impl<'a, O> RunningLoop<'a, O> {
             self.seed_outside_steps();
             return Ok(BatchOutcome::EpochEnded);
         };
+
         if self.taken > 0 && self.stage.state.batches_done.is_multiple_of(accumulation) {
             let is_stopped = self.stage.agree_on_end(false)?.is_some();
             if self.stage.is_save_due() || is_stopped {
@@ -158,6 +167,7 @@ impl<'a, O> RunningLoop<'a, O> {
                 return Ok(BatchOutcome::Stopped);
             }
         }
+
         self.taken += 1;
         let state = &mut self.stage.state;
         state.step += u64::from(state.batches_done.is_multiple_of(accumulation));
@@ -197,7 +207,8 @@ impl<'a, O> RunningLoop<'a, O> {
             )));
         }
         let is_continued = self.stage.state.rows_done > 0;
-        // The program's code at the beginning of this epoch has run a second time, and may have lowered a rate or cleared a sum.
+        // The program's code at the beginning of this epoch has run a second time, and may have
+        // lowered a rate or cleared a sum.
         if is_continued {
             self.stage
                 .read_checkpoint(|folder| parts::read(parts, folder))?;
@@ -216,7 +227,8 @@ impl<'a, O> RunningLoop<'a, O> {
                 .store(self.stage.state.epochs + 1, Ordering::Relaxed);
         }
         let (Some(shard), Some(epoch)) = (shard, &mut self.epoch) else {
-            // A short batch has no rows for this worker, which must still run the body to update its weights. These rows get no weight.
+            // A short batch has no rows for this worker, which must still run the body to update
+            // its weights. These rows get no weight.
             let filler = ShardRows {
                 rows: vec![0; 2],
                 seed: 0,

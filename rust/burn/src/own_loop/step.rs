@@ -1,4 +1,5 @@
-//! A step with several virtual shards. The body of the loop runs once for each shard of this worker.
+//! A step with several virtual shards. The body of the loop runs once for each shard of this
+//! worker.
 
 use bonfire_trial::{Batch, Error, Group, Result};
 use burn::module::Module;
@@ -16,7 +17,8 @@ pub(super) struct ShardedStep {
     pub is_averaged: bool,
     /// Of the shards so far.
     mean: Option<GradientMean>,
-    /// Of all modules, because a module also runs in the passes of other modules, as the generator of a GAN does.
+    /// Of all modules, because a module also runs in the passes of other modules, as the generator
+    /// of a GAN does.
     statistics: Vec<(&'static str, RunningStatistics)>,
     /// For each shard so far, the changes in each module that has statistics.
     changes: Vec<Vec<Tensor<1>>>,
@@ -110,7 +112,8 @@ impl ShardedStep {
         })?;
         for (name, before) in self.statistics {
             let changes: Vec<_> = mean.drain(..before.length()).collect();
-            // A clone of a module shares the statistics. The clone has seen no change, and must not undo the original's.
+            // A clone of a module shares the statistics. The clone has seen no change, and must not
+            // undo the original's.
             if changes.iter().any(|change| *change != 0.0)
                 && let Some(device) = before.device()
             {

@@ -1,7 +1,8 @@
 //! What the finished stages of a program leave to the next stage.
 //!
-//! A checkpoint has the last checkpoint of each earlier stage, in the folders `stage-1` and so on. After a restart, such a stage loads its
-//! folder and trains nothing. So the program's code between the stages gets the same model as the first time.
+//! A checkpoint has the last checkpoint of each earlier stage, in the folders `stage-1` and so on.
+//! After a restart, such a stage loads its folder and trains nothing. So the program's code between
+//! the stages gets the same model as the first time.
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -24,7 +25,8 @@ pub enum StageStart {
     Skipped(PathBuf),
 }
 
-/// The files of one stage in a checkpoint. They are kept open, because the worker deletes a checkpoint after its upload.
+/// The files of one stage in a checkpoint. They are kept open, because the worker deletes a
+/// checkpoint after its upload.
 #[derive(Default)]
 pub struct OpenCheckpoint(Vec<(PathBuf, File)>);
 

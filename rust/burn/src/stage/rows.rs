@@ -1,4 +1,5 @@
-//! Checks that a restarted process, and each further worker, reads the rows that the first worker has read.
+//! Checks that a restarted process, and each further worker, reads the rows that the first worker
+//! has read.
 
 use bonfire_trial::Result;
 use burn::tensor::Device;
@@ -33,7 +34,8 @@ enum RowVerdict {
 /// The fingerprints of one row.
 struct RowReadings {
     recorded: Fingerprint,
-    /// Two readings with the recorded seed. A seeded sampler that begins anew may give the recorded row once.
+    /// Two readings with the recorded seed. A seeded sampler that begins anew may give the recorded
+    /// row once.
     again: [Fingerprint; 2],
     /// Shows an augmentation that draws from burn's generator.
     with_other_seed: Fingerprint,
@@ -64,7 +66,8 @@ impl Stage {
         self.compare(records, true, "after a restart")
     }
 
-    /// Must come after the last step of this process, because reading may advance a generator of the dataset.
+    /// Must come after the last step of this process, because reading may advance a generator of
+    /// the dataset.
     pub fn compare_workers(&mut self) -> Result<()> {
         if self.trial.workers() == 1 {
             return Ok(());
@@ -89,24 +92,28 @@ impl Stage {
                 || (train == RowVerdict::Replaced && valid != RowVerdict::Same),
             train == RowVerdict::Opaque,
         ])?;
+
         if differs {
             let text = format!(
                 "the training rows differ {occasion}, so the weights are not those of an undisturbed run: give the dataset a fixed seed, replace SamplerDataset with DataLoaderBuilder::sample, and augment with Tensor::random"
             );
             self.trial.warn(ROWS_DIFFER, &text)?;
         }
+
         if leaks {
             let text = format!(
                 "the dataset has other rows {occasion}. If the program draws its split anew at each start, validation rows leak into the training, and the values are too good: split with a fixed seed, and submit a new sweep"
             );
             self.trial.warn("validation-leak", &text)?;
         }
+
         if is_opaque {
             let text = format!(
                 "bonfire cannot check that the rows are the same {occasion}, because the items have no Debug, or show only tensors: derive Debug, and give an item its label or its id as a plain field"
             );
             self.trial.warn("unchecked-rows", &text)?;
         }
+
         Ok(())
     }
 }
@@ -126,6 +133,7 @@ fn check(loader: &LoaderHandle, record: &RowRecord) -> Result<RowVerdict> {
     if record.dataset_rows != loader.dataset_rows {
         return Ok(RowVerdict::Replaced);
     }
+
     let mut rows = Vec::new();
     for (shard, recorded) in &record.shards {
         let again = loader
@@ -146,11 +154,14 @@ fn check(loader: &LoaderHandle, record: &RowRecord) -> Result<RowVerdict> {
             });
         }
     }
+
     let verdict = judge(&rows, tolerance_on(&loader.device));
-    // Otherwise the loader records anew, so that a fork which has changed its rows on purpose gets its warning only once.
+    // Otherwise the loader records anew, so that a fork which has changed its rows on purpose gets
+    // its warning only once.
     if verdict == RowVerdict::Same {
         loader.continue_record(record);
     }
+
     Ok(verdict)
 }
 
@@ -178,7 +189,8 @@ fn judge(rows: &[RowReadings], tolerance: f64) -> RowVerdict {
     }
 }
 
-/// By chance, an augmented row may also be the same in all new readings. But more rows are then unsteady.
+/// By chance, an augmented row may also be the same in all new readings. But more rows are then
+/// unsteady.
 fn are_replaced(rows: &[RowReadings], is_same: fn(&Fingerprint, &Fingerprint) -> bool) -> bool {
     let mut unsteady = 0;
     let mut replaced = 0;

@@ -24,7 +24,8 @@ pub struct RemainingEpoch<'a, O> {
 }
 
 impl Stage {
-    /// Returns the state of the checkpoint, if any. Seeds the device, so that each start of the stage draws the same first weights.
+    /// Returns the state of the checkpoint, if any. Seeds the device, so that each start of the
+    /// stage draws the same first weights.
     pub fn resume_and_seed(&mut self, device: &Device) -> Result<Option<StateFile>> {
         let saved = self.read_checkpoint(StateFile::read)?;
         if let Some(saved) = &saved {
@@ -109,15 +110,18 @@ impl Stage {
                 "the loader for training combines several loaders: combine their datasets instead",
             ));
         }
+
         if response.rows == 0 {
             return Err(Error::new("the dataset for training is empty"));
         }
+
         self.check_order(response.items, response.shuffle)?;
         if self.broadcast_number(response.hash_of_batches)? != response.hash_of_batches {
             return Err(Error::new(
                 "the function in DataLoaderBuilder::batches has made other batches than on the first worker: let the function depend only on its arguments",
             ));
         }
+
         self.state.own_batches = Some((epoch, response.hash_of_batches));
         self.state.epoch_rows = response.rows;
         Ok(RemainingEpoch {
@@ -177,7 +181,8 @@ impl Stage {
     }
 }
 
-/// The first page of a binary has the sizes of its segments, and the linker's build id, which is a hash of the whole binary.
+/// The first page of a binary has the sizes of its segments, and the linker's build id, which is a
+/// hash of the whole binary.
 fn build_hash() -> Option<u64> {
     let mut page = [0; 4_096];
     File::open("/proc/self/exe")

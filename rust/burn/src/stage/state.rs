@@ -15,10 +15,12 @@ use crate::records::BoxedError;
 const FORMAT: u32 = 1;
 const STATE_FILE: &str = "state.json";
 
-/// The values of the metrics by epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
+/// The values of the metrics by epoch, and by a name such as `valid.loss`. The values are texts,
+/// because JSON has no NaN.
 pub type MetricHistory = BTreeMap<usize, BTreeMap<String, String>>;
 
-/// How far a training is, and the settings with which the training has run. Each checkpoint has a copy.
+/// How far a training is, and the settings with which the training has run. Each checkpoint has a
+/// copy.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct TrainingState {
     /// All random numbers follow from this seed and from the position.
@@ -33,14 +35,16 @@ pub struct TrainingState {
     /// The rows and batches that are done in the next epoch.
     pub rows_done: usize,
     pub batches_done: usize,
-    /// Whether the training has continued within that epoch, so that burn's metrics have missed the earlier rows.
+    /// Whether the training has continued within that epoch, so that burn's metrics have missed the
+    /// earlier rows.
     pub lacks_train_metrics: bool,
     /// Updates of the weights.
     pub step: u64,
     /// The rows of the epoch that has begun last.
     #[serde(default)]
     pub epoch_rows: usize,
-    /// The number of that epoch, and a hash of the batches that the program has made for that epoch.
+    /// The number of that epoch, and a hash of the batches that the program has made for that
+    /// epoch.
     #[serde(default)]
     pub own_batches: Option<(usize, u64)>,
     /// The number of batches in a Learner's last validation.
@@ -89,8 +93,9 @@ impl TrainingState {
         self.rows_done >= self.epoch_rows.max(1)
     }
 
-    /// The fleet keeps only the first checkpoint of a step, and the checkpoint with the epoch's value must count. So the last step and
-    /// the last row of an epoch count only after the validation.
+    /// The fleet keeps only the first checkpoint of a step, and the checkpoint with the epoch's
+    /// value must count. So the last step and the last row of an epoch count only after the
+    /// validation.
     pub fn position(&self) -> Position {
         let rows = self.epoch_rows.max(1);
         Position {

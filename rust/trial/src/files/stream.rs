@@ -1,4 +1,5 @@
-//! Asks the worker for the files of `data.stream`. `docs/contributing/protocol.md` has the requests.
+//! Asks the worker for the files of `data.stream`. `docs/contributing/protocol.md` has the
+//! requests.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! Adds the values of a worker's virtual shards, and then those of all workers. Only `bonfire-burn` may use this module.
+//! Adds the values of a worker's virtual shards, and then those of all workers. Only `bonfire-burn`
+//! may use this module.
 
 use std::convert::Infallible;
 use std::ops::Range;
@@ -38,7 +39,8 @@ impl<P: Part> ShardSums<P> {
         sum.ok_or_else(no_shards)
     }
 
-    /// The sum of all workers, for `length` values on a GPU. Each chunk is sent while `read` downloads the next chunks.
+    /// The sum of all workers, for `length` values on a GPU. Each chunk is sent while `read`
+    /// downloads the next chunks.
     pub fn reduce_while_reading(
         self,
         group: &mut Group,
@@ -69,14 +71,16 @@ impl<P: Part> ShardSums<P> {
 }
 
 impl ShardSums<WeightedSegments> {
-    /// The sum of all workers, in the memory of this worker's first shard. `lengths`: of the segments.
+    /// The sum of all workers, in the memory of this worker's first shard. `lengths`: of the
+    /// segments.
     ///
-    /// Each chunk is gathered, exchanged and written back while it is in the processor's cache. A copy of all values would need fresh
-    /// memory, whose page faults take longer than the exchange.
+    /// Each chunk is gathered, exchanged and written back while it is in the processor's cache. A
+    /// copy of all values would need fresh memory, whose page faults take longer than the exchange.
     pub fn reduce_in_place(self, group: &mut Group, lengths: &[usize]) -> Result<Vec<Vec<f32>>> {
         if group.peers.is_none() {
             return Ok(self.finish()?.into_weighted());
         }
+
         let (nodes, mut parts): (Vec<_>, Vec<_>) = self.tree.into_nodes().into_iter().unzip();
         if parts.is_empty() {
             // A worker without a shard sends nothing, but needs memory for the result.
@@ -85,17 +89,21 @@ impl ShardSums<WeightedSegments> {
                 weight: 1.0,
             });
         }
+
         let is_complete = group.exchange(|peers, tag| {
             let mut buffer = Vec::new();
             for chunk in chunks(lengths.iter().sum()) {
-                let own = nodes.iter().zip(&parts).map(|(node, part)| {
-                    let sums = Sums {
-                        values: part.gather(&chunk, std::mem::take(&mut buffer)),
-                        scalars: Vec::new(),
-                    };
-                    (node.clone(), sums)
-                });
-                let own = own.collect();
+                let own = nodes
+                    .iter()
+                    .zip(&parts)
+                    .map(|(node, part)| {
+                        let sums = Sums {
+                            values: part.gather(&chunk, std::mem::take(&mut buffer)),
+                            scalars: Vec::new(),
+                        };
+                        (node.clone(), sums)
+                    })
+                    .collect();
                 let Some(total) =
                     peers.all_reduce_shards(tag, self.shard_count, chunk.len(), own)?
                 else {
@@ -106,9 +114,11 @@ impl ShardSums<WeightedSegments> {
             }
             Ok(true)
         })?;
+
         if !is_complete {
             return Err(no_shards());
         }
+
         Ok(parts.swap_remove(0).segments)
     }
 }
@@ -120,7 +130,8 @@ fn no_shards() -> Error {
 /// A flat vector in several pieces of main memory, such as one for each tensor.
 pub struct WeightedSegments {
     segments: Vec<Vec<f32>>,
-    /// A factor that the values do not have yet. The first pass that reads the values applies the factor.
+    /// A factor that the values do not have yet. The first pass that reads the values applies the
+    /// factor.
     weight: f32,
 }
 
@@ -169,7 +180,8 @@ impl WeightedSegments {
     }
 }
 
-/// The positions within a segment that belong to a chunk. `start`: the position of the segment in the whole vector.
+/// The positions within a segment that belong to a chunk. `start`: the position of the segment in
+/// the whole vector.
 pub fn overlap(chunk: &Range<usize>, start: usize, length: usize) -> Range<usize> {
     let within = |position: usize| position.saturating_sub(start).min(length);
     within(chunk.start)..within(chunk.end)

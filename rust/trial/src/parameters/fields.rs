@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::{Error, Result};
 
-/// The order matters: `optimizer` chooses a variant before `optimizer.Sgd.momentum` fills the variant.
+/// The order matters: `optimizer` chooses a variant before `optimizer.Sgd.momentum` fills the
+/// variant.
 pub(super) type Parameters = BTreeMap<String, Value>;
 
 /// The result of [`apply`].
@@ -28,8 +29,9 @@ pub(super) fn apply<S: Serialize + DeserializeOwned>(
         return Ok(AppliedParameters { settings, left });
     }
     let defaults = to_tree(&settings)?;
-    // The first try has all parameters, because serde leaves some fields out of the tree while they are `None`. That try fails if
-    // the settings deny unknown fields, or if a parameter leads to another variant of an enum.
+    // The first try has all parameters, because serde leaves some fields out of the tree while they
+    // are `None`. That try fails if the settings deny unknown fields, or if a parameter leads to
+    // another variant of an enum.
     let settings = fill(defaults.clone(), parameters).or_else(|_| {
         let mut own = parameters.clone();
         own.retain(|name, _| {
@@ -131,8 +133,13 @@ fn check_field(tree: &Value, name: &str) -> Result<()> {
     let mut parent = tree;
     for key in name.split('.') {
         parent = child(parent, key).ok_or_else(|| {
-            let known = parent.as_object().into_iter().flat_map(Map::keys);
-            let known = known.cloned().collect::<Vec<_>>().join(", ");
+            let known = parent
+                .as_object()
+                .into_iter()
+                .flat_map(Map::keys)
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(", ");
             Error::new(format!(
                 "parameter {name}: the settings have no field {key}, only {known}"
             ))

@@ -1,7 +1,8 @@
 //! Moves the files of a program's checkpoint between a folder and the fleet.
 //!
-//! The chunks of a part, one after the other, are a tar archive. That archive never exists on a disk: a large file is cut into chunks of its
-//! own, which go straight from and to their places in the file. So a file has the same chunks under any name and in any checkpoint.
+//! The chunks of a part, one after the other, are a tar archive. That archive never exists on a
+//! disk: a large file is cut into chunks of its own, which go straight from and to their places in
+//! the file. So a file has the same chunks under any name and in any checkpoint.
 
 mod layout;
 pub mod restore;
@@ -45,18 +46,15 @@ pub async fn upload_share(
         .transfer_all(layout.chunks.clone(), upload_chunk)
         .await?;
     on_disk(move || {
-        let known =
-            layout
-                .chunks
-                .iter()
-                .zip(&chunks)
-                .filter_map(|(chunk, blob)| match &chunk[..] {
-                    [Piece::File(path, range)] => {
-                        Some(((path, range.start, range.end), blob.digest))
-                    }
-                    _ => None,
-                });
-        let known: BTreeMap<_, _> = known.into_iter().collect();
+        let known: BTreeMap<_, _> = layout
+            .chunks
+            .iter()
+            .zip(&chunks)
+            .filter_map(|(chunk, blob)| match &chunk[..] {
+                [Piece::File(path, range)] => Some(((path, range.start, range.end), blob.digest)),
+                _ => None,
+            })
+            .collect();
         let mut files = BTreeMap::new();
         for (name, path, bytes) in &layout.files {
             let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {
@@ -85,7 +83,8 @@ pub async fn upload_share(
 
 async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, FetchError> {
     if let [Piece::File(path, range)] = &chunk[..] {
-        // A blob is sent under its digest. The upload follows at once, so it finds the bytes in the page cache.
+        // A blob is sent under its digest. The upload follows at once, so it finds the bytes in the
+        // page cache.
         let own = (path.clone(), range.clone());
         let digest = on_disk(move || read(&own.0, own.1, |_| Ok(()))).await?;
         // Of equal chunks, only the first one is sent.

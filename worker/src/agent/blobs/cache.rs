@@ -1,5 +1,5 @@
-//! The cache of blobs on this machine, by digest. Blobs are verified on arrival and pinned while in use; the least recently used are
-//! deleted.
+//! The cache of blobs on this machine, by digest. Blobs are verified on arrival and pinned while in
+//! use; the least recently used are deleted.
 
 mod chunks;
 mod derived;
@@ -18,7 +18,8 @@ use bonfire_domain::dataset::BlobRef;
 use derived::{size_of_entry, source_of};
 pub use space::share_for_rows;
 
-/// How long a disk counts as full after a failed write. Longer than the pause before the next attempt.
+/// How long a disk counts as full after a failed write. Longer than the pause before the next
+/// attempt.
 const FULL_FOR: Duration = Duration::from_secs(5);
 
 /// A folder of blobs, each named by its digest. Cheap to clone.
@@ -114,8 +115,8 @@ impl Cache {
         }
     }
 
-    /// Whether the cache has an undamaged copy of a blob. Marks the copy as used, or deletes it if it is damaged. Its digest is only
-    /// checked the first time, unless `recheck` is set.
+    /// Whether the cache has an undamaged copy of a blob. Marks the copy as used, or deletes it if
+    /// it is damaged. Its digest is only checked the first time, unless `recheck` is set.
     pub fn has_intact(&self, blob: BlobRef, recheck: bool) -> bool {
         let path = self.path(blob.digest);
         let Ok(file) = File::open(&path) else {
@@ -169,16 +170,19 @@ impl Cache {
     /// # Errors
     /// Errors of the disk.
     pub fn insert(&self, blob: BlobRef, from: &Path) -> io::Result<()> {
-        // The time shows when the blob was last used. Large checkpoints are written long before their upload is complete.
+        // The time shows when the blob was last used. Large checkpoints are written long before
+        // their upload is complete.
         let _ = File::open(from).and_then(|file| file.set_modified(SystemTime::now()));
         fs::rename(from, self.path(blob.digest))?;
         self.register(blob);
         Ok(())
     }
 
-    /// Deletes all blobs that are not pinned, because a disk is full. The coordinator has the originals.
+    /// Deletes all blobs that are not pinned, because a disk is full. The coordinator has the
+    /// originals.
     ///
-    /// - `is_local`: the disk of this machine is full. If nothing can be deleted, it counts as full for a while.
+    /// - `is_local`: the disk of this machine is full. If nothing can be deleted, it counts as full
+    ///   for a while.
     pub fn make_room(&self, is_local: bool) {
         match self.shrink_to(0) {
             Ok(0) if is_local => self.lock().full_since = Some(Instant::now()),
@@ -194,7 +198,8 @@ impl Cache {
             .is_some_and(|since| since.elapsed() < FULL_FOR)
     }
 
-    /// Blobs that are not pinned and have not been used for `age`, and those from which such entries were made.
+    /// Blobs that are not pinned and have not been used for `age`, and those from which such
+    /// entries were made.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -210,8 +215,9 @@ impl Cache {
                 .elapsed()
                 .is_ok_and(|unused| unused >= age);
             let path = entry.path();
-            let digest = digest_of(&path).filter(|_| is_old);
-            let digest = digest.filter(|digest| !self.lock().pins.contains_key(digest));
+            let digest = digest_of(&path)
+                .filter(|_| is_old)
+                .filter(|digest| !self.lock().pins.contains_key(digest));
             idle.extend(digest.map(|digest| source_of(&path).unwrap_or(digest)));
         }
         Ok(idle)
@@ -231,7 +237,8 @@ impl Cache {
         }
     }
 
-    /// Deletes the least recently used blobs if the cache exceeds its maximum size. Pinned blobs stay. Returns the number of deleted bytes.
+    /// Deletes the least recently used blobs if the cache exceeds its maximum size. Pinned blobs
+    /// stay. Returns the number of deleted bytes.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -240,8 +247,8 @@ impl Cache {
         self.shrink_to(self.inner.bytes_max.saturating_sub(reserved))
     }
 
-    /// Deletes the least recently used blobs until at most `bytes_max` bytes are left. Pinned blobs stay. Returns the number of deleted
-    /// bytes.
+    /// Deletes the least recently used blobs until at most `bytes_max` bytes are left. Pinned blobs
+    /// stay. Returns the number of deleted bytes.
     fn shrink_to(&self, bytes_max: u64) -> io::Result<u64> {
         let mut files: Vec<(SystemTime, u64, PathBuf)> = Vec::new();
         for entry in fs::read_dir(&self.inner.dir)? {
@@ -333,6 +340,7 @@ mod tests {
             blobs.map(|blob| cache.has_intact(blob, false)),
             [true, false, true]
         );
+
         // Deletes all but the pinned blob and its incomplete copy.
         let part = cache.path(blobs[0].digest).with_extension("part");
         fs::write(&part, b"half").unwrap();
@@ -349,9 +357,11 @@ mod tests {
             .map(|f| f.unwrap().path())
             .collect();
         assert_eq!(names, [path], "all but the pinned one");
+
         for (bytes, age) in [(2, 20), (3, 10)] {
             put(&cache, &[bytes; 10], age);
         }
+
         put(&cache, &[4; 10], 0);
         drop(pin);
         cache.shrink().unwrap();

@@ -1,4 +1,5 @@
-//! Downloads and uploads blobs. While the coordinator cannot be reached, calls are repeated until the caller gives up.
+//! Downloads and uploads blobs. While the coordinator cannot be reached, calls are repeated until
+//! the caller gives up.
 
 use std::io;
 use std::ops::Range;
@@ -7,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint::CHUNK_BYTES;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::CHUNK_BYTES;
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::client::ClientError;
@@ -22,10 +23,11 @@ use crate::agent::link::{Upstream, coordinator_left, current_coordinator};
 
 /// Time between two deletions of cached blobs that the coordinator no longer uses.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
-/// Blobs that were used within this time are not deleted, because their checkpoint may not be in the coordinator's log yet.
+/// Blobs that were used within this time are not deleted, because their checkpoint may not be in
+/// the coordinator's log yet.
 const IDLE_MIN: Duration = Duration::from_secs(20);
-/// A call that cannot connect is logged after this time. `link.rs` warns at once if the coordinator is gone, but it may also refuse only
-/// new connections.
+/// A call that cannot connect is logged after this time. `link.rs` warns at once if the coordinator
+/// is gone, but it may also refuse only new connections.
 const UNREACHABLE_LOGGED_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a blob could not be transferred, after all retries.
@@ -79,7 +81,8 @@ impl BlobFetcher {
         }
     }
 
-    /// A clone that calls `on_progress` with the position that each of its transfers has reached in its blob.
+    /// A clone that calls `on_progress` with the position that each of its transfers has reached in
+    /// its blob.
     pub fn with_progress(&self, on_progress: impl Fn(u64) + Send + Sync + 'static) -> BlobFetcher {
         BlobFetcher {
             on_progress: Some(Arc::new(on_progress)),
@@ -107,6 +110,7 @@ impl BlobFetcher {
             if let Some(on_progress) = &self.on_progress {
                 coordinator.blobs = coordinator.blobs.with_progress(Arc::clone(on_progress));
             }
+
             let result = tokio::select! {
                 biased;
                 result = request(coordinator) => result,
@@ -149,8 +153,8 @@ impl BlobFetcher {
 
     /// Downloads a blob into the cache, unless it is already there.
     ///
-    /// `recheck`: checks the digest of a cached file even if that was done before. So a small file need not be synced to disk when it is
-    /// downloaded.
+    /// `recheck`: checks the digest of a cached file even if that was done before. So a small file
+    /// need not be synced to disk when it is downloaded.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if there is no intact copy; [`FetchError::Disk`].
@@ -207,15 +211,17 @@ impl BlobFetcher {
             .unwrap_or(false)
     }
 
-    /// Deletes cached blobs, because a disk is full. `is_local`: the disk of this machine, not that of the coordinator.
+    /// Deletes cached blobs, because a disk is full. `is_local`: the disk of this machine, not that
+    /// of the coordinator.
     pub async fn make_room(&self, is_local: bool) {
         let cache = self.cache.clone();
         // Fails only while the worker is shutting down.
         let _ = tokio::task::spawn_blocking(move || cache.make_room(is_local)).await;
     }
 
-    /// Regularly deletes cached blobs that the coordinator does not use any more. Also shrinks the cache if it is too large, because
-    /// attempts that have ended no longer need their blobs. Returns when the worker is shutting down.
+    /// Regularly deletes cached blobs that the coordinator does not use any more. Also shrinks the
+    /// cache if it is too large, because attempts that have ended no longer need their blobs.
+    /// Returns when the worker is shutting down.
     pub async fn delete_unused(self) {
         let mut upstream = self.upstream.clone();
         loop {
@@ -228,7 +234,8 @@ impl BlobFetcher {
                 let Some(coordinator) = current_coordinator(&mut upstream).await else {
                     return;
                 };
-                // Old coordinators do not support this call. The cache is then only limited by its size.
+                // Old coordinators do not support this call. The cache is then only limited by its
+                // size.
                 let unused = coordinator.fleet.find_unused(blobs.to_vec()).await;
                 let Ok(unused) = unused else { break };
                 let cache = self.cache.clone();
@@ -241,7 +248,8 @@ impl BlobFetcher {
         }
     }
 
-    /// Calls `transfer` for each blob, several at a time, and returns the results in the same order. Ends at the first error.
+    /// Calls `transfer` for each blob, several at a time, and returns the results in the same
+    /// order. Ends at the first error.
     pub async fn transfer_all<B, T: Send + 'static, F>(
         &self,
         blobs: Vec<B>,

@@ -1,4 +1,5 @@
-//! Reads the files of a dataset in place, and checks with each range that the file is still the one that was added.
+//! Reads the files of a dataset in place, and checks with each range that the file is still the one
+//! that was added.
 
 use std::ops::Range;
 use std::sync::Arc;

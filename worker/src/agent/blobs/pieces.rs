@@ -1,5 +1,6 @@
-//! Reads ranges of the packs of unchanged files, for programs with `data.stream`. Only the pieces around them are downloaded, once for all
-//! programs on this worker, and checked before anybody gets them.
+//! Reads ranges of the packs of unchanged files, for programs with `data.stream`. Only the pieces
+//! around them are downloaded, once for all programs on this worker, and checked before anybody
+//! gets them.
 
 mod store;
 
@@ -22,7 +23,8 @@ use super::in_place::PlacedFile;
 
 /// Pieces are divided at the multiples of this size. A multiple of the size of a checksum's chunk.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// Downloads at a time from an object store, where each one takes long to begin. With pieces of 256 KiB and 30 ms, that allows 2 GB/s.
+/// Downloads at a time from an object store, where each one takes long to begin. With pieces of 256
+/// KiB and 30 ms, that allows 2 GB/s.
 const STORE_DOWNLOADS_MAX: u32 = 256;
 /// Reads at a time from a shared disk. Each takes a thread.
 const DISK_READS_MAX: u32 = 32;
@@ -92,7 +94,8 @@ impl PieceReader {
         self.downloaded_bytes.load(Ordering::Relaxed)
     }
 
-    /// The bytes of all ranges, one after the other. Waits while the coordinator or its store is away.
+    /// The bytes of all ranges, one after the other. Waits while the coordinator or its store is
+    /// away.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if the fleet has no intact copy.
@@ -127,7 +130,8 @@ impl PieceReader {
         }
     }
 
-    /// Downloads pieces that will soon be read, in the order in which they arrive. An error shows when the piece is read.
+    /// Downloads pieces that will soon be read, in the order in which they arrive. An error shows
+    /// when the piece is read.
     pub async fn read_ahead(
         self: Arc<Self>,
         mut requests: tokio::sync::mpsc::Receiver<Vec<WantedRange>>,
@@ -177,7 +181,8 @@ impl PieceReader {
             .await
     }
 
-    /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist of whole chunks.
+    /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist
+    /// of whole chunks.
     fn blocks_of(
         &self,
         wanted: &[WantedRange],
@@ -205,7 +210,8 @@ impl PieceReader {
         blocks
     }
 
-    /// Gets a range of a blob. Only the parts that are neither stored nor on their way are downloaded.
+    /// Gets a range of a blob. Only the parts that are neither stored nor on their way are
+    /// downloaded.
     ///
     /// - `source`: the cached range is deleted with this blob.
     /// - `needs_bytes`: otherwise the range only goes into the cache, and the result is empty.
@@ -248,7 +254,8 @@ impl PieceReader {
         }
     }
 
-    /// Downloads whole chunks. The checksums of the pack are kept like its data, so they need no memory.
+    /// Downloads whole chunks. The checksums of the pack are kept like its data, so they need no
+    /// memory.
     async fn download_data(&self, pack: Pack, range: Range<u64>) -> Result<Bytes, FetchError> {
         let are_intact = move |bytes: &[u8]| PackChecksums::new(&pack, bytes.to_vec()).is_some();
         let download = |range| self.download(pack, range, are_intact);
@@ -279,6 +286,7 @@ impl PieceReader {
         let range = &range;
         self.downloaded_bytes
             .fetch_add(range.end - range.start, Ordering::Relaxed);
+
         let fetched = pieces.fetcher.call(|coordinator| async move {
             let permits = if coordinator.blobs.has_store() {
                 1
@@ -291,12 +299,15 @@ impl PieceReader {
                 .get_small_range(digest, range.clone())
                 .await
         });
+
         match fetched.await {
             Ok(bytes) if is_intact(&bytes) => return Ok(bytes),
             Ok(_) | Err(FetchError::Call(ClientError::NotFound(_) | ClientError::Damaged(_))) => {}
             Err(error) => return Err(error),
         }
-        // The digest of the whole pack shows whether the stored copy is damaged. The coordinator then notices that, too.
+
+        // The digest of the whole pack shows whether the stored copy is damaged. The coordinator
+        // then notices that, too.
         let _only_one = pieces.whole_pack.lock().await;
         let whole = pieces.fetcher.read(digest, pack.blob.bytes).await?;
         let part = whole.get(range.start as usize..range.end as usize);

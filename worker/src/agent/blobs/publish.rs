@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::draft::{
     Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest,
@@ -17,7 +17,8 @@ use super::cache::Cache;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::remove;
 
-/// Where the cache may have the folder of a program's checkpoint. The digest of the manifest pins it.
+/// Where the cache may have the folder of a program's checkpoint. The digest of the manifest pins
+/// it.
 pub fn kept_files(cache: &Cache, manifest: Digest) -> PathBuf {
     cache.derived_path(manifest, manifest)
 }
@@ -40,6 +41,7 @@ pub async fn upload(
             written.chunks = chunks;
         }
     }
+
     files.extend(written.manifest);
     let path = |blob: &BlobRef| written.dir.join(blob.digest.hex());
     let upload = |fetcher: BlobFetcher, blob: BlobRef| {
@@ -47,8 +49,9 @@ pub async fn upload(
         async move { fetcher.upload(blob.digest, &path).await }
     };
     fetcher.transfer_all(files.clone(), upload).await?;
-    // The cache may delete blobs that are not reported yet, and the coordinator deletes them an hour after their upload. So all files stay
-    // here until the upload is complete.
+
+    // The cache may delete blobs that are not reported yet, and the coordinator deletes them an
+    // hour after their upload. So all files stay here until the upload is complete.
     for blob in files {
         let moved = fetcher.cache.insert(blob, &path(&blob));
         moved.map_err(|source| FetchError::Disk {
@@ -56,6 +59,7 @@ pub async fn upload(
             source,
         })?;
     }
+
     if let (Content::Files { bytes }, Some(manifest)) = (written.content, written.manifest) {
         note_packed(&written.dir, written.step, manifest);
         // If this fails, a restart on this worker downloads the files.
@@ -65,6 +69,7 @@ pub async fn upload(
             bytes,
         );
     }
+
     remove(&written.dir).await;
     Ok(checkpoint(&written))
 }
@@ -113,7 +118,8 @@ pub fn checkpoint(written: &WrittenCheckpoint) -> Checkpoint {
     }
 }
 
-/// Uploads blobs again that the coordinator deleted before their checkpoint was published. `manifest`: of that checkpoint.
+/// Uploads blobs again that the coordinator deleted before their checkpoint was published.
+/// `manifest`: of that checkpoint.
 ///
 /// # Errors
 /// [`FetchError::Gone`] if the cache has no intact copy of one of them any more.

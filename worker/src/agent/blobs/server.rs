@@ -1,4 +1,5 @@
-//! Downloads and uploads blobs for an executor, which has no connection to the fleet. See [`BlobSocket`].
+//! Downloads and uploads blobs for an executor, which has no connection to the fleet. See
+//! [`BlobSocket`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +38,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a connection could not be accepted, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two rounds of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after an hour.
+/// Time between two rounds of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after
+/// an hour.
 const KEEP_PAUSE: Duration = Duration::from_secs(600);
 /// If the disk has less free space in bytes, blobs wait for their upload in memory.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -213,6 +215,7 @@ impl Transfers {
         let mut file = tokio::fs::File::create(&path.0).await.ok();
         let mut hash = blake3::Hasher::new();
         let mut memory = Vec::new();
+
         loop {
             let part = read_part(stream, PART_BYTES_MAX).await?;
             if part.is_empty() {
@@ -234,6 +237,7 @@ impl Transfers {
                 None => memory.extend_from_slice(&part),
             }
         }
+
         let digest = Digest(*hash.finalize().as_bytes());
         let bytes = hash.count();
         Ok(match file {
@@ -252,7 +256,8 @@ impl Transfers {
             }
             Received::File(blob, path) => {
                 self.fetcher.upload(blob.digest, &path.0).await?;
-                // The attempt needs it next. If it does not fit into the cache, it is downloaded then.
+                // The attempt needs it next. If it does not fit into the cache, it is downloaded
+                // then.
                 let blob = *blob;
                 let path = path.0.clone();
                 let pin = on_cache(&self.fetcher.cache, move |cache| {
@@ -266,7 +271,8 @@ impl Transfers {
         Ok(())
     }
 
-    /// Regularly asks for the uploaded blobs, so that they are not deleted as unused during a long preparation. Never returns.
+    /// Regularly asks for the uploaded blobs, so that they are not deleted as unused during a long
+    /// preparation. Never returns.
     async fn keep_uploads(self: Arc<Self>) -> io::Result<()> {
         loop {
             tokio::time::sleep(KEEP_PAUSE).await;
@@ -275,7 +281,8 @@ impl Transfers {
                 let size = self
                     .fetcher
                     .call(|coordinator| async move { coordinator.blobs.size(digest).await });
-                // If a blob is deleted, the coordinator does not accept the data, and it is prepared again.
+                // If a blob is deleted, the coordinator does not accept the data, and it is
+                // prepared again.
                 let _ = size.await;
             }
         }

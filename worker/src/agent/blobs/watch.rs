@@ -15,7 +15,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A block, because some file systems store smaller files without one.
 const PROBE_BYTES: usize = 4_096;
 
-/// Checks the folder until nobody listens any more. `problem` gets the path and the error while the folder cannot be written.
+/// Checks the folder until nobody listens any more. `problem` gets the path and the error while the
+/// folder cannot be written.
 pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Option<String>>) {
     let dir = std::path::absolute(&dir).unwrap_or(dir);
     while !problem.is_closed() {
@@ -24,8 +25,10 @@ pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Optio
         let Ok(result) = tokio::task::spawn_blocking(move || check(&checked, &cache)).await else {
             return; // the worker is shutting down
         };
-        let text = result.as_ref().err();
-        let text = text.map(|error| format!("{}: {error}", dir.display()));
+        let text = result
+            .as_ref()
+            .err()
+            .map(|error| format!("{}: {error}", dir.display()));
         if *problem.borrow() != text {
             match &result {
                 Ok(()) => tracing::info!("the disk can be written again; this worker takes trials"),

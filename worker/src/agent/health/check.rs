@@ -1,11 +1,12 @@
-//! Runs the operator's command that checks the machine: at the start, from time to time, and after a failure. One runs at a time.
+//! Runs the operator's command that checks the machine: at the start, from time to time, and after
+//! a failure. One runs at a time.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use bonfire_domain::order::TroubleKind;
+use bonfire_domain::messages::order::HealthConditionKind;
 use bonfire_launch::variables::METRICS;
 use bonfire_runtime::protocol::leftovers::{kill_leftovers, marked};
 use nix::sys::signal::{Signal, killpg};
@@ -24,7 +25,8 @@ const KILL_MAX: Duration = Duration::from_secs(5);
 /// The end of the output that becomes the reason.
 const OUTPUT_BYTES_MAX: usize = 600;
 
-/// Runs its argument, and kills its process group when its standard input closes. So no check outlives a worker that is killed.
+/// Runs its argument, and kills its process group when its standard input closes. So no check
+/// outlives a worker that is killed.
 const GUARD: &str = r#"exec 3<&0 2>&1
 (read -r _ <&3; kill -s KILL 0) >/dev/null 2>&1 &
 guard=$!
@@ -44,7 +46,8 @@ pub(super) struct Check {
 struct HealthCheckState {
     /// Why the last check has failed.
     problem: Option<String>,
-    /// The numbers of the last request, and of the last one that came before the start of a finished check.
+    /// The numbers of the last request, and of the last one that came before the start of a
+    /// finished check.
     asked: u64,
     answered: u64,
 }
@@ -63,12 +66,16 @@ impl Check {
         Some(Check { state, mark, task })
     }
 
-    pub fn trouble(&self) -> Option<(TroubleKind, String)> {
+    pub fn health_condition(&self) -> Option<(HealthConditionKind, String)> {
         let state = self.state.borrow();
         match &state.problem {
-            Some(problem) => Some((TroubleKind::Broken, problem.clone())),
-            None => (state.answered < state.asked)
-                .then(|| (TroubleKind::Checking, "its check is running".to_owned())),
+            Some(problem) => Some((HealthConditionKind::Broken, problem.clone())),
+            None => (state.answered < state.asked).then(|| {
+                (
+                    HealthConditionKind::Checking,
+                    "its check is running".to_owned(),
+                )
+            }),
         }
     }
 
@@ -139,6 +146,7 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
     let _input = child.stdin.take();
     let mut stdout = child.stdout.take();
     let group = child.id().and_then(|pid| i32::try_from(pid).ok());
+
     let mut output = Vec::new();
     let end = async {
         tokio::select! {
@@ -150,9 +158,11 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
         }
     };
     let status = tokio::time::timeout(time_max, end).await;
+
     if let Some(group) = group {
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // it may be empty
     }
+
     let what = match status {
         Ok(status) => match status? {
             status if status.success() => return Ok(None),
@@ -160,6 +170,7 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
         },
         Err(_) => format!("its check has not ended within {time_max:?}"),
     };
+
     // A process in the background would keep the pipe open.
     kill_all(mark.to_owned()).await;
     let _ = tokio::time::timeout(KILL_MAX, read_end(&mut stdout, &mut output)).await;
@@ -179,7 +190,8 @@ async fn read_end(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
 /// Kills what a check has started, also in other sessions. Returns whether all of it has ended.
 async fn kill_all(mark: PathBuf) -> bool {
     let (sender, is_done) = oneshot::channel();
-    // Even reading about a process that hangs may hang, and the worker would wait for one of tokio's threads at its end.
+    // Even reading about a process that hangs may hang, and the worker would wait for one of
+    // tokio's threads at its end.
     let started = std::thread::Builder::new().spawn(move || {
         kill_leftovers(&mark);
         sender.send(marked(&mark).is_empty()).is_ok()
@@ -190,8 +202,10 @@ async fn kill_all(mark: PathBuf) -> bool {
 /// One line without control characters.
 fn reason(what: String, output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
-    let words = output.split(|letter: char| letter.is_whitespace() || letter.is_control());
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = output
+        .split(|letter: char| letter.is_whitespace() || letter.is_control())
+        .filter(|word| !word.is_empty())
+        .collect();
     if words.is_empty() {
         what
     } else {
@@ -213,9 +227,12 @@ mod tests {
             time_max,
         };
         let check = Check::start(&config, spool.path()).unwrap();
-        assert_eq!(check.trouble().unwrap().0, TroubleKind::Checking);
+        assert_eq!(
+            check.health_condition().unwrap().0,
+            HealthConditionKind::Checking
+        );
         let result = check.result().await;
-        assert_eq!(check.trouble().map(|(_, text)| text), result);
+        assert_eq!(check.health_condition().map(|(_, text)| text), result);
         assert!(marked(&check.mark).is_empty());
         result
     }

@@ -1,6 +1,8 @@
-//! Checks whether the container engine answers, and removes the containers that earlier attempts have left.
+//! Checks whether the container engine answers, and removes the containers that earlier attempts
+//! have left.
 //!
-//! Most workers never get a trial with an image. They neither call an engine nor report that there is none.
+//! Most workers never get a trial with an image. They neither call an engine nor report that there
+//! is none.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,17 +85,20 @@ impl EngineWatch {
         let began = Instant::now();
         let spools = self.spools.clone();
         let (sender, answer) = oneshot::channel();
-        // Not `spawn_blocking`, for which the worker would wait when it exits. If the thread cannot start, the channel closes.
+        // Not `spawn_blocking`, for which the worker would wait when it exits. If the thread cannot
+        // start, the channel closes.
         let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
-        let result = answer.await;
-        let result = result.unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
+        let result = answer
+            .await
+            .unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
         *lock(&self.problem) = result.clone().err().filter(|_| self.is_wanted());
         *last = Some((began, result.clone()));
         result
     }
 }
 
-/// Connects to the engine unless it is `known`, and removes the containers of attempts that have ended.
+/// Connects to the engine unless it is `known`, and removes the containers of attempts that have
+/// ended.
 fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
     let engine = known.map_or_else(Engine::connect, Ok)?;
     let runtime = engine.runtime;

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use bonfire_domain::order::TroubleKind;
+use bonfire_domain::messages::order::HealthConditionKind;
 
 use crate::gpus::Answer;
 
 /// The share of a GPU's memory that others may use, and the variable that changes it.
 const USED_PERCENT_MAX: u64 = 25;
 const USED_VARIABLE: &str = "BONFIRE_GPU_USED_PERCENT";
-/// Time for the driver, or the daemon of a container, to release the memory of a trial that has ended.
+/// Time for the driver, or the daemon of a container, to release the memory of a trial that has
+/// ended.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Whether trials of this worker run on a GPU.
@@ -21,7 +22,8 @@ pub(super) enum GpuOccupancy {
     Freed(Instant),
 }
 
-/// An invalid value is only logged, because `bonfire run` would wait for a worker that has refused to start.
+/// An invalid value is only logged, because `bonfire run` would wait for a worker that has refused
+/// to start.
 pub(super) fn used_percent_max() -> u64 {
     let Ok(text) = std::env::var(USED_VARIABLE) else {
         return USED_PERCENT_MAX;
@@ -34,29 +36,33 @@ pub(super) fn used_percent_max() -> u64 {
 }
 
 /// `answer`: the latest one; `None` before the first.
-pub(super) fn decide_trouble(
+pub(super) fn decide_health_condition(
     answer: Option<&Answer>,
     usage: GpuOccupancy,
     used_percent_max: u64,
-) -> Option<(TroubleKind, String)> {
-    let checking = |text: &str| Some((TroubleKind::Checking, text.to_owned()));
+) -> Option<(HealthConditionKind, String)> {
+    let checking = |text: &str| Some((HealthConditionKind::Checking, text.to_owned()));
     let Some(Answer { asked, reading }) = answer else {
         return checking("the driver is being asked");
     };
+
     let reading = match reading {
         Ok(reading) => reading,
-        Err(problem) => return Some((TroubleKind::Broken, problem.clone())),
+        Err(problem) => return Some((HealthConditionKind::Broken, problem.clone())),
     };
     // A process that an executor keeps for its next trial is no stranger.
-    let used = reading.memory_used_bytes?;
-    let used = used.saturating_sub(reading.memory_own_bytes) as f64;
+    let used = reading
+        .memory_used_bytes?
+        .saturating_sub(reading.memory_own_bytes) as f64;
     let total = reading.memory_bytes.filter(|total| *total > 0)? as f64;
     if used.min(total) * 100.0 <= total * used_percent_max as f64 {
         return None;
     }
+
     match usage {
         GpuOccupancy::Running => None,
-        // The answer is from when the trial still ran. The next one is on its way, and no trial starts without it.
+        // The answer is from when the trial still ran. The next one is on its way, and no trial
+        // starts without it.
         GpuOccupancy::Freed(at) if *asked < at => None,
         GpuOccupancy::Freed(at) if *asked < at + RELEASE_MAX => {
             checking("the memory of its last trial is being released")
@@ -66,14 +72,14 @@ pub(super) fn decide_trouble(
             let text = format!(
                 "other processes use {used:.1} of its {total:.1} GiB, more than {used_percent_max} % ({USED_VARIABLE})"
             );
-            Some((TroubleKind::Occupied, text))
+            Some((HealthConditionKind::Occupied, text))
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use TroubleKind::{Broken, Checking, Occupied};
+    use HealthConditionKind::{Broken, Checking, Occupied};
 
     use super::*;
     use crate::gpus::Reading;
@@ -84,8 +90,10 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let kind = |reading, usage, percent| {
             let asked = at(20);
-            decide_trouble(Some(&Answer { asked, reading }), usage, percent).map(|(kind, _)| kind)
+            decide_health_condition(Some(&Answer { asked, reading }), usage, percent)
+                .map(|(kind, _)| kind)
         };
+
         // Of 100 bytes: used, and used by processes of the worker.
         for (used, own, usage, percent, expected) in [
             (25, 0, GpuOccupancy::Unused, 25, None),
@@ -107,6 +115,7 @@ mod tests {
             let found = kind(Ok(reading), usage, percent);
             assert_eq!(found, expected, "{used} {own} {usage:?}");
         }
+
         assert_eq!(kind(Ok(Reading::default()), GpuOccupancy::Unused, 25), None);
         assert_eq!(
             kind(Err("lost".into()), GpuOccupancy::Running, 25),

@@ -1,7 +1,8 @@
-//! Removes what killed trials leave in the `/dev/shm` of a pod, where it would count as used memory until the pod ends.
+//! Removes what killed trials leave in the `/dev/shm` of a pod, where it would count as used memory
+//! until the pod ends.
 //!
-//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and only those that have appeared since the
-//! worker was last idle. What `setup` has put there stays.
+//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and
+//! only those that have appeared since the worker was last idle. What `setup` has put there stays.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -9,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_launch::files::remove_all;
 use bonfire_runtime::machine::pod::removable_names;
 
@@ -19,7 +20,8 @@ pub(super) const CROWDED: &str = "files in /dev/shm take over a quarter of the m
 
 pub(super) struct SharedMemory {
     folder: PathBuf,
-    /// With more new bytes than this after a failure, the worker takes no trials until it has removed them.
+    /// With more new bytes than this after a failure, the worker takes no trials until it has
+    /// removed them.
     new_bytes_max: u64,
     /// What was there before the running trials began.
     kept: BTreeSet<OsString>,
@@ -61,7 +63,8 @@ impl SharedMemory {
         }
     }
 
-    /// Must be called before an attempt starts, until it returns true: the memory of removed files is free.
+    /// Must be called before an attempt starts, until it returns true: the memory of removed files
+    /// is free.
     pub fn prepare_start(&mut self) -> bool {
         self.removal.take_if(|thread| thread.is_finished());
         if self.removal.is_none() && !self.is_in_use {
@@ -118,7 +121,7 @@ fn bytes(mut paths: Vec<PathBuf>) -> u64 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use bonfire_domain::fault::{Failure, failed};
+    use bonfire_domain::model::fault::{Failure, failed};
 
     use super::*;
 

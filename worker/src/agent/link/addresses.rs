@@ -1,4 +1,5 @@
-//! Where a worker looks for a coordinator: at the configured addresses, and then at those that the fleet has named.
+//! Where a worker looks for a coordinator: at the configured addresses, and then at those that the
+//! fleet has named.
 
 use std::fs;
 use std::io;

@@ -1,11 +1,13 @@
-//! A queue of events for the coordinator. An event leaves it when the metrics that were reported before it are stored there.
+//! A queue of events for the coordinator. An event leaves it when the metrics that were reported
+//! before it are stored there.
 //!
-//! Otherwise a trial could be completed while its last metrics are only on a worker that may be lost.
+//! Otherwise a trial could be completed while its last metrics are only on a worker that may be
+//! lost.
 
 use std::collections::VecDeque;
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
 
 use super::reports::Reports;
 
@@ -57,7 +59,8 @@ impl EventQueue {
         }
     }
 
-    /// Removes and returns the events that can be sent now. If they are lost, the session repeats them.
+    /// Removes and returns the events that can be sent now. If they are lost, the session repeats
+    /// them.
     pub fn release(&mut self, reports: &Reports) -> Vec<(u64, WorkerEvent)> {
         let ready = self.waiting.iter().take_while(|queued| {
             queued
@@ -79,8 +82,8 @@ impl EventQueue {
 
 #[cfg(test)]
 mod tests {
-    use bonfire_domain::fault::AttemptEnd;
-    use bonfire_domain::metric::Point;
+    use bonfire_domain::model::fault::AttemptEnd;
+    use bonfire_domain::model::metric::Point;
     use bonfire_domain::{Attempt, SweepId, TrialId, WallMs};
 
     use super::*;

@@ -1,9 +1,10 @@
-//! Metrics and log lines for the coordinator, in numbered batches. Each batch is kept until the coordinator has stored it.
+//! Metrics and log lines for the coordinator, in numbered batches. Each batch is kept until the
+//! coordinator has stored it.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::metric::{LogLine, Point, REPORT_POINTS_MAX, ReportBatch};
+use bonfire_domain::model::metric::{LogLine, Point, REPORT_POINTS_MAX, ReportBatch};
 use serde::{Deserialize, Serialize};
 
 /// Nothing is added to a batch of this size or more.
@@ -60,8 +61,8 @@ impl Reports {
         }
     }
 
-    /// Must be called before anything of an attempt is added. `from_step`: the step from which the attempt continues. A second call changes
-    /// only this step.
+    /// Must be called before anything of an attempt is added. `from_step`: the step from which the
+    /// attempt continues. A second call changes only this step.
     pub fn begin(&mut self, id: AttemptId, from_step: u64) {
         let new = AttemptBatches {
             from_step,
@@ -89,7 +90,8 @@ impl Reports {
         }
     }
 
-    /// The batch to which the next `bytes` bytes of an attempt belong. `None` if the attempt has not begun.
+    /// The batch to which the next `bytes` bytes of an attempt belong. `None` if the attempt has
+    /// not begun.
     fn open_batch(&mut self, id: AttemptId, bytes: u64) -> Option<&mut OpenBatch> {
         let is_full = |open: &OpenBatch| {
             open.bytes >= BATCH_BYTES_MAX
@@ -134,7 +136,8 @@ impl Reports {
         });
     }
 
-    /// The first batch at or after a position that is not stored yet, and the position after it. Positions count all complete batches.
+    /// The first batch at or after a position that is not stored yet, and the position after it.
+    /// Positions count all complete batches.
     pub fn next_from(&self, position: u64) -> Option<(u64, ReportBatch)> {
         let skip = usize::try_from(position.saturating_sub(self.removed)).ok()?;
         let mut rest = self.closed.iter().enumerate().skip(skip);

@@ -1,4 +1,5 @@
-//! With `--accounts`, each user has a private data folder within that of the worker: with a cache, environments and trials of its own.
+//! With `--accounts`, each user has a private data folder within that of the worker: with a cache,
+//! environments and trials of its own.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,8 @@ pub struct Loaders {
 }
 
 impl Loaders {
-    /// Takes over the folders of earlier workers. `has_unsent`: their attempts still have checkpoints to upload.
+    /// Takes over the folders of earlier workers. `has_unsent`: their attempts still have
+    /// checkpoints to upload.
     pub fn new(own: Loader, has_unsent: bool) -> Loaders {
         let mut loaders = Loaders {
             own,
@@ -85,6 +87,7 @@ impl Loaders {
         if name.is_empty() || name.starts_with('.') || name.contains('/') {
             return Err(io::ErrorKind::InvalidFilename.into());
         }
+
         let own = &self.own;
         let data = self.parent().join(name);
         let folder = data.clone();
@@ -97,6 +100,7 @@ impl Loaders {
                 .try_for_each(|name| std::fs::create_dir_all(folder.join(name)))?;
             install_module(&folder)
         });
+
         let mut fetcher = own.fetcher.clone();
         fetcher.cache = fetcher.cache.another(data.join("cache"));
         let host = Host {

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use bonfire_domain::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_domain::messages::order::{Activity, StartOrder};
+use bonfire_domain::model::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::protocol::draft::{PARTS, UNPACKED, UNPACKED_BESIDE};
 use bonfire_runtime::protocol::frames::LocalCheckpoint;
 
@@ -18,7 +18,8 @@ use crate::agent::blobs::publish::kept_files;
 use crate::agent::blobs::remove;
 
 impl Loader {
-    /// The files of a program are unpacked into the attempt's folder. The chunks of a built-in model stay in the cache.
+    /// The files of a program are unpacked into the attempt's folder. The chunks of a built-in
+    /// model stay in the cache.
     pub(super) async fn load_checkpoint(
         &self,
         order: &StartOrder,
@@ -32,6 +33,7 @@ impl Loader {
         else {
             return Ok(None);
         };
+
         let damaged = |text: String| failed(Failure::DamagedCheckpoint { step }, text);
         let from_error = |error: FetchError| match error {
             FetchError::Gone { .. } => damaged(error.to_string()),
@@ -41,7 +43,9 @@ impl Loader {
             // The checkpoint may be intact, for example if the disk of this machine is full.
             error => failed(Failure::Io, error),
         };
-        // Attempts that continue from it at the same time take turns, so that only the first one fills the cache.
+
+        // Attempts that continue from it at the same time take turns, so that only the first one
+        // fills the cache.
         let lock = self.fetcher.cache.transfer_lock(blob.digest);
         let (_turn, is_first) = match lock.try_lock() {
             Ok(turn) => (turn, true),
@@ -54,6 +58,7 @@ impl Loader {
             .map_err(from_error)?;
         let manifest = CheckpointManifest::parse(&json)
             .map_err(|e| damaged(format!("its manifest is invalid: {e}")))?;
+
         let mut files = Vec::new();
         if !is_program {
             pins.push(
@@ -77,6 +82,7 @@ impl Loader {
                 .await
                 .map_err(from_error)?;
         }
+
         Ok(Some(LocalCheckpoint { manifest, files }))
     }
 
@@ -125,8 +131,8 @@ impl Loader {
         let parts = manifest
             .parts
             .iter()
-            .filter(|part| part.name.starts_with(PARTS[0]));
-        let parts = parts.map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()));
+            .filter(|part| part.name.starts_with(PARTS[0]))
+            .map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()));
         unpack(
             &self.fetcher,
             &parts.into_iter().collect::<Vec<_>>(),

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use bonfire_data::files::{Fence, Index};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetFile, DatasetManifest, FileTree};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Program;
 use bonfire_runtime::protocol::ends::damaged_dataset;
 use bonfire_runtime::protocol::frames::LocalProgram;
@@ -123,7 +123,8 @@ impl Loader {
         })
     }
 
-    /// The coordinator is asked for each attempt, because the operator may have withdrawn the place.
+    /// The coordinator is asked for each attempt, because the operator may have withdrawn the
+    /// place.
     async fn place(
         &self,
         source: &str,
@@ -137,8 +138,10 @@ impl Loader {
         };
         let listed = self
             .fetcher
-            .call(|coordinator| async move { coordinator.blobs.check_place(source).await });
-        let listed = listed.await.map_err(refusal).map_err(from_data_error)?;
+            .call(|coordinator| async move { coordinator.blobs.check_place(source).await })
+            .await
+            .map_err(refusal)
+            .map_err(from_data_error)?;
         let fence = on_cache(&self.fetcher.cache, |_| Fence::new(listed)).await?;
         Ok(Some(Arc::new(DatasetLocation { root, fence, index })))
     }
@@ -164,11 +167,16 @@ impl Loader {
     async fn indexes(&self, sources: &Sources) -> Result<Vec<Source>, AttemptEnd> {
         let mut indexes = Vec::new();
         for (folder, tree, place) in &sources.trees {
-            let parts = tree.index.iter().map(|&blob| DatasetFile { blob, rows: 0 });
-            let parts: Vec<_> = parts.into_iter().collect();
+            let parts: Vec<_> = tree
+                .index
+                .iter()
+                .map(|&blob| DatasetFile { blob, rows: 0 })
+                .collect();
             let mut pins = Vec::new();
-            let parts = self.fetch_files(parts, &mut pins).await;
-            let parts = parts.map_err(from_data_error)?;
+            let parts = self
+                .fetch_files(parts, &mut pins)
+                .await
+                .map_err(from_data_error)?;
             let read = move |_: &Cache| -> Result<Index, AttemptEnd> {
                 let mut index = Index::default();
                 for part in parts {

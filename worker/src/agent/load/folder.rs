@@ -1,5 +1,5 @@
-//! The folder with the working directory of a trial. It has the same path at each start, because programs write absolute paths into their
-//! checkpoints. So only one attempt may have it at a time.
+//! The folder with the working directory of a trial. It has the same path at each start, because
+//! programs write absolute paths into their checkpoints. So only one attempt may have it at a time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_domain::Digest;
-use bonfire_domain::order::StartOrder;
-use bonfire_domain::outputs::Writer;
+use bonfire_domain::messages::order::StartOrder;
+use bonfire_domain::model::outputs::Writer;
 use bonfire_domain::spec::Program;
 
 use super::Loader;
@@ -42,7 +42,8 @@ impl Loader {
         order: &StartOrder,
         program: &Program,
     ) -> io::Result<LockedTrialFolder> {
-        // Members are counted on this worker, so that the first one has the same path whatever its rank is.
+        // Members are counted on this worker, so that the first one has the same path whatever its
+        // rank is.
         // Unlike the id of the trial, its name stays when the fleet is restored.
         let trial = Digest::of(order.label.as_bytes()).short();
         let name = format!("{TRIAL_PREFIX}{trial}-{}", self.members_before(order));
@@ -53,6 +54,7 @@ impl Loader {
             Arc::clone(locks.entry(path.clone()).or_default())
         };
         let lock = Some(lock.lock_owned().await);
+
         let writer = Writer {
             id: order.id,
             trial: Some(order.label.clone()),
@@ -61,7 +63,8 @@ impl Loader {
         let record = self.host.outputs.record(
             writer,
             &self.spool_of(order),
-            // In place, the trial's folder only has copies of what `keep` names, and what belongs to checkpoints.
+            // In place, the trial's folder only has copies of what `keep` names, and what belongs
+            // to checkpoints.
             if program.here.is_some() {
                 Some(vec!["**".to_owned()])
             } else {

@@ -1,4 +1,5 @@
-//! Warns if folds by group have no validation rows of a class, or a split by time has no training rows of one.
+//! Warns if folds by group have no validation rows of a class, or a split by time has no training
+//! rows of one.
 
 use bonfire_domain::dataset::{OutputShape, PreparedManifest};
 use bonfire_domain::spec::{Split, SplitBy};
@@ -15,9 +16,11 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
             "the class {name:?} occurs only after the training rows of the split by time, so no trial learns it: raise data.split.train, or use bonfire trial refit best"
         ));
     }
+
     if split.by != SplitBy::Group || manifests.len() < 2 {
         return None;
     }
+
     let mut classes = &[][..];
     let mut training = Vec::new();
     for manifest in manifests {
@@ -27,8 +30,11 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
         classes = names.as_slice();
         training.push(counts.as_slice());
     }
-    let lacking = classes.iter().enumerate();
-    let lacking = lacking.map(|(class, name)| (folds_without(&training, class), name));
+
+    let lacking = classes
+        .iter()
+        .enumerate()
+        .map(|(class, name)| (folds_without(&training, class), name));
     let (without, name) = lacking.max_by_key(|(without, _)| without.len())?;
     let folds = manifests.len();
     let which = match without.as_slice() {
@@ -51,7 +57,8 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
 /// - `training`: for each fold, the training rows of each class.
 fn folds_without(training: &[&[u64]], class: usize) -> Vec<String> {
     let rows = training.iter().filter_map(|counts| counts.get(class));
-    // Each row is a training row in all folds but one. A class without any is only among the test rows.
+    // Each row is a training row in all folds but one. A class without any is only among the test
+    // rows.
     let all = rows.clone().sum::<u64>() / (training.len() as u64 - 1);
     let without = (1_u32..)
         .zip(rows)

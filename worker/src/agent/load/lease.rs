@@ -1,11 +1,11 @@
-//! The worker's side of the leases on preparing data: see [`bonfire_domain::lease`].
+//! The worker's side of the leases on preparing data: see [`bonfire_domain::leader::lease`].
 
 use std::time::Duration;
 
 use bonfire_domain::dataset::Preparation;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::lease::{LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest};
-use bonfire_domain::order::Activity;
+use bonfire_domain::leader::lease::{LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest};
+use bonfire_domain::messages::order::Activity;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::machine;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -14,7 +14,8 @@ use super::progress::LoadProgress;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// A lease is not renewed while the work has made no progress for this time, for example because its executor is frozen.
+/// A lease is not renewed while the work has made no progress for this time, for example because
+/// its executor is frozen.
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// A lease that cannot be given back within this time has expired anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +32,8 @@ pub(super) struct Lease {
 }
 
 impl Loader {
-    /// Asks for a free part of a step. `None` if the coordinator gives no leases, for example because it is too old.
+    /// Asks for a free part of a step. `None` if the coordinator gives no leases, for example
+    /// because it is too old.
     pub(super) async fn take_lease(
         &self,
         preparation: &Preparation,
@@ -91,7 +93,8 @@ impl Drop for Lease {
     }
 }
 
-/// The pauses of a worker that waits for others. They grow, since small datasets are prepared within moments.
+/// The pauses of a worker that waits for others. They grow, since small datasets are prepared
+/// within moments.
 #[derive(Default)]
 pub(super) struct Waiting(Duration);
 

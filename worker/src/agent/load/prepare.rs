@@ -1,13 +1,14 @@
-//! Gets the manifest of prepared data. One worker of the fleet prepares it while the others wait, unless they can do it together.
+//! Gets the manifest of prepared data. One worker of the fleet prepares it while the others wait,
+//! unless they can do it together.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::dataset::{DatasetFile, Preparation};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::lease::WHOLE;
-use bonfire_domain::order::Activity;
+use bonfire_domain::leader::lease::WHOLE;
+use bonfire_domain::messages::order::Activity;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::{Digest, Slot, SweepId};
 use bonfire_runtime::protocol::frames::PrepareOrder;
 use tokio::sync::oneshot;
@@ -21,7 +22,8 @@ use super::{Loader, LoaderRequest, from_data_error, read_manifest};
 const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Data that is not accepted within this time is prepared again.
 const ACCEPTED_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout is longer by a second for this many bytes, because the coordinator may have to check them.
+/// The timeout is longer by a second for this many bytes, because the coordinator may have to check
+/// them.
 const CHECKED_BYTES_PER_SECOND: u64 = 50 << 20;
 /// An attempt that waits for another one on this worker takes over its progress this often.
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,9 +31,11 @@ const COPY_INTERVAL: Duration = Duration::from_millis(250);
 /// Prepared data that an attempt has requested.
 #[derive(Default)]
 pub(super) struct PreparedData {
-    /// `None` until the data is prepared. Locked meanwhile, so that only one attempt of this worker sees to it.
+    /// `None` until the data is prepared. Locked meanwhile, so that only one attempt of this worker
+    /// sees to it.
     ///
-    /// It holds only for the sweep that has asked last. Before another one, the fleet may have deleted the data.
+    /// It holds only for the sweep that has asked last. Before another one, the fleet may have
+    /// deleted the data.
     manifest: tokio::sync::Mutex<Option<(SweepId, Arc<String>)>>,
     /// That of the attempt which has locked it last.
     progress: Mutex<LoadProgress>,
@@ -95,16 +99,19 @@ impl Loader {
         for source in preparation.sources_of_features() {
             Box::pin(self.prepared_manifest(&source, slot, None)).await?;
         }
+
         let key = preparation.key();
         let mut pieces = StoredPieces::Use;
         let mut may_divide = preparation.fixed_encoding().is_some();
         let mut joined = None;
         let mut waiting = Waiting::default();
         let mut stage = None;
+
         loop {
             if let Some(json) = self.fetch_accepted(key).await? {
                 return Ok(json);
             }
+
             let _lease = match self.take_lease(preparation, WHOLE, 1).await? {
                 Some((reply, lease)) if reply.is_shared && may_divide => {
                     drop((lease, stage.take()));
@@ -122,6 +129,7 @@ impl Loader {
                 Some((_, lease)) => lease,
                 None => None,
             };
+
             stage = None;
             let bytes = match joined.take() {
                 Some(json) => self.report_prepared(key, slot, json).await?,
@@ -129,7 +137,9 @@ impl Loader {
             };
             pieces = StoredPieces::Ignore;
             may_divide = false;
-            // The coordinator accepts the first manifest for a key, but none whose files are missing. The data is then prepared again.
+
+            // The coordinator accepts the first manifest for a key, but none whose files are
+            // missing. The data is then prepared again.
             if let Some(json) = self.wait_accepted(key, bytes).await? {
                 return Ok(json);
             }
@@ -157,7 +167,8 @@ impl Loader {
         manifest.await.map_err(|e| failed(Failure::Io, e))
     }
 
-    /// Prepares all the data in the slot's executor, uploads it, and reports it. Returns its size in bytes.
+    /// Prepares all the data in the slot's executor, uploads it, and reports it. Returns its size
+    /// in bytes.
     pub(super) async fn prepare(
         &self,
         preparation: &Preparation,
@@ -206,10 +217,12 @@ impl Loader {
         let mut features = self
             .load_network(preparation, slot, &mut files, &mut pins)
             .await?;
+
         let computes_features = preparation.computes_features();
         if computes_features && task.pieces == StoredPieces::Use {
             features = self.stored_pieces(preparation, rows).await?;
         }
+
         let server = self.start_blob_server(None)?;
         let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
         let job = Box::new(PrepareOrder {
@@ -224,6 +237,7 @@ impl Loader {
             threads: self.host.cores,
             socket: server.socket.clone(),
         });
+
         let (result, prepared) = oneshot::channel();
         let stage = self.progress.begin(Activity::PreparingRows, 0);
         self.send(LoaderRequest::Prepare {

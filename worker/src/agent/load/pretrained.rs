@@ -1,10 +1,11 @@
-//! Downloads what pretrained models need: the files of their network, and the features that it has computed.
+//! Downloads what pretrained models need: the files of their network, and the features that it has
+//! computed.
 
 use bonfire_data::feature_piece_keys;
 use bonfire_domain::Slot;
 use bonfire_domain::dataset::{BlobRef, Preparation};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::Activity;
+use bonfire_domain::messages::order::Activity;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::protocol::frames::LocalBlob;
 
 use super::rows::Download;
@@ -21,7 +22,8 @@ pub(super) enum StoredPieces {
 }
 
 impl Loader {
-    /// The manifests of the first pieces of features, as far as the fleet has them. `rows`: those of the dataset.
+    /// The manifests of the first pieces of features, as far as the fleet has them. `rows`: those
+    /// of the dataset.
     pub(super) async fn stored_pieces(
         &self,
         preparation: &Preparation,
@@ -37,8 +39,8 @@ impl Loader {
         Ok(manifests)
     }
 
-    /// Adds the files that a preparation reads besides its datasets to `files`. Returns the manifests of its features, which are computed
-    /// first if no worker has done so yet.
+    /// Adds the files that a preparation reads besides its datasets to `files`. Returns the
+    /// manifests of its features, which are computed first if no worker has done so yet.
     pub(super) async fn load_network(
         &self,
         preparation: &Preparation,

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Activity, StartOrder};
-use bonfire_domain::retraining::is_job;
+use bonfire_domain::messages::order::{Activity, StartOrder};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::SweepKind;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::protocol::frames::{LocalBlob, LocalProgram};
 use bonfire_runtime::protocol::spool::metrics_file;
@@ -30,6 +30,7 @@ impl Loader {
             let text = "this worker runs only built-in models: it was started with --no-programs or `programs = false`";
             return Err(failed(Failure::Unusable, text));
         }
+
         let archive = self.fetch_optional(program.archive, pins).await?;
         let image = self.fetch_optional(program.image_file, pins).await?;
         let data = match order.dataset {
@@ -45,6 +46,7 @@ impl Loader {
             }
             None => Vec::new(),
         };
+
         let metrics_file = metrics_file(&self.spool_of(order));
         let from = order.from.as_ref();
         let add = |proxy: &Proxy| {
@@ -54,19 +56,22 @@ impl Loader {
                 order.id,
                 from,
                 metrics_file,
-                Spec::from_canonical(&order.spec)
-                    .is_ok_and(|spec| is_job(&spec) || spec.step.hands_over),
+                Spec::from_canonical(&order.spec).is_ok_and(|spec| {
+                    matches!(spec.kind(), SweepKind::RetrainingTask | SweepKind::HandOver)
+                }),
             )
         };
         let variables = self.host.proxy.as_ref().map(add).transpose();
         let mut mlflow_variables = variables
             .map_err(|e| failed(Failure::Io, e))?
             .unwrap_or_default();
+
         let host = self.host.address.for_coordinator().await;
         mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
         let ports = self.host.ports.map(|ports| ports.to_string());
         mlflow_variables.extend(ports.map(|ports| ("BONFIRE_PORTS".to_owned(), ports)));
         let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
+
         Ok(LocalProgram {
             archive,
             data,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::order::{Activity, Loading};
+use bonfire_domain::messages::order::{Activity, Loading};
 
 /// An attempt that loads for less time reports nothing.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
@@ -19,7 +19,8 @@ pub type Status = (Activity, u64, u64);
 pub struct LoadProgress(Arc<Mutex<LoadingState>>);
 
 struct LoadingState {
-    /// Those that are under way, in the order in which they began. The first one is shown, because the others are parts of it.
+    /// Those that are under way, in the order in which they began. The first one is shown, because
+    /// the others are parts of it.
     stages: BTreeMap<u64, Status>,
     next_stage: u64,
     began: Instant,
@@ -94,7 +95,8 @@ impl Stage {
         self.change(|old| *old = status);
     }
 
-    /// A function that gets the positions which the download of a blob reaches, and adds what is new.
+    /// A function that gets the positions which the download of a blob reaches, and adds what is
+    /// new.
     pub fn counter(self: &Arc<Self>) -> impl Fn(u64) + Clone + Send + Sync + use<> {
         let stage = Arc::downgrade(self);
         let reached = Arc::new(AtomicU64::new(0));

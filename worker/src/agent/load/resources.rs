@@ -1,8 +1,11 @@
-//! Assigns cores and GPUs of this machine to attempts, and finds the rank of each member of an attempt.
+//! Assigns cores and GPUs of this machine to attempts, and finds the rank of each member of an
+//! attempt.
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Member, SlotInfo, StartOrder};
-use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
+use bonfire_domain::messages::order::{Member, StartOrder};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::unschedulable::Unschedulable;
+use bonfire_domain::model::worker::SlotInfo;
+use bonfire_domain::placement::{is_mig_slice, slots_needed, trains_on_gpu};
 use bonfire_domain::spec::{EngineSpec, ModelSpec, Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
 use bonfire_runtime::machine;
@@ -44,7 +47,8 @@ impl Loader {
         }
     }
 
-    /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not asked for a GPU.
+    /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not
+    /// asked for a GPU.
     ///
     /// # Errors
     /// The model cannot use the GPU of its slot. It must not train on the CPU instead.
@@ -61,16 +65,17 @@ impl Loader {
         }
         let device = self.device_of(order.slot).to_owned();
         let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
-        let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
-        let problem = problem.unwrap_or_default();
+        let problem = gpu
+            .and_then(|gpu| gpu.support.problem.clone())
+            .unwrap_or_default();
         Err(failed(
             Failure::Unusable,
-            Skip::UnusableGpu { device, problem },
+            Unschedulable::UnusableGpu { device, problem },
         ))
     }
 
-    /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such a slot. They take the whole GPU, and its
-    /// share of the cores.
+    /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such
+    /// a slot. They take the whole GPU, and its share of the cores.
     pub(super) fn gpu_at(&self, slot: Slot) -> Option<LocalGpu> {
         let host = &self.host;
         let device = self.device_of(slot);
@@ -89,8 +94,8 @@ impl Loader {
         slot.map_or("", |slot| &slot.device)
     }
 
-    /// The members of an attempt on this machine that see each other's GPUs, including this one. A process with a MIG slice sees no other
-    /// GPU, so if one of them has a slice, each is alone.
+    /// The members of an attempt on this machine that see each other's GPUs, including this one. A
+    /// process with a MIG slice sees no other GPU, so if one of them has a slice, each is alone.
     fn local_members<'a>(&self, order: &'a StartOrder) -> Vec<&'a Member> {
         let members = order.members.iter();
         let mut local: Vec<&Member> = members
@@ -105,7 +110,8 @@ impl Loader {
         local
     }
 
-    /// The slots of the member that begins at `first`. They are adjacent, unless the order names them.
+    /// The slots of the member that begins at `first`. They are adjacent, unless the order names
+    /// them.
     fn slots_from(&self, order: &StartOrder, first: Slot, spec: &Spec) -> Vec<SlotInfo> {
         let all = &self.host.slots;
         if let Some(named) = order
@@ -146,6 +152,7 @@ impl Loader {
             .filter(|gpu| local.gpus.contains(&gpu.device));
         local.gpu_nodes = own.filter_map(gpus::Gpu::numa_node).collect();
         local.threads = self.cores_of(order, spec);
+
         // Other programs bring their own CUDA, as PyTorch and images do.
         if let Some(gpu) = self
             .gpu_at(order.slot)
@@ -157,26 +164,32 @@ impl Loader {
                 .kernel_variables
                 .retain(|(name, _)| local.account.is_none() || !name.contains("CACHE"));
         }
-        // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
+
+        // Each member sees the GPUs of all members on this machine, and selects its own by its
+        // local rank.
         let mut slots: Vec<SlotInfo> = Vec::new();
         for member in self.local_members(order) {
             slots.extend(slots_from(member.slot.slot));
         }
+
         // But each torchrun counts the local ranks of its processes from 0.
         let program = spec.program.as_ref();
         let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
         if slots.is_empty() || is_torchrun {
             slots = slots_from(order.slot);
         }
+
         let mut devices: Vec<&str> = slots.iter().map(|slot| &*slot.device).collect();
         devices.dedup();
         let wants_numbers = spec.resources.gpu_numbers;
         let (variables, is_fulfilled) =
             gpus::current_variables(&devices, &host.gpus, wants_numbers).await;
         local.gpu_variables = variables;
+
         if is_fulfilled {
             return Ok(());
         }
+
         let text = format!(
             "resources.gpu_numbers: a trial got UUIDs for {}, because CUDA's numbers are not certain on a machine with MIG or a lost GPU; \
              choose other workers with resources.labels",
@@ -201,8 +214,11 @@ impl Loader {
         let to_u16 = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
         let mut machines: Vec<WorkerId> = order.members.iter().map(|m| m.slot.worker).collect();
         machines.dedup(); // members on the same machine follow each other
-        let local = self.local_members(order).into_iter();
-        let local: Vec<u16> = local.map(|member| member.number).collect();
+        let local: Vec<u16> = self
+            .local_members(order)
+            .into_iter()
+            .map(|member| member.number)
+            .collect();
         let id = order.id.attempt.member();
         Some(MemberInfo {
             id,

@@ -1,4 +1,5 @@
-//! Decides which prepared rows of an attempt are downloaded whole, and how the others are read in pieces.
+//! Decides which prepared rows of an attempt are downloaded whole, and how the others are read in
+//! pieces.
 
 use std::sync::PoisonError;
 
@@ -6,8 +7,8 @@ use bonfire_data::Order;
 use bonfire_domain::dataset::{
     BlobRef, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
 };
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, Slot};
 use bonfire_runtime::machine;
@@ -51,7 +52,8 @@ impl Download {
 }
 
 impl Loader {
-    /// The rows of each fold, and the server from which the executor gets those that are not downloaded yet.
+    /// The rows of each fold, and the server from which the executor gets those that are not
+    /// downloaded yet.
     pub(super) async fn load_rows(
         &self,
         order: &StartOrder,
@@ -60,24 +62,26 @@ impl Loader {
         pins: &mut Vec<Pin>,
     ) -> Result<(Vec<LocalData>, Option<BlobServer>), AttemptEnd> {
         let spec = with_parameters(spec, order).map_err(|e| failed(Failure::Unusable, e))?;
-        let preparation = Preparation::of(&spec, version);
-        let preparation =
-            preparation.ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
+        let preparation = Preparation::of(&spec, version)
+            .ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
         let folds = preparation.folds();
         let mut texts = Vec::new();
         let mut manifests = Vec::new();
+
         for fold in &folds {
             let sweep = Some(order.id.trial.sweep);
             let json = self.prepared_manifest(fold, order.slot, sweep).await?;
             manifests.push(read_manifest(&json)?);
             texts.push(json);
         }
+
         if let Some(text) = lacking_class(&preparation.split, &manifests) {
             self.warner(order)("folds", text);
         }
         if spec.model.is_trees() {
             check_memory(&manifests, machine::memory())?;
         }
+
         let pretrained = match spec.model.network().filter(|_| spec.model.trains_body()) {
             Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
             None => None,
@@ -90,6 +94,7 @@ impl Loader {
             self.decide_download(&manifests, pins).await?
         };
         let mut server = None;
+
         let mut remote = None;
         if download != Download::All {
             let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
@@ -106,6 +111,7 @@ impl Loader {
                 folder: self.host.spool.clone(),
             });
         }
+
         let mut data = Vec::new();
         for ((fold, manifest), json) in folds.iter().zip(&manifests).zip(texts) {
             data.push(LocalData {
@@ -117,6 +123,7 @@ impl Loader {
                 pretrained: pretrained.clone(),
             });
         }
+
         Ok((data, server))
     }
 
@@ -127,8 +134,8 @@ impl Loader {
         on_cache(&self.fetcher.cache, has_all).await
     }
 
-    /// Makes room for the chunks that a member downloads, so that later epochs and trials need only those that are new to it. Returns the
-    /// files for which there is room.
+    /// Makes room for the chunks that a member downloads, so that later epochs and trials need only
+    /// those that are new to it. Returns the files for which there is room.
     async fn claim_chunks(
         &self,
         manifests: &[PreparedManifest],
@@ -160,7 +167,8 @@ impl Loader {
         if self.claim(&all, pins).await? {
             return Ok(Download::All);
         }
-        // Without checksums, a piece needs whole files. That is so slow that the data may rather exceed the limit of the cache.
+        // Without checksums, a piece needs whole files. That is so slow that the data may rather
+        // exceed the limit of the cache.
         if manifests
             .iter()
             .any(|manifest| manifest.checksums.is_empty())
@@ -178,8 +186,8 @@ impl Loader {
         }
     }
 
-    /// The maximum size of a piece of each fold in memory, and on the disk. The disk is only used if a shuffle window does not fit into
-    /// memory.
+    /// The maximum size of a piece of each fold in memory, and on the disk. The disk is only used
+    /// if a shuffle window does not fit into memory.
     async fn piece_limits(
         &self,
         spec: &Spec,
@@ -202,7 +210,8 @@ impl Loader {
         Ok((memory, reserved / (2 * folds)))
     }
 
-    /// Downloads files of a fold. If the fleet has lost some, the data is prepared again, which gives the same files.
+    /// Downloads files of a fold. If the fleet has lost some, the data is prepared again, which
+    /// gives the same files.
     pub(super) async fn fetch_fold(
         &self,
         fold: &Preparation,
@@ -237,7 +246,8 @@ impl Loader {
     }
 }
 
-/// Refuses trees whose rows cannot fit into `memory` bytes, which is 0 if it is not known. They need at least 4 bytes for each value.
+/// Refuses trees whose rows cannot fit into `memory` bytes, which is 0 if it is not known. They
+/// need at least 4 bytes for each value.
 fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), AttemptEnd> {
     let width = |encoding: &Encoding| encoding.embedded().map_or(1, Embedded::width) as u64;
     let values = manifests

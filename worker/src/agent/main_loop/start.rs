@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bonfire_domain::order::{SlotInfo, WorkerInfo, WorkerStatus};
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_runtime::machine;
 use bonfire_runtime::machine::address::AddressFinder;
@@ -64,7 +65,7 @@ impl Agent {
             info.clone(),
             WorkerStatus {
                 job_time: lifetime.job_time(clock.now()),
-                troubles: health.troubles(),
+                health_conditions: health.health_conditions(),
                 ..session.status()
             },
             seed,
@@ -138,7 +139,7 @@ impl Agent {
             event_queue: EventQueue::default(),
             slot_tasks,
             disk_error,
-            troubles: health.troubles(),
+            health_conditions: health.health_conditions(),
             health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
@@ -148,7 +149,7 @@ impl Agent {
             must_exit: false,
             joins_again: false,
         };
-        health::log_changes(&[], &agent.troubles);
+        health::log_changes(&[], &agent.health_conditions);
         let inputs = Inputs {
             slot_events,
             task_results,

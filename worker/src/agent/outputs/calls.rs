@@ -1,6 +1,6 @@
 //! The two calls to the coordinator. Both are repeated while the coordinator cannot be reached.
 
-use bonfire_domain::outputs::{Delivery, Inquiry, OutputPolicy, Writer};
+use bonfire_domain::model::outputs::{Delivery, Inquiry, OutputPolicy, Writer};
 
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 

@@ -1,8 +1,9 @@
 //! The folders of a program's attempt, and the one function that deletes them.
 //!
-//! While the attempt runs, `spool/trial-NAME` holds the working directory, and `spool/trial-NAME.json` holds the [`OutputRecord`].
-//! Files that may not be deleted afterwards are *set aside*: moved to a separate folder in `outputs`, so that the trial's next attempt can
-//! use the old path.
+//! While the attempt runs, `spool/trial-NAME` holds the working directory, and
+//! `spool/trial-NAME.json` holds the [`OutputRecord`]. Files that may not be deleted afterwards are
+//! *set aside*: moved to a separate folder in `outputs`, so that the trial's next attempt can use
+//! the old path.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -10,7 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::outputs::Writer;
+use bonfire_domain::model::outputs::Writer;
 use bonfire_domain::{AttemptId, Digest, WallMs};
 use bonfire_launch::files::remove_all;
 use bonfire_runtime::machine;
@@ -26,7 +27,8 @@ pub(super) const SET_ASIDE_FOLDER: &str = "outputs";
 pub(super) const TRASH_PREFIX: &str = "trash-";
 const RECORD_FILE: &str = "record.json";
 
-/// What a later process must know to store an attempt's outputs. Later versions read the record, so a new field needs a default.
+/// What a later process must know to store an attempt's outputs. Later versions read the record, so
+/// a new field needs a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OutputRecord {
@@ -36,14 +38,16 @@ pub struct OutputRecord {
     pub spool: String,
     /// A digest of the worker's token. Another fleet has the same ids.
     pub fleet: String,
-    /// In the folder of an account, the seal proves that the user has not named another trial as the writer.
+    /// In the folder of an account, the seal proves that the user has not named another trial as
+    /// the writer.
     pub seal: Option<String>,
     /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
     pub keep: Option<Vec<String>>,
     pub secrets: Vec<String>,
     pub secret_values: String,
     pub has_failed: bool,
-    /// Whether checkpoints may not have reached the fleet. True until the attempt has ended in order.
+    /// Whether checkpoints may not have reached the fleet. True until the attempt has ended in
+    /// order.
     pub is_cut_short: bool,
     /// Whether the leader has told the attempt to give up its checkpoints.
     pub is_discarded: bool,
@@ -53,7 +57,8 @@ pub struct OutputRecord {
     pub since: Option<WallMs>,
 }
 
-/// The paths that hold one attempt's outputs, in `spool` or set aside, together with the attempt's record.
+/// The paths that hold one attempt's outputs, in `spool` or set aside, together with the attempt's
+/// record.
 #[derive(Clone, Debug)]
 pub struct AttemptFolders {
     pub record: OutputRecord,
@@ -154,7 +159,8 @@ impl AttemptFolders {
         written.inspect_err(|_| drop(fs::remove_file(&partial_file)))
     }
 
-    /// The record moves last. So a later start finishes what a crash has interrupted, and nobody sees half a folder.
+    /// The record moves last. So a later start finishes what a crash has interrupted, and nobody
+    /// sees half a folder.
     pub(super) fn set_aside(&self) -> io::Result<()> {
         // On a full disk, the earlier record must do, which permits no more than the new record.
         let _ = self.write_record();
@@ -176,8 +182,9 @@ impl AttemptFolders {
         fs::rename(&self.record_file, moved.record_file)
     }
 
-    /// Deletes what the permits cover and what is not an output, and sets the rest aside. No other code deletes an attempt's outputs (I23).
-    /// The files are listed anew, so a file that was written after the permits were given stays.
+    /// Deletes what the permits cover and what is not an output, and sets the rest aside. No other
+    /// code deletes an attempt's outputs (I23). The files are listed anew, so a file that was
+    /// written after the permits were given stays.
     ///
     /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
     pub(super) fn delete(&self, permits: &DeletionPermits) -> io::Result<Vec<PathBuf>> {
@@ -187,32 +194,39 @@ impl AttemptFolders {
             .filter(|file| !permits.cover(file))
             .map(|file| file.path)
             .collect();
+
         // Without a record, nothing says which files are outputs.
         if self.record.writer.is_none() && !matches!(permits, DeletionPermits::Everything(_)) {
             return self.set_aside().map(|()| Vec::new());
         }
+
         if !staying.is_empty() {
             staying.extend(self.links().keys().map(|name| self.work().join(name)));
-            // The files at the top of the attempt's folder are metadata, and `work` may be a link. The next listing needs both.
+            // The files at the top of the attempt's folder are metadata, and `work` may be a link.
+            // The next listing needs both.
             let inner = entries(&self.trial)
                 .filter(|path| !path.is_symlink())
                 .chain(entries(&self.spool).filter(|path| path.is_dir()));
             inner.for_each(|path| remove_except(&path, &staying));
             return self.set_aside().map(|()| Vec::new());
         }
+
         let folders = if self.is_aside() {
             vec![&self.aside]
         } else {
             vec![&self.trial, &self.spool]
         };
         let mut trash = Vec::new();
+
         for folder in folders {
             let to = folder.with_file_name(format!("{TRASH_PREFIX}{}", machine::random()?));
             // A full disk may have no space for the new name.
             move_if_present(folder, &to).or_else(|_| remove_all(folder))?;
-            let _ = fs::remove_file(to.join(RECORD_FILE)); // only a folder that was set aside contains a record
+            // Only a folder that was set aside contains a record.
+            let _ = fs::remove_file(to.join(RECORD_FILE));
             trash.push(to);
         }
+
         let _ = fs::remove_file(&self.record_file); // a record without folders does no harm
         Ok(trash)
     }
@@ -229,7 +243,8 @@ pub(super) fn empty_trash(folders: Vec<PathBuf>) {
     }
 }
 
-/// Removes everything at or below `path` except the `staying` files. Errors only leave files behind.
+/// Removes everything at or below `path` except the `staying` files. Errors only leave files
+/// behind.
 fn remove_except(path: &Path, staying: &BTreeSet<PathBuf>) {
     // The contents of a folder sort right after the folder.
     match staying

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use super::folder::AttemptFolders;
 use super::list::walk;
-use super::recover::running_folders;
+use super::recovery::running_folders;
 
 /// With less free space, a disk is full whatever the program has said.
 const FREE_BYTES_MIN: u64 = 1 << 20;
-/// The files of the program that has filled the disk may be gone before a slower neighbour has exited.
+/// The files of the program that has filled the disk may be gone before a slower neighbour has
+/// exited.
 const REMEMBER_FOR: Duration = Duration::from_secs(60);
 
 /// Whose files have filled the disk on which a program has failed.
@@ -24,7 +25,8 @@ pub enum FullDiskCause {
 pub(super) struct LastFullDisk(Arc<Mutex<Option<(Instant, u64)>>>);
 
 impl LastFullDisk {
-    /// `error`: how the program has failed. Returns `None` if the disk was not full. Blocks on the disk.
+    /// `error`: how the program has failed. Returns `None` if the disk was not full. Blocks on the
+    /// disk.
     pub fn find_cause(&self, folder: &AttemptFolders, error: &str) -> Option<FullDiskCause> {
         let (Some(spool), Some((free, total))) = (
             folder.trial.parent(),
@@ -32,19 +34,24 @@ impl LastFullDisk {
         ) else {
             return None;
         };
+
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let earlier_bytes = last
             .filter(|(at, _)| at.elapsed() < REMEMBER_FOR)
             .map(|(_, bytes)| bytes);
-        // The error alone may be about another disk. But the cache or the program may have freed a little space since.
+
+        // The error alone may be about another disk. But the cache or the program may have freed a
+        // little space since.
         let was_full = error.contains("No space left on device")
             && (free < total / 20 || earlier_bytes.is_some());
         if free >= FREE_BYTES_MIN && !was_full {
             return None;
         }
+
         let others = running_folders(spool)
             .filter(|other| other.id().map(|id| id.trial) != folder.id().map(|id| id.trial));
-        // A program that has hardly written anything is not the cause, even if the files that fill the disk belong to no trial.
+        // A program that has hardly written anything is not the cause, even if the files that fill
+        // the disk belong to no trial.
         let other_bytes_max = others
             .map(|other| bytes_of(&other))
             .chain(earlier_bytes)
@@ -53,6 +60,7 @@ impl LastFullDisk {
         if own_bytes >= other_bytes_max {
             *last = Some((Instant::now(), own_bytes));
         }
+
         Some(if own_bytes < other_bytes_max {
             FullDiskCause::OtherFiles
         } else {

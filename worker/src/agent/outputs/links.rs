@@ -4,21 +4,24 @@ use std::fs;
 use std::path::Path;
 
 use bonfire_domain::cluster::check_artifact_name;
-use bonfire_domain::outputs::{FILES_MAX, Links, link_target};
+use bonfire_domain::model::outputs::{FILES_MAX, Links, link_target};
 use bonfire_runtime::protocol::spool::{sent_links, stamp_of, work_folder};
 
 use super::AttemptFolders;
-use super::choose::compile_patterns;
 use super::list::{FUNCTION_FOLDER, is_cache};
+use super::selection::compile_patterns;
 
 impl AttemptFolders {
     pub(super) fn links(&self) -> Links {
         let Some(sent) = sent_links(&self.spool) else {
             return Links::new();
         };
+
         let work = self.work();
-        // Unlike `work`, this is the path that the program has seen, also after the folder was set aside.
+        // Unlike `work`, this is the path that the program has seen, also after the folder was set
+        // aside.
         let seen_work = fs::read_link(work_folder(&self.spool)).unwrap_or_else(|_| work.clone());
+
         // `bonfire.tune` makes links to its caller's files.
         let is_function = work.join(FUNCTION_FOLDER).exists();
         let keep = self
@@ -26,6 +29,7 @@ impl AttemptFolders {
             .keep
             .as_ref()
             .map(|patterns| compile_patterns(patterns, &mut Vec::new()));
+
         let read = |path: &Path| {
             let name = path.strip_prefix(&work).ok()?.to_str()?;
             let target = fs::read_link(path).ok()?;
@@ -41,6 +45,7 @@ impl AttemptFolders {
                 && (!is_function || link_target(name, &target).is_some());
             is_output.then(|| (name.to_owned(), target))
         };
+
         let mut links = Links::new();
         let mut folders = vec![work.clone()];
         while let Some(folder) = folders.pop() {
@@ -67,6 +72,7 @@ impl AttemptFolders {
                 }
             }
         }
+
         links
     }
 }

@@ -1,11 +1,12 @@
-//! Finds the files that a program has written, and how each file relates to the checkpoints. Links are never followed.
+//! Finds the files that a program has written, and how each file relates to the checkpoints. Links
+//! are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use bonfire_domain::outputs::{Links, RankPart, is_credentials, link_target};
+use bonfire_domain::model::outputs::{Links, RankPart, is_credentials, link_target};
 use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, HOME, RIVAL, SAVES, SHARDS, Version, checkpoint_names, checkpoint_sources,
     final_versions, guest_lock, saved_versions, sent_files, stamp_of, work_folder,
@@ -13,16 +14,20 @@ use bonfire_runtime::protocol::spool::{
 
 use super::folder::AttemptFolders;
 
-/// The folder for checkpoints that did not reach the fleet: in the attempt's folder, and among the artifacts.
+/// The folder for checkpoints that did not reach the fleet: in the attempt's folder, and among the
+/// artifacts.
 pub(super) const UNSTORED: &str = "unstored-checkpoints";
-/// In the attempt's folder, a plain `bonfire.save` of rank N writes `rank-N.json`, and links its files into `rank-N`.
+/// In the attempt's folder, a plain `bonfire.save` of rank N writes `rank-N.json`, and links its
+/// files into `rank-N`.
 const RANK_PREFIX: &str = "rank-";
 /// Stands for `..` in the names of artifacts.
 const PARENT: &str = "parent";
-/// The trials of `bonfire.tune` have this folder in their working directory, and the caller's folders in `MIRROR` beside it.
+/// The trials of `bonfire.tune` have this folder in their working directory, and the caller's
+/// folders in `MIRROR` beside it.
 pub(super) const FUNCTION_FOLDER: &str = ".bonfire-function";
 const MIRROR: &str = "mirror";
-/// Beside a shared working directory, `bonfire.save` has folders here in which the ranks wait for each other.
+/// Beside a shared working directory, `bonfire.save` has folders here in which the ranks wait for
+/// each other.
 const BARRIER_FOLDER: &str = "meetings";
 
 /// A file that a program has written.
@@ -83,13 +88,16 @@ impl AttemptFolders {
             .filter(|_| !links.is_empty())
             .filter_map(OutputFile::inode)
             .collect();
+
         files.extend(
             links
                 .into_iter()
                 .filter(|link| link.inode().is_none_or(|inode| !inodes.contains(&inode))),
         );
+
         if self.record.is_cut_short {
-            // Copies keep the time of their originals, but an archive keeps only whole seconds. Equal files are stored once in any case.
+            // Copies keep the time of their originals, but an archive keeps only whole seconds.
+            // Equal files are stored once in any case.
             let originals = files.iter().filter(|file| {
                 matches!(
                     file.role,
@@ -102,10 +110,12 @@ impl AttemptFolders {
                     .filter(|copy| !versions.contains(&copy.version())),
             );
         }
+
         files
     }
 
-    /// What the local ranks have first passed to a plain `bonfire.save`, by the names of their folders.
+    /// What the local ranks have first passed to a plain `bonfire.save`, by the names of their
+    /// folders.
     pub(super) fn rank_parts(&self) -> BTreeMap<String, RankPart> {
         let read = |path: PathBuf| {
             let rank = name_of(&path)
@@ -135,7 +145,8 @@ impl AttemptFolders {
         let work = self.work();
         let mut files = walk(&work, "", &|_| false);
         files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.modified)));
-        // A function that ends in order links the files that it has written in the mirror into the working directory.
+        // A function that ends in order links the files that it has written in the mirror into the
+        // working directory.
         let is_linked =
             sent.keys().any(|name| name.starts_with(FUNCTION_FOLDER)) && !self.record.is_cut_short;
         let lock = guest_lock(&self.trial);
@@ -176,17 +187,22 @@ impl AttemptFolders {
             .iter_mut()
             .filter(|file| file.role == OutputRole::Other)
         {
-            let path = file.path.strip_prefix(&work).map(Path::to_owned);
-            let path = path.unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
-            // A copy in another place, such as `best/model.pt`, may have the same version. The program wants that file to outlast the
-            // checkpoint.
+            let path = file
+                .path
+                .strip_prefix(&work)
+                .map(Path::to_owned)
+                .unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
+            // A copy in another place, such as `best/model.pt`, may have the same version. The
+            // program wants that file to outlast the checkpoint.
             let is_source = path.ancestors().any(|above| sources.contains(above));
-            // So does a link such as `best.pt`, and the end of a training. With `keep`, the spec itself says which files stay.
+            // So does a link such as `best.pt`, and the end of a training. With `keep`, the spec
+            // itself says which files stay.
             let outlasts = self.record.keep.is_none()
                 && (finals.contains(&file.version())
                     || path.ancestors().any(|above| linked.contains(above)));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
-                // The file is also in a checkpoint. But that checkpoint has another value, so the fleet may delete it.
+                // The file is also in a checkpoint. But that checkpoint has another value, so the
+                // fleet may delete it.
                 _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
                 Some(_) if outlasts => OutputRole::Other,
                 Some(Some(step)) => OutputRole::Saved(*step),
@@ -200,7 +216,8 @@ impl AttemptFolders {
         files
     }
 
-    /// What further ranks have last passed to a plain `bonfire.save`, unless they have named the same file as rank 0.
+    /// What further ranks have last passed to a plain `bonfire.save`, unless they have named the
+    /// same file as rank 0.
     fn files_of_further_ranks(&self) -> Vec<OutputFile> {
         let parts = self.rank_parts();
         let first = parts.get("rank-0").map(|part| &part.place);
@@ -210,7 +227,8 @@ impl AttemptFolders {
             .collect()
     }
 
-    /// The files of checkpoints that had not reached the fleet yet. Includes chunks only if unpacking has failed.
+    /// The files of checkpoints that had not reached the fleet yet. Includes chunks only if
+    /// unpacking has failed.
     fn waiting_copies(&self) -> impl Iterator<Item = OutputFile> {
         let files = entries(&self.spool)
             .filter(|path| path.is_dir())
@@ -248,6 +266,7 @@ pub(super) fn walk(
         } else {
             parent_role
         };
+
         let found = path.symlink_metadata().and_then(|file| {
             if file.is_dir() {
                 let inner: Vec<PathBuf> = fs::read_dir(&path)?
@@ -263,6 +282,7 @@ pub(super) fn walk(
             }
             Ok(file.is_file().then(|| stamp_of(&file)))
         });
+
         let ((bytes, modified), role) = match found {
             Ok(Some(fingerprint)) => (fingerprint, role),
             Err(error) if error.kind() != io::ErrorKind::NotFound && role == OutputRole::Other => {
@@ -270,6 +290,7 @@ pub(super) fn walk(
             }
             Ok(None) | Err(_) => continue,
         };
+
         let name = format!("{prefix}{}", relative.display());
         files.push(OutputFile {
             name,
@@ -279,6 +300,7 @@ pub(super) fn walk(
             role,
         });
     }
+
     files
 }
 

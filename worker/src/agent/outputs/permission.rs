@@ -1,11 +1,12 @@
-//! The proofs without which no output is deleted (invariant I23). Each constructor takes the evidence for its case.
+//! The proofs without which no output is deleted (invariant I23). Each constructor takes the
+//! evidence for its case.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bonfire_domain::WallMs;
 use bonfire_domain::cluster::ONLY_FOR_THE_BEST;
-use bonfire_domain::outputs::AttemptFacts;
+use bonfire_domain::model::outputs::AttemptFacts;
 
 use super::calls::DeliveryReceipt;
 use super::list::{OutputFile, OutputRole};
@@ -37,7 +38,8 @@ impl Permission {
             OutputRole::Saved(step) if facts.stored_steps.contains(&step) => {
                 Some(Permission("a stored checkpoint has these files"))
             }
-            // The first member reports these checkpoints, and its attempt can only succeed after the last checkpoint.
+            // The first member reports these checkpoints, and its attempt can only succeed after
+            // the last checkpoint.
             OutputRole::Shared
                 if !facts.is_running && !facts.is_broken && facts.newest_step.is_some() =>
             {
@@ -62,13 +64,15 @@ impl Permission {
         (is_named == Some(false)).then_some(Permission("does not match keep"))
     }
 
-    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. A lost worker gets the same order.
+    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. A lost
+    /// worker gets the same order.
     pub fn by_cancel(is_discarded: bool, facts: &AttemptFacts) -> Option<Permission> {
         (is_discarded && facts.is_cancelled && !facts.is_broken)
             .then_some(Permission("belongs to a checkpoint that was given up"))
     }
 
-    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the fleet for which the folder was made.
+    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the fleet for which the
+    /// folder was made.
     pub fn by_deletion(is_same_fleet: bool) -> Option<Permission> {
         is_same_fleet.then_some(Permission("its sweep is deleted"))
     }
@@ -94,7 +98,8 @@ impl Permission {
         }
     }
 
-    /// For a checkpoint that the program had only opened. Beside other files, an empty file may be a marker.
+    /// For a checkpoint that the program had only opened. Beside other files, an empty file may be
+    /// a marker.
     pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a OutputFile>) -> Option<Permission> {
         checkpoint
             .all(|file| file.bytes == 0)

@@ -1,4 +1,5 @@
-//! Stores the outputs of one folder under the fleet's policy, and tells the coordinator about the files that were not stored.
+//! Stores the outputs of one folder under the fleet's policy, and tells the coordinator about the
+//! files that were not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
-use bonfire_domain::outputs::{
+use bonfire_domain::model::outputs::{
     AttemptFacts, Delivery, FileSet, Links, OutputPolicy, REPLACED_NOTE, Writer, link_target,
 };
 use bonfire_launch::secrets::secrets_of;
@@ -14,19 +15,21 @@ use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::spool::checkpoint_sources;
 
 use super::calls::{deliver, request_policy};
-use super::choose::{OutputDecision, SelectionRules};
 use super::folder::AttemptFolders;
 use super::list::OutputFile;
 use super::permission::{DeletionPermits, Permission};
+use super::selection::{OutputDecision, SelectionRules};
 use super::upload::{OutputUploader, RefusedFiles};
-use super::{OutputStorage, blocking, digest_of_secrets, unstored};
+use super::{OutputStorage, blocking, digest_of_secrets, unstored_checkpoints};
 use crate::agent::blobs::fetcher::FetchError;
 
 /// Smaller uploads need no reserved space on the coordinator's disk.
 const RESERVED_BYTES_MIN: u64 = 1 << 20;
-/// At most this many files of a set get an entry in the replicated state. The remaining files share a manifest.
+/// At most this many files of a set get an entry in the replicated state. The remaining files share
+/// a manifest.
 const ENTRIES_MAX: usize = 100;
-/// A long upload is delivered in parts, because the coordinator deletes blobs that nothing has referred to for an hour.
+/// A long upload is delivered in parts, because the coordinator deletes blobs that nothing has
+/// referred to for an hour.
 const PARTIAL_DELIVERY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The files to upload, for the two file sets of a [`Delivery`].
@@ -59,7 +62,7 @@ impl FolderStoreTask<'_> {
         let is_given_up = Permission::by_cancel(record.is_discarded, facts).is_some();
         if record.is_cut_short && !is_given_up && !std::mem::replace(&mut record.is_unpacked, true)
         {
-            unstored::unpack_all(fetcher, self.folder, facts).await;
+            unstored_checkpoints::unpack_all(fetcher, self.folder, facts).await;
         }
         let mut decisions = self.choose(self.undecided().await, &policy, facts).await;
         if bytes_to_store(&decisions) >= RESERVED_BYTES_MIN {
@@ -233,7 +236,8 @@ impl FolderStoreTask<'_> {
         decisions
     }
 
-    /// Uploads the usual and the large files. Returns the delivery that is still to be made, and its files.
+    /// Uploads the usual and the large files. Returns the delivery that is still to be made, and
+    /// its files.
     async fn upload(
         &mut self,
         sets: FilesToUpload,
@@ -249,6 +253,7 @@ impl FolderStoreTask<'_> {
                 .then(|| secrets_of(&record.secrets).into()),
             blob_bytes_max: policy.blob_bytes_max,
         };
+
         let mut delivery = Delivery::new(self.writer.clone());
         let mut uploaded = Vec::new();
         let mut since = Instant::now();
@@ -271,10 +276,14 @@ impl FolderStoreTask<'_> {
                 list_names(&outward)
             ));
         }
+
         for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
-            let single = files.extract_if(.., |file| file.bytes <= policy.blob_bytes_max);
-            let single: Vec<OutputFile> = single.take(ENTRIES_MAX.min(entries_left)).collect();
+            let single: Vec<OutputFile> = files
+                .extract_if(.., |file| file.bytes <= policy.blob_bytes_max)
+                .take(ENTRIES_MAX.min(entries_left))
+                .collect();
             entries_left -= single.len();
+
             for file in single {
                 match uploader
                     .add_entry(&file, file_set_of(&mut delivery, is_large))
@@ -296,6 +305,7 @@ impl FolderStoreTask<'_> {
                     since = Instant::now();
                 }
             }
+
             if !files.is_empty() || !links.is_empty() {
                 let refused = uploader
                     .add_packed(
@@ -310,6 +320,7 @@ impl FolderStoreTask<'_> {
                 left.extend(refused);
             }
         }
+
         Ok((delivery, uploaded))
     }
 

@@ -1,4 +1,5 @@
-//! Uploads outputs: a few files as one blob each, and many or huge files in the chunks of a manifest.
+//! Uploads outputs: a few files as one blob each, and many or huge files in the chunks of a
+//! manifest.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::{FileManifest, FileSet, Links, ManifestFile, PackedFiles};
+use bonfire_domain::model::outputs::{FileManifest, FileSet, Links, ManifestFile, PackedFiles};
 use bonfire_launch::secrets::has_secret;
 use tokio::sync::mpsc;
 
@@ -23,7 +24,8 @@ const CHUNK_BYTES_MAX: u64 = 64 << 20;
 /// Files that stay on the worker, each with the reason.
 pub(super) type RefusedFiles = Vec<(OutputFile, String)>;
 
-/// Uploads the output files of one attempt, and refuses files that are unreadable or contain a secret.
+/// Uploads the output files of one attempt, and refuses files that are unreadable or contain a
+/// secret.
 #[derive(Clone)]
 pub(super) struct OutputUploader {
     pub fetcher: BlobFetcher,
@@ -35,7 +37,8 @@ pub(super) struct OutputUploader {
 }
 
 impl OutputUploader {
-    /// Uploads a file as one blob, and adds the blob to the set. The inner error says why the file must stay.
+    /// Uploads a file as one blob, and adds the blob to the set. The inner error says why the file
+    /// must stay.
     pub async fn add_entry(
         &self,
         file: &OutputFile,
@@ -53,7 +56,8 @@ impl OutputUploader {
         Ok(Ok(()))
     }
 
-    /// Uploads files with a manifest, and adds the manifest to the set. Reads the next chunk while the previous chunk is sent.
+    /// Uploads files with a manifest, and adds the manifest to the set. Reads the next chunk while
+    /// the previous chunk is sent.
     pub async fn add_packed(
         &self,
         files: Vec<OutputFile>,
@@ -71,6 +75,7 @@ impl OutputUploader {
             Ok::<_, FetchError>(chunks)
         };
         let ((files, refused), chunks) = tokio::join!(packing, sending);
+
         let list = FileManifest {
             chunks: chunks?,
             files,
@@ -84,6 +89,7 @@ impl OutputUploader {
                 .map(|(name, target)| (format!("{}{name}", self.prefix), target))
                 .collect(),
         };
+
         if !list.files.is_empty() || !list.links.is_empty() {
             let manifest = self.fetcher.upload_bytes(list.encode()).await?;
             set.packed = Some(PackedFiles {
@@ -92,6 +98,7 @@ impl OutputUploader {
                 chunks: list.chunks,
             });
         }
+
         Ok(refused)
     }
 
@@ -105,6 +112,7 @@ impl OutputUploader {
         let mut position = 0;
         let mut listed = Vec::new();
         let mut refused = Vec::new();
+
         // The channel closes if an upload fails. The caller then drops the result.
         for file in files.into_iter().take_while(|_| !full_chunks.is_closed()) {
             let offset = position;
@@ -128,13 +136,16 @@ impl OutputUploader {
                 Err(reason) => refused.push((file, reason)),
             }
         }
+
         if !chunk.is_empty() {
             let _ = full_chunks.blocking_send(chunk);
         }
+
         (listed, refused)
     }
 
-    /// Passes the bytes of a file to `take`, and returns their digest. No byte of a file with a secret is passed on.
+    /// Passes the bytes of a file to `take`, and returns their digest. No byte of a file with a
+    /// secret is passed on.
     fn read(
         &self,
         file: &OutputFile,
@@ -169,6 +180,7 @@ impl OutputUploader {
             self.fetcher.sent_bytes.fetch_add(1, Ordering::Relaxed);
             piece.clear();
         }
+
         Ok(BlobRef {
             digest: Digest(*hasher.finalize().as_bytes()),
             bytes: hasher.count(),

@@ -1,4 +1,5 @@
-//! Answers the reader of a program with `data.stream`. Its address is in `BONFIRE_FILES`; `docs/contributing/protocol.md` has the requests.
+//! Answers the reader of a program with `data.stream`. Its address is in `BONFIRE_FILES`;
+//! `docs/contributing/protocol.md` has the requests.
 
 mod tree;
 
@@ -29,11 +30,12 @@ const RANGE_BYTES: usize = 32;
 /// An answer is read and sent in parts of this size, so that it needs little memory.
 const PART_BYTES: u64 = 16 << 20;
 const INDEX_PART_BYTES: usize = 1 << 20;
-/// Downloads count as wasted above this multiple of what the program has read. With more machines than the reader has lanes, each piece
-/// has rows of two machines, which is no fault of the cache.
+/// Downloads count as wasted above this multiple of what the program has read. With more machines
+/// than the reader has lanes, each piece has rows of two machines, which is no fault of the cache.
 const WASTE_FACTOR: u64 = 3;
 
-/// In a smaller cache, pieces that are downloaded ahead could push out the windows in which rows are shuffled.
+/// In a smaller cache, pieces that are downloaded ahead could push out the windows in which rows
+/// are shuffled.
 const AHEAD_CACHE_BYTES_MIN: u64 = 2 << 30;
 /// Maximum number of waiting requests to download ahead. Further ones are dropped.
 const AHEAD_REQUESTS_MAX: usize = 1_024;
@@ -54,7 +56,8 @@ pub struct FileStream {
     has_told_error: AtomicBool,
 }
 
-/// The ranges of a request that are not answered yet, each with its piece. The next one is the last.
+/// The ranges of a request that are not answered yet, each with its piece. The next one is the
+/// last.
 type Ranges = Vec<(Range<u64>, Range<u64>)>;
 
 type Refusal = (StatusCode, String);
@@ -125,6 +128,7 @@ impl FileStream {
         let (count, bytes) = self.on_tree(measure).await?;
         let tree = Arc::clone(&self.tree);
         let (sender, parts) = mpsc::channel(1);
+
         // It ends when the program has gone.
         tokio::task::spawn_blocking(move || {
             let mut part = count.to_le_bytes().to_vec();
@@ -147,6 +151,7 @@ impl FileStream {
                 let _ = sender.blocking_send(Ok(part.into()));
             }
         });
+
         Ok(Parts { parts, _task: None }.into_response(bytes))
     }
 
@@ -173,12 +178,14 @@ impl FileStream {
 
     async fn ranges_in(&self, body: Incoming) -> Result<Ranges, Refusal> {
         let invalid = |text| (StatusCode::BAD_REQUEST, text);
-        let body = Limited::new(body, RANGES_MAX * RANGE_BYTES).collect().await;
-        let body = body.map_err(|_| {
-            invalid(format!(
-                "the request is incomplete or has more than {RANGES_MAX} ranges"
-            ))
-        })?;
+        let body = Limited::new(body, RANGES_MAX * RANGE_BYTES)
+            .collect()
+            .await
+            .map_err(|_| {
+                invalid(format!(
+                    "the request is incomplete or has more than {RANGES_MAX} ranges"
+                ))
+            })?;
         parse(&body.to_bytes(), self.tree.bytes()).map_err(invalid)
     }
 
@@ -228,13 +235,17 @@ impl FileStream {
                 break;
             }
         }
-        let bytes = self.reader.read(wanted).await;
-        let bytes = bytes.map_err(|error| self.refusal(&error))?;
+        let bytes = self
+            .reader
+            .read(wanted)
+            .await
+            .map_err(|error| self.refusal(&error))?;
         self.count(bytes.len() as u64);
         Ok(bytes.into())
     }
 
-    /// Warns if pieces leave the cache before their rows are used. What is downloaded ahead of its use fits into the cache otherwise.
+    /// Warns if pieces leave the cache before their rows are used. What is downloaded ahead of its
+    /// use fits into the cache otherwise.
     fn count(&self, bytes: u64) {
         let read = self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let downloaded = self.reader.downloaded_bytes();
@@ -266,7 +277,8 @@ impl FileStream {
     }
 }
 
-/// For each row group of Parquet, and each run of JSON Lines: the number of the file, and its rows, offset and size.
+/// For each row group of Parquet, and each run of JSON Lines: the number of the file, and its rows,
+/// offset and size.
 fn row_groups(tree: &Tree) -> Bytes {
     let groups = tree.files().zip(0_u64..).flat_map(|((_, file), number)| {
         let pieces = file.pieces.iter();

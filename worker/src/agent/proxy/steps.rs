@@ -1,25 +1,30 @@
-//! Finds the step and the epoch of metrics that a program logs with MLflow's client, which only knows steps.
+//! Finds the step and the epoch of metrics that a program logs with MLflow's client, which only
+//! knows steps.
 //!
-//! Lightning and transformers count batches in the step, and log the epoch as another metric. Without such a metric, steps are epochs.
+//! Lightning and transformers count batches in the step, and log the epoch as another metric.
+//! Without such a metric, steps are epochs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::model::checkpoint::Checkpoint;
 use serde_json::{Map, Value, json};
 
 /// The metric that contains the epoch.
 const EPOCH: &str = "epoch";
 
-/// Numbers steps and epochs from 1. Many programs start at 0, or give no step, which MLflow's client sends as 0 each time.
+/// Numbers steps and epochs from 1. Many programs start at 0, or give no step, which MLflow's
+/// client sends as 0 each time.
 #[derive(Default)]
 pub(super) struct StepNumbers {
     /// The step and the epoch of the checkpoint from which the program continues, or 0.
     from_step: u64,
     from_epoch: u64,
-    /// For each metric, how often it had step 0. If a program that starts at 0 continues, the first value is `from_step`.
+    /// For each metric, how often it had step 0. If a program that starts at 0 continues, the first
+    /// value is `from_step`.
     zero_steps: BTreeMap<String, u64>,
-    /// Whether the program calls its first epoch 0, as Lightning does. `None` before it has logged an epoch.
+    /// Whether the program calls its first epoch 0, as Lightning does. `None` before it has logged
+    /// an epoch.
     has_epoch_zero: Option<bool>,
     last_epoch: Option<LoggedEpoch>,
 }
@@ -53,26 +58,34 @@ impl StepNumbers {
         }
     }
 
-    /// The lines for the metrics file, for a call that logs one or several metrics. They may belong to different steps.
+    /// The lines for the metrics file, for a call that logs one or several metrics. They may belong
+    /// to different steps.
     pub fn metrics_lines(&mut self, call: &Map<String, Value>) -> String {
         let single = [Value::Object(call.clone())];
-        let metrics = call.get("metrics").and_then(Value::as_array);
-        let metrics = metrics.map_or(&single[..], Vec::as_slice).iter();
-        let metrics = metrics.filter_map(|metric| self.number(metric));
+        let metrics = call
+            .get("metrics")
+            .and_then(Value::as_array)
+            .map_or(&single[..], Vec::as_slice)
+            .iter()
+            .filter_map(|metric| self.number(metric));
         let (epochs, metrics): (Vec<Metric<'_>>, Vec<_>) =
             metrics.partition(|metric| metric.key == EPOCH);
-        // The Trainer of transformers logs how many epochs are done. For an evaluation before the training, that is 0.
+
+        // The Trainer of transformers logs how many epochs are done. For an evaluation before the
+        // training, that is 0.
         if metrics
             .iter()
             .any(|metric| metric.key.ends_with("_samples_per_second"))
         {
             self.has_epoch_zero = Some(false);
         }
-        let epochs = epochs
+
+        let epochs: Vec<(LoggedEpoch, &Value)> = epochs
             .iter()
-            .filter_map(|epoch| Some((self.count_epoch(epoch)?, epoch.timestamp)));
-        let epochs: Vec<(LoggedEpoch, &Value)> = epochs.collect();
+            .filter_map(|epoch| Some((self.count_epoch(epoch)?, epoch.timestamp)))
+            .collect();
         let mut lines = String::new();
+
         for metric in &metrics {
             let same_step = epochs
                 .iter()
@@ -88,6 +101,7 @@ impl StepNumbers {
             // Writing to a string cannot fail.
             let _ = writeln!(lines, "{line}");
         }
+
         self.last_epoch = epochs.last().map(|(logged, _)| *logged).or(self.last_epoch);
         lines
     }
@@ -100,7 +114,8 @@ impl StepNumbers {
             step => step.as_i64().unwrap_or(0),
         };
         let step = u64::try_from(step).unwrap_or(0);
-        // After a checkpoint, a program that starts at 0 continues with `from_step`, and one that starts at 1 with the next step.
+        // After a checkpoint, a program that starts at 0 continues with `from_step`, and one that
+        // starts at 1 with the next step.
         let starts_at_zero = step == 0 || step == self.from_step;
         let earlier = if starts_at_zero { self.from_step } else { 0 };
         let zeros = self.zero_steps.entry(key.to_owned()).or_insert(earlier);
@@ -136,8 +151,8 @@ impl StepNumbers {
         })
     }
 
-    /// The epoch of a metric that is logged without one: the last logged epoch, unless the steps seem to count epochs, too. Such a program
-    /// may log the epoch after its other metrics.
+    /// The epoch of a metric that is logged without one: the last logged epoch, unless the steps
+    /// seem to count epochs, too. Such a program may log the epoch after its other metrics.
     fn epoch_from_earlier_calls(&self, metric: &Metric<'_>) -> f64 {
         let steps_are_epochs = |last: &LoggedEpoch| {
             // At step 0, both ways to count agree.

@@ -3,7 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
 use bonfire_runtime::protocol::ends::{LAST_LINES, NO_MEMORY};
 
 /// Maximum length of the quoted log lines. If they are longer, the start is cut.
@@ -15,7 +15,8 @@ pub enum KillReason {
     TimeLimit,
     NoProgress,
     Memory,
-    /// It did not end in time when it was told to. `save`: it was allowed to write a checkpoint first.
+    /// It did not end in time when it was told to. `save`: it was allowed to write a checkpoint
+    /// first.
     DidNotEnd {
         save: bool,
     },
@@ -33,7 +34,8 @@ pub struct Evidence<'a> {
     pub memory: u64,
     /// The limit in `resources.memory`.
     pub memory_max: Option<u64>,
-    /// Whether the kernel has killed a process of our control group for lack of memory while this process was running.
+    /// Whether the kernel has killed a process of our control group for lack of memory while this
+    /// process was running.
     pub kernel_oom: bool,
     /// The last log lines of the process.
     pub lines: &'a [String],
@@ -49,6 +51,7 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
         kernel_oom,
         lines,
     } = evidence;
+
     let with_log = |failure| failed(failure, quote(lines));
     match kill_reason {
         Some(KillReason::TimeLimit) => return with_log(Failure::TimeLimit),
@@ -65,9 +68,11 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
         }
         None => {}
     }
+
     let Some(status) = status else {
         return AttemptEnd::Lost(LostCause::Killed);
     };
+
     match (status.signal(), status.code()) {
         (None, Some(NO_MEMORY)) => with_log(Failure::OutOfMemory),
         (Some(libc::SIGKILL), _) if kernel_oom || memory_max.is_some_and(|max| memory > max) => {

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 
 use bonfire_domain::WallMs;
-use bonfire_domain::metric::LogLine;
+use bonfire_domain::model::metric::LogLine;
 use bonfire_runtime::protocol::ends::LAST_LINES;
 
-/// Longer lines are cut. With the mark and the rank of a process, a line is still shorter than `LOG_LINE_BYTES_MAX`.
+/// Longer lines are cut. With the mark and the rank of a process, a line is still shorter than
+/// `LOG_LINE_BYTES_MAX`.
 const LINE_BYTES_MAX: usize = 4_000;
 /// The end of a line that was cut.
 const CUT: &str = " [cut]";

@@ -1,4 +1,5 @@
-//! The agent's side of an executor process: sends orders, reads messages and the log, and waits for the end.
+//! The agent's side of an executor process: sends orders, reads messages and the log, and waits for
+//! the end.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -6,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use bonfire_domain::WallMs;
-use bonfire_domain::metric::LogLine;
+use bonfire_domain::model::metric::LogLine;
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::machine::process::memory;
 use bonfire_runtime::protocol::frames::{
@@ -24,9 +25,11 @@ use crate::launch::Launch;
 
 /// Maximum number of bytes that are read from a pipe at once.
 const READ_BYTES: usize = 64 << 10;
-/// Maximum number of reads from the log's pipe at once, in case the process writes all the time. Enough to empty the pipe's buffer.
+/// Maximum number of reads from the log's pipe at once, in case the process writes all the time.
+/// Enough to empty the pipe's buffer.
 const LOG_READS_MAX: usize = 16;
-/// How long the pipes are read after the end of the process. Other processes may still have them open.
+/// How long the pipes are read after the end of the process. Other processes may still have them
+/// open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running executor.
@@ -57,7 +60,8 @@ pub(super) struct Process {
 pub(super) struct ProcessOutput {
     pub(super) messages: Vec<ExecutorMessage>,
     pub(super) logs: Vec<LogLine>,
-    /// Set if the process has ended and its pipes were read to the end. The inner `None`: the exit status is unknown.
+    /// Set if the process has ended and its pipes were read to the end. The inner `None`: the exit
+    /// status is unknown.
     pub(super) exited: Option<Option<ExitStatus>>,
     /// Set if the process has sent an invalid message.
     pub(super) error: Option<FrameError>,
@@ -99,7 +103,8 @@ impl Process {
         }
     }
 
-    /// Waits until the process writes something, accepts orders or ends. Can be cancelled at any time without losing data.
+    /// Waits until the process writes something, accepts orders or ends. Can be cancelled at any
+    /// time without losing data.
     pub(super) async fn next_output(&mut self) -> ProcessOutput {
         let mut output = ProcessOutput::default();
         let Process {
@@ -112,6 +117,7 @@ impl Process {
             child,
             ..
         } = self;
+
         let has_orders = !stdin_buffer.is_empty() && stdin.is_some();
         tokio::select! {
             biased;
@@ -133,6 +139,7 @@ impl Process {
                 output.exited = Some(status.ok());
             }
         }
+
         output
     }
 
@@ -164,8 +171,9 @@ impl Process {
             .push(&self.stderr_buffer[..count], time, &mut output.logs);
     }
 
-    /// Reads what is already in the log's pipe. Otherwise, the last lines of an attempt might be handled after the message of its end,
-    /// because the order in which the pipes are read is not defined.
+    /// Reads what is already in the log's pipe. Otherwise, the last lines of an attempt might be
+    /// handled after the message of its end, because the order in which the pipes are read is not
+    /// defined.
     fn read_waiting_log(&mut self, time: WallMs, output: &mut ProcessOutput) {
         for _ in 0..LOG_READS_MAX {
             // The pipe is in non-blocking mode.
@@ -203,7 +211,8 @@ impl Process {
         let _ = tokio::time::timeout_at(deadline, reading).await;
     }
 
-    /// Kills the process and everything that it has started. [`Process::next_output`] reports its end.
+    /// Kills the process and everything that it has started. [`Process::next_output`] reports its
+    /// end.
     pub(super) fn kill(&mut self) {
         if let Ok(pid) = i32::try_from(self.pid)
             && pid > 0
@@ -228,7 +237,8 @@ impl Process {
         }
     }
 
-    /// Whether the kernel has killed a process of our control group for lack of memory since this process was started.
+    /// Whether the kernel has killed a process of our control group for lack of memory since this
+    /// process was started.
     pub(super) fn kernel_oom(&self) -> bool {
         memory::has_new_oom_kill(self.earlier_oom_kills)
     }

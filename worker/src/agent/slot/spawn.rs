@@ -1,7 +1,7 @@
 //! Starts executor processes from a single thread that lives as long as the agent.
 //!
-//! The system kills an executor when the thread that has started it ends. So this thread cannot be one of tokio's, because tokio may end
-//! threads that are idle.
+//! The system kills an executor when the thread that has started it ends. So this thread cannot be
+//! one of tokio's, because tokio may end threads that are idle.
 
 use std::io;
 use std::sync::mpsc;

@@ -10,13 +10,16 @@ use tokio::time::Instant;
 use super::process::{Process, ProcessOutput};
 use super::{SlotConfig, SlotEvent, SlotEvents, SlotOrder, SlotState, Spawner};
 
-/// So many slots always have an executor, so that a trial starts at once. The other slots start one when they get work.
+/// So many slots always have an executor, so that a trial starts at once. The other slots start one
+/// when they get work.
 const WARM_SLOTS: u16 = 4;
-/// The other slots end an executor that has had no work for this time. By then, the executor has ended its preloader.
+/// The other slots end an executor that has had no work for this time. By then, the executor has
+/// ended its preloader.
 const IDLE_MAX: Duration = Duration::from_secs(65);
 /// Time between two checks of memory and time limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause before a process is started again. It doubles each time a process cannot be started, up to the maximum.
+/// Pause before a process is started again. It doubles each time a process cannot be started, up to
+/// the maximum.
 const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for a killed process to release its GPU.
 const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
@@ -39,6 +42,7 @@ pub async fn run_slot(
     if !is_warm {
         state.unsent_events.push((None, SlotEvent::Dormant));
     }
+
     loop {
         let needs_process = is_warm || state.has_work();
         if needs_process {
@@ -47,6 +51,7 @@ pub async fn run_slot(
         if !state.unsent_events.is_empty() {
             state.try_send_events(&events);
         }
+
         let is_agent_busy = !state.unsent_events.is_empty();
         let SlotState {
             process,
@@ -54,6 +59,7 @@ pub async fn run_slot(
             ..
         } = &mut state;
         let has_process = process.is_some();
+
         let output = tokio::select! {
             biased;
             order = orders.recv() => match order {
@@ -92,9 +98,11 @@ pub async fn run_slot(
                 None
             }
         };
+
         if let Some(output) = output {
             state.handle_output(output);
         }
+
         if state.must_replace {
             state.must_replace = false;
             match state.process.take() {
@@ -107,6 +115,7 @@ pub async fn run_slot(
             start_at = Instant::now();
         }
     }
+
     if let Some(process) = state.process {
         process.kill_and_wait().await;
     }

@@ -41,7 +41,7 @@ fn process_that_was_killed_gets_no_further_attempt() {
     state.current = Some(CurrentAttempt {
         id: AttemptId { trial, attempt },
         limits: Limits::default(),
-        ending: super::force::Ending::default(),
+        ending: super::termination::Ending::default(),
         started: Instant::now(),
         waits_since: None,
         last_progress: Instant::now(),

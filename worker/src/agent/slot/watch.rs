@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::metric::LogLine;
+use bonfire_domain::messages::stacks::{ProcessStack, describe};
+use bonfire_domain::model::metric::LogLine;
 use bonfire_domain::spec::{AttemptLimits, Millis};
-use bonfire_domain::stacks::{ProcessStack, describe};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::machine::process::memory;
@@ -25,7 +25,8 @@ const BUSY_PERCENT_MIN: f64 = 10.0;
 #[derive(Clone)]
 pub(super) struct RunningProgram {
     pub spool: PathBuf,
-    /// Whether its processes may not be descendants of the executor, because Docker or Podman starts them.
+    /// Whether its processes may not be descendants of the executor, because Docker or Podman
+    /// starts them.
     is_detached: bool,
     has_account: bool,
     /// Names of the variables with secrets.
@@ -43,7 +44,8 @@ impl RunningProgram {
         })
     }
 
-    /// Must be called if an executor has died during an attempt. Forks have the variables of the preloader, and not those of their trial.
+    /// Must be called if an executor has died during an attempt. Forks have the variables of the
+    /// preloader, and not those of their trial.
     pub fn remove_preloader(&self, executor: u32) {
         let folder = bonfire_runtime::protocol::spool::preloader_folder(&self.spool, executor);
         bonfire_runtime::protocol::leftovers::kill_leftovers(&folder);
@@ -65,7 +67,8 @@ impl RunningProgram {
     }
 }
 
-/// Whether a process only waits for the next trial of a Python function. `_preload.py` gives it this name.
+/// Whether a process only waits for the next trial of a Python function. `_preload.py` gives it
+/// this name.
 fn is_spare(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"bonfire-spare\n")
 }
@@ -102,18 +105,22 @@ impl SlotState {
         let Some(bytes) = memory::used(pid) else {
             return;
         };
+
         let now = Instant::now();
         if let Some(current) = self.current.as_mut().filter(|_| is_agent_busy) {
             current.last_progress = now; // its reports of progress are not read at the moment
         }
+
         // The reason of a kill names the memory at that time.
         if self.kill_reason.is_none() {
             self.memory = bytes;
         }
+
         let has_limits = self.check_ending();
         let Some(current) = self.current.as_mut().filter(|_| has_limits) else {
             return;
         };
+
         if let (Some(program), Some(limit)) = (&current.program, current.limits.memory) {
             let processes = if program.is_detached {
                 program.processes(pid)
@@ -122,6 +129,7 @@ impl SlotState {
             };
             self.memory += memory::used_together(&processes, limit);
         }
+
         let pids = || {
             current
                 .program
@@ -130,8 +138,10 @@ impl SlotState {
                 .chain([pid])
                 .collect()
         };
+
         if let Some(usage) = current.usage.poll(now, &pids) {
-            // In most programs only the first process prints. If the others wait for each other, it stops printing.
+            // In most programs only the first process prints. If the others wait for each other, it
+            // stops printing.
             let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
             if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {
                 current.last_busy = now;
@@ -141,6 +151,7 @@ impl SlotState {
                     .push((Some(current.id), SlotEvent::Usage(usage)));
             }
         }
+
         let is_over =
             |limit: Option<Duration>, since: Instant| limit.is_some_and(|l| now - since > l);
         let reason = if current
@@ -163,7 +174,8 @@ impl SlotState {
         self.end_by_force(reason);
     }
 
-    /// If one member reaches `limits.no_progress`, the others are stopped, perhaps just before they reach it. Their stacks are needed, too.
+    /// If one member reaches `limits.no_progress`, the others are stopped, perhaps just before they
+    /// reach it. Their stacks are needed, too.
     pub(super) async fn log_stacks_before(&mut self, order: &SlotOrder) {
         let is_stop = matches!(
             order,

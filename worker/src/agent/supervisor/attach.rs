@@ -19,7 +19,8 @@ use crate::agent::slot::SlotOrder;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SlotSupervisors {
-    /// The stream ends at once unless an executor has the attempt's program. On a worker with `--no-programs`, none ever has.
+    /// The stream ends at once unless an executor has the attempt's program. On a worker with
+    /// `--no-programs`, none ever has.
     pub(in crate::agent) fn attach(&self, id: AttemptId, request: u64) {
         let mut slots = self.supervisors.iter();
         let slot = slots.find(|slot| {

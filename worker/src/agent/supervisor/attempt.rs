@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::checkpoint_uploads::{CheckpointUploads, lost_checkpoint};
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::{Listening, Loading, Unreachable, WorkerEvent};
+use bonfire_domain::messages::order::{Listening, Loading, Unreachable, WorkerEvent};
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
+use bonfire_domain::session::checkpoint_uploads::{CheckpointUploads, lost_checkpoint};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::{AttemptId, Slot};
@@ -15,8 +15,8 @@ use bonfire_runtime::protocol::frames::WrittenCheckpoint;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
-use super::keep::Keeping;
 use super::losses::ProgramAtRisk;
+use super::output_upload::Keeping;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
@@ -34,7 +34,8 @@ pub(super) struct ActiveAttempt {
     pub(super) loader: Loader,
     pub(super) limits: Limits,
     pub(super) program: Option<ProgramAtRisk>,
-    /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after them.
+    /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after
+    /// them.
     pub(super) spool: Option<PathBuf>,
     /// The task that downloads its files. Set until the executor gets the order to begin.
     pub(super) loading: Option<AbortOnDropHandle<()>>,
@@ -65,7 +66,8 @@ pub(super) struct ActiveAttempt {
     pub(super) has_used_other_gpu: bool,
     /// The epoch of its last metric.
     pub(super) epoch: f64,
-    /// With several workers: the address of this member, and the ids in the last member list that its executor got.
+    /// With several workers: the address of this member, and the ids in the last member list that
+    /// its executor got.
     pub(super) listening: Option<(String, Vec<u16>)>,
     /// With several workers: the member to which this one cannot connect.
     pub(super) unreachable: Option<Unreachable>,

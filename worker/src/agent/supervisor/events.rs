@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use bonfire_domain::order::{Activity, Unreachable, WorkerEvent};
+use bonfire_domain::messages::order::{Activity, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::protocol::frames::ExecutorMessage;
@@ -209,6 +209,7 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::Progress, _) | (_, None) => {}
         }
+
         vec![]
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::LogLine;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::metric::LogLine;
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::machine::clock;
 use tokio_util::task::AbortOnDropHandle;
@@ -11,13 +11,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{SlotSupervisor, SlotSupervisors, TaskResult};
 use crate::agent::link::SharedReports;
 
-/// An earlier coordinator does not know about trouble, and sends a trial again at once. So each further one in a row waits twice as long for
-/// the trouble to end, up to about a minute.
+/// An earlier coordinator does not know about trouble, and sends a trial again at once. So each
+/// further one in a row waits twice as long for the trouble to end, up to about a minute.
 const WAIT_DOUBLINGS_MAX: u32 = 6;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the machine was looked at after an attempt has failed. Its end waits for that, because the coordinator does not count a failure
-/// on a machine with trouble.
+/// Whether the machine was looked at after an attempt has failed. Its end waits for that, because
+/// the coordinator does not count a failure on a machine with trouble.
 #[derive(Default)]
 pub(super) enum Diagnosis {
     #[default]
@@ -28,7 +28,8 @@ pub(super) enum Diagnosis {
     Done,
 }
 
-/// Returns what `look` finds, unless that is a problem. `hand_backs`: how many attempts in a row the slot has handed back.
+/// Returns what `look` finds, unless that is a problem. `hand_backs`: how many attempts in a row
+/// the slot has handed back.
 ///
 /// # Errors
 /// The end with which the attempt is handed back. It costs the trial nothing.

@@ -1,4 +1,5 @@
-//! Lends the cores of idle slots to built-in trials. The coordinator still sees these slots as free.
+//! Lends the cores of idle slots to built-in trials. The coordinator still sees these slots as
+//! free.
 
 use bonfire_runtime::protocol::frames::ExecutorOrder;
 
@@ -30,7 +31,8 @@ impl SlotSupervisors {
                 .filter(|attempt| attempt.end.is_none())
                 .filter_map(|attempt| attempt.lent_cores.as_mut());
             for (lent, share) in loans.zip(&mut shares) {
-                // A later call repeats this order. Other orders are sent once, and need the capacity.
+                // A later call repeats this order. Other orders are sent once, and need the
+                // capacity.
                 let has_capacity = 2 * orders.capacity() > orders.max_capacity();
                 let order = SlotOrder::Executor(ExecutorOrder::Lend(share));
                 if *lent != share && has_capacity && orders.try_send(order).is_ok() {

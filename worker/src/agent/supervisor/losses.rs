@@ -1,7 +1,6 @@
 //! Names the programs that lose work when the worker stops.
 
-use bonfire_domain::order::StartOrder;
-use bonfire_domain::placement::is_server;
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::spec::Spec;
 
 use super::SlotSupervisors;
@@ -16,7 +15,7 @@ pub(super) struct ProgramAtRisk {
 impl ProgramAtRisk {
     /// `None` for servers, and for built-in models, which save when they are told to.
     pub(super) fn of(spec: &Spec, order: &StartOrder) -> Option<ProgramAtRisk> {
-        (spec.program.is_some() && !is_server(spec)).then(|| ProgramAtRisk {
+        (spec.program.is_some() && !spec.is_server()).then(|| ProgramAtRisk {
             label: order.label.clone(),
             has_continued: order.from.is_some(),
             may_start_over: spec.may_start_over(),

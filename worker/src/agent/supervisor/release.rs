@@ -1,15 +1,18 @@
-//! Gives the slot of an attempt that only uploads to the next attempt, so that GPUs do not wait for the network.
+//! Gives the slot of an attempt that only uploads to the next attempt, so that GPUs do not wait for
+//! the network.
 
 use bonfire_domain::Slot;
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_store::free_bytes;
 
 use super::SlotSupervisors;
 
-/// If so many attempts of a slot upload, the network is the limit, and further ones would only put more results at risk.
+/// If so many attempts of a slot upload, the network is the limit, and further ones would only put
+/// more results at risk.
 const UPLOADING_MAX: usize = 3;
-/// A next trial like this one needs room for its own files, for its newest checkpoint and for its best one.
+/// A next trial like this one needs room for its own files, for its newest checkpoint and for its
+/// best one.
 const COPIES: u64 = 3;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
@@ -22,6 +25,7 @@ impl SlotSupervisors {
             .map(|attempt| COPIES * attempt.progress.largest_bytes)
             .sum();
         let mut inputs = Vec::new();
+
         for (slot, supervisor) in (0..).map(Slot).zip(&mut self.supervisors) {
             let has_room = supervisor.attempts.len() < UPLOADING_MAX;
             let Some(attempt) = supervisor
@@ -31,7 +35,9 @@ impl SlotSupervisors {
             else {
                 continue;
             };
-            // After a failure, the machine is looked at first, and the coordinator may set the slot aside.
+
+            // After a failure, the machine is looked at first, and the coordinator may set the slot
+            // aside.
             let has_ended_well = matches!(
                 attempt.end,
                 Some(AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped)
@@ -42,6 +48,7 @@ impl SlotSupervisors {
             else {
                 continue;
             };
+
             attempt.progress.largest_bytes = attempt.progress.largest_bytes.max(upload.left_bytes);
             let needed = COPIES * attempt.progress.largest_bytes;
             if free_bytes(self.loaders.own.spool()) >= FREE_BYTES_MIN + promised + needed {
@@ -59,6 +66,7 @@ impl SlotSupervisors {
                 ]);
             }
         }
+
         inputs
     }
 }

@@ -7,7 +7,8 @@ use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::publish;
 
 impl SlotSupervisors {
-    /// Carries out [`SessionAction::UploadAgain`](bonfire_domain::session::SessionAction::UploadAgain).
+    /// Carries out
+    /// [`SessionAction::UploadAgain`](bonfire_domain::session::SessionAction::UploadAgain).
     pub(in crate::agent) fn upload_again(
         &self,
         id: AttemptId,

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::checkpoint_uploads::CheckpointUploads;
-use bonfire_domain::fault::{AttemptEnd, LostCause};
-use bonfire_domain::outputs::Writer;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::fault::{AttemptEnd, LostCause};
+use bonfire_domain::model::outputs::Writer;
 use bonfire_domain::search::Goal;
 use bonfire_domain::session::SessionInput;
+use bonfire_domain::session::checkpoint_uploads::CheckpointUploads;
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::protocol::frames::WrittenCheckpoint;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,8 @@ pub(in crate::agent) struct UnsentAttempt {
     end: AttemptEnd,
 }
 
-/// What version 0.3.0 has written in place of the record of a folder. Only the fields with a comment are still read.
+/// What version 0.3.0 has written in place of the record of a folder. Only the fields with a
+/// comment are still read.
 #[derive(Serialize, Deserialize)]
 struct ReleasedKeep {
     /// The attempt's folder.
@@ -72,7 +73,8 @@ impl SlotSupervisors {
                 slot,
                 id: attempt.id,
                 spool: if attempt.loader.rights.is_of_account() {
-                    // This only tells the account. The files of such an attempt are stored as after a crash.
+                    // This only tells the account. The files of such an attempt are stored as after
+                    // a crash.
                     Some(attempt.loader.spool().join("unsent"))
                 } else {
                     attempt.spool.clone()
@@ -100,6 +102,7 @@ impl SlotSupervisors {
             unsent.uploads = Vec::new();
             unsent.end = AttemptEnd::Lost(LostCause::WorkerGone);
         }
+
         let loader = loader.unwrap_or(&self.loaders.own).clone();
         let outputs = self.loaders.own.outputs();
         let of_release = |keep: ReleasedKeep| {
@@ -110,10 +113,12 @@ impl SlotSupervisors {
             };
             let record = outputs.record(writer, &keep.spool, keep.patterns, keep.secrets);
             let folder = AttemptFolders::new(&own_trial_folder(&keep.spool)?, record);
-            // Without the record, another restart would find a folder of an unknown trial, and only set it aside.
+            // Without the record, another restart would find a folder of an unknown trial, and only
+            // set it aside.
             let _ = folder.write_record();
             Some(folder)
         };
+
         let folder = outputs
             .folder_of(unsent.id)
             .or_else(|| of_release(unsent.keep?));
@@ -128,9 +133,11 @@ impl SlotSupervisors {
             ..ActiveAttempt::new(unsent.id, unsent.log_prefix, loader)
         };
         attempt.progress.lost_checkpoint = unsent.lost_checkpoint;
+
         if let Some(supervisor) = self.supervisors.get_mut(usize::from(unsent.slot.0)) {
             supervisor.attempts.push(attempt);
         }
+
         self.advance(unsent.slot, unsent.id)
     }
 }

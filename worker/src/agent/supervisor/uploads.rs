@@ -1,14 +1,15 @@
-//! The uploads of an attempt, and its end. Every end passes [`SlotSupervisors::advance`], whatever its cause: it is only reported when the
-//! checkpoints and the kept files are stored, together with notes on what was not. No time limit ends an upload; only the leader can.
+//! The uploads of an attempt, and its end. Every end passes [`SlotSupervisors::advance`], whatever
+//! its cause: it is only reported when the checkpoints and the kept files are stored, together with
+//! notes on what was not. No time limit ends an upload; only the leader can.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
-use bonfire_domain::fault::{AttemptEnd, SAVED_NOTHING};
-use bonfire_domain::metric::LogLine;
-use bonfire_domain::order::{Uploading, WorkerEvent};
+use bonfire_domain::messages::order::{Uploading, WorkerEvent};
+use bonfire_domain::model::fault::{AttemptEnd, SAVED_NOTHING};
+use bonfire_domain::model::metric::LogLine;
+use bonfire_domain::session::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::machine::clock;
@@ -135,7 +136,8 @@ impl SlotSupervisors {
         self.advance(slot, id)
     }
 
-    /// Gives up the checkpoints of an attempt that are not stored yet. It first has its time to end: the leader repeats this order.
+    /// Gives up the checkpoints of an attempt that are not stored yet. It first has its time to
+    /// end: the leader repeats this order.
     pub(in crate::agent) fn discard(&mut self, id: AttemptId) -> Vec<SessionInput> {
         let mut slots = (0..).map(Slot).zip(&mut self.supervisors);
         let found = slots.find_map(|(slot, supervisor)| {
@@ -162,14 +164,16 @@ impl SlotSupervisors {
         self.advance(slot, id)
     }
 
-    /// Whether an attempt is saving, or bytes were uploaded since the last call. Without `takes_reports`, executors have to wait.
+    /// Whether an attempt is saving, or bytes were uploaded since the last call. Without
+    /// `takes_reports`, executors have to wait.
     pub(in crate::agent) fn has_advanced(&mut self, takes_reports: bool) -> bool {
         let sent_bytes = self.loaders.own.fetcher.sent_bytes.load(Ordering::Relaxed);
         let has_sent = std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes;
         has_sent || (takes_reports && self.attempts().any(ActiveAttempt::is_working))
     }
 
-    /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended, reports the end.
+    /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended,
+    /// reports the end.
     pub(super) fn advance(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         let mut inputs = self.upload_next(slot, id);
         self.keep_files(slot, id);
@@ -178,6 +182,7 @@ impl SlotSupervisors {
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return inputs;
         };
+
         let is_over = |attempt: &mut ActiveAttempt| {
             let is_busy = !attempt.uploads.is_done() || attempt.keeping.is_some();
             let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
@@ -201,6 +206,7 @@ impl SlotSupervisors {
                     .map(|event| event_input(slot, event)),
             );
         }
+
         let is_running = self.attempts().any(|attempt| attempt.loading.is_none());
         self.health.note_attempts(is_running, end.as_ref());
         inputs
@@ -217,10 +223,12 @@ impl SlotSupervisors {
         }) else {
             return inputs;
         };
+
         if attempt.end.is_some() {
             attempt.progress.since.get_or_insert_with(Instant::now);
             attempt.progress.shared_left_bytes = 0;
         }
+
         while let Some(written) = attempt.uploads.start_next() {
             if written.manifest.is_none() && written.content == Content::Chunks {
                 let checkpoint = attempt.uploads.finish(publish::checkpoint(&written));
@@ -240,6 +248,7 @@ impl SlotSupervisors {
             });
             attempt.upload_task = Some(AbortOnDropHandle::new(task));
         }
+
         inputs
     }
 
@@ -262,13 +271,16 @@ impl SlotSupervisors {
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
+
         if let Some(spool) = attempt.spool {
             attempt
                 .loader
                 .rights
                 .spawn(async move { remove(&spool).await });
         }
-        // The trial's notes are only those of its latest attempt, so a restart would leave nothing but the log.
+
+        // The trial's notes are only those of its latest attempt, so a restart would leave nothing
+        // but the log.
         let text = note.clone().filter(|note| !note.contains(DISCARDED));
         let warning = text.map(|text| WorkerEvent::Warned {
             id,

@@ -1,11 +1,11 @@
 //! What attempts use and where they are: the metrics `system.*`, and stacks.
 
-use bonfire_domain::metric::{LogLine, Point, SYSTEM_PREFIX};
-use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::pace::Pace;
+use bonfire_domain::messages::order::WorkerEvent;
+use bonfire_domain::messages::stacks::ProcessStack;
+use bonfire_domain::model::metric::{LogLine, Point, SYSTEM_PREFIX};
+use bonfire_domain::model::pace::Pace;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::spec::AttemptLimits;
-use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::frames::ExecutorOrder;
@@ -30,7 +30,8 @@ impl SlotSupervisors {
         }
     }
 
-    /// The executor ends an interactive job that leaves its GPUs idle. A GPU whose load is unknown counts as busy.
+    /// The executor ends an interactive job that leaves its GPUs idle. A GPU whose load is unknown
+    /// counts as busy.
     fn tell_if_idle(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
         let loads = self.health.monitor.loads();
         let are_idle = devices.iter().all(|device| {

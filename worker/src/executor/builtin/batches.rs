@@ -1,10 +1,11 @@
-//! Takes batches from a loader. While they have not been downloaded, the attempt waits, but can still be told to end.
+//! Takes batches from a loader. While they have not been downloaded, the attempt waits, but can
+//! still be told to end.
 
 use std::time::{Duration, Instant};
 
 use bonfire_data::Loader;
 use bonfire_domain::batch::Batch;
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::from_data_error;
@@ -33,8 +34,9 @@ pub(super) fn wait(
     Ok(())
 }
 
-/// The next `count` batches with their virtual shards. If they end early, `result` says how the attempt ends; the model must not be saved
-/// then, since the step is incomplete. The time to get the batches is added to `waited`.
+/// The next `count` batches with their virtual shards. If they end early, `result` says how the
+/// attempt ends; the model must not be saved then, since the step is incomplete. The time to get
+/// the batches is added to `waited`.
 pub(super) fn of_step<'a>(
     loader: &'a mut Option<Loader>,
     trial: &'a Trial<'a>,

@@ -1,11 +1,13 @@
-//! Training metrics over the current epoch, from the steps whose results are read. Checkpoints contain them, so that a resumed trial
-//! reports the same values.
+//! Training metrics over the current epoch, from the steps whose results are read. Checkpoints
+//! contain them, so that a resumed trial reports the same values.
 //!
-//! The loss is a mean. Other metrics are computed from counts, because the mean of a score over batches is not the score of the epoch.
+//! The loss is a mean. Other metrics are computed from counts, because the mean of a score over
+//! batches is not the score of the epoch.
 
 use std::collections::BTreeMap;
 
-/// Names in a checkpoint's manifest: prefixes of sums, of their weights and of counts, the number of rows, and the sum of their marks.
+/// Names in a checkpoint's manifest: prefixes of sums, of their weights and of counts, the number
+/// of rows, and the sum of their marks.
 const SUM: &str = "epoch_sum.";
 const WEIGHT: &str = "epoch_weight.";
 const TALLY: &str = "epoch_tally.";
@@ -19,8 +21,8 @@ pub(super) struct EpochTotals {
     sums: BTreeMap<String, (f64, f64)>,
     /// The counts from which the other metrics are computed.
     tally: Vec<f64>,
-    /// Number of rows, and the sum of their marks ([`bonfire_domain::batch::mark`]), which shows whether each row was used once. `None` if
-    /// they were not counted from the start of the epoch.
+    /// Number of rows, and the sum of their marks ([`bonfire_domain::batch::mark`]), which shows
+    /// whether each row was used once. `None` if they were not counted from the start of the epoch.
     rows: Option<(u64, u64)>,
 }
 
@@ -82,10 +84,12 @@ impl EpochTotals {
                 (format!("{WEIGHT}{key}"), *weight),
             ]
         });
-        let counts = self.tally.iter().enumerate();
-        let counts = counts.map(|(index, count)| (format!("{TALLY}{index}"), *count));
-        let rows = self.rows.into_iter();
-        let rows = rows.flat_map(|(rows, marks)| {
+        let counts = self
+            .tally
+            .iter()
+            .enumerate()
+            .map(|(index, count)| (format!("{TALLY}{index}"), *count));
+        let rows = self.rows.into_iter().flat_map(|(rows, marks)| {
             [(ROWS, rows), (MARKS, marks)].map(|(key, n)| (key.to_owned(), n as f64))
         });
         pairs.chain(counts).chain(rows).collect()

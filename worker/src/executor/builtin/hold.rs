@@ -1,7 +1,8 @@
-//! Lets tests stop a trial at a known step, so that a kill or a signal cannot come too late. Only debug builds do this.
+//! Lets tests stop a trial at a known step, so that a kill or a signal cannot come too late. Only
+//! debug builds do this.
 //!
-//! `BONFIRE_HOLD` names a folder. While its file `step` has a number, executors that have done so many steps wait, and each adds its
-//! process id to the file `held-NUMBER`.
+//! `BONFIRE_HOLD` names a folder. While its file `step` has a number, executors that have done so
+//! many steps wait, and each adds its process id to the file `held-NUMBER`.
 
 use std::fs::File;
 use std::io::Write;
@@ -26,7 +27,8 @@ pub(crate) fn wait_while_held(step: u64, is_interrupted: impl Fn() -> bool) {
         if announced.replace(limit) != Some(limit) {
             let path = folder.join(format!("held-{limit}"));
             let file = File::options().create(true).append(true).open(path);
-            // One write, because several executors append. If it fails, the test fails at its deadline.
+            // One write, because several executors append. If it fails, the test fails at its
+            // deadline.
             let line = format!("{}\n", std::process::id());
             let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
         }

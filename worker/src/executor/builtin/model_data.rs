@@ -1,4 +1,5 @@
-//! The rows of a model, in batches. Which rows are in which batch depends only on the spec, the data and the step.
+//! The rows of a model, in batches. Which rows are in which batch depends only on the spec, the
+//! data and the step.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,7 @@ use bonfire_data::{
 use bonfire_domain::Digest;
 use bonfire_domain::batch::Batch;
 use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
 use bonfire_runtime::executor::trial::Trial;
@@ -47,7 +48,8 @@ pub(super) struct ModelData {
     batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
-    /// Number of batches in a step: 1, or `inner_steps` with local updates. The last step of an epoch may have fewer.
+    /// Number of batches in a step: 1, or `inner_steps` with local updates. The last step of an
+    /// epoch may have fewer.
     batches_per_step: u64,
     virtual_shards: u32,
 }
@@ -65,11 +67,14 @@ impl ModelData {
             .data
             .as_ref()
             .ok_or_else(|| invalid("the spec has no data".into()))?;
-        // Checks what depends on the number of rows: for example, there may be too few for batch normalization.
+
+        // Checks what depends on the number of rows: for example, there may be too few for batch
+        // normalization.
         validate_prepared(spec, &manifest).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             invalid(problems.join("; "))
         })?;
+
         let files = by_digest(&data.files);
         let mut local = manifest.clone();
         let parts = [&mut local.train, &mut local.valid].into_iter();
@@ -97,6 +102,7 @@ impl ModelData {
                 };
             }
         }
+
         let prepared = Prepared::open(&local, &|digest| path_of(&files, digest))?;
         let rows = manifest.train.rows;
         let outputs = outputs_of(&manifest.output);
@@ -120,7 +126,8 @@ impl ModelData {
         })
     }
 
-    /// Number of steps in an epoch. The last step may have fewer batches, and its last batch fewer rows.
+    /// Number of steps in an epoch. The last step may have fewer batches, and its last batch fewer
+    /// rows.
     pub(super) fn steps_per_epoch(&self) -> u64 {
         if self.has_rounds {
             1
@@ -196,8 +203,8 @@ impl ModelData {
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Some rows of a split in stored order, which are fetched ahead. Training rows come in blocks, others in batches that fit into memory.
-    /// No batch may be taken after an error.
+    /// Some rows of a split in stored order, which are fetched ahead. Training rows come in blocks,
+    /// others in batches that fit into memory. No batch may be taken after an error.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -239,14 +246,16 @@ fn cannot_start(error: io::Error) -> AttemptEnd {
     failed(Failure::Io, format!("cannot start the loader: {error}"))
 }
 
-/// The batches of a step, counted from the start of the training. An epoch has `steps` steps and `batches` batches.
+/// The batches of a step, counted from the start of the training. An epoch has `steps` steps and
+/// `batches` batches.
 fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Range<u64> {
     let epoch_start = step / steps * batches;
     let first = step % steps * batches_per_step;
     epoch_start + first..epoch_start + batches.min(first + batches_per_step)
 }
 
-/// The rows of a virtual shard in a batch. An epoch has `batches` batches, the last of which takes all remaining rows.
+/// The rows of a virtual shard in a batch. An epoch has `batches` batches, the last of which takes
+/// all remaining rows.
 fn rows_of(
     rows: u64,
     batches: u64,
@@ -285,7 +294,8 @@ pub(super) fn by_digest(files: &[LocalBlob]) -> BTreeMap<Digest, PathBuf> {
         .collect()
 }
 
-/// The path of a file. If the worker did not pass on the file, only its name, so that opening it fails with this name in the error.
+/// The path of a file. If the worker did not pass on the file, only its name, so that opening it
+/// fails with this name in the error.
 pub(super) fn path_of(files: &BTreeMap<Digest, PathBuf>, digest: &Digest) -> PathBuf {
     files
         .get(digest)

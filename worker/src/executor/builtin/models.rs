@@ -1,5 +1,5 @@
-//! The models of a trial with their data: one, or one for each fold. In each epoch of the trial, all models train for an epoch, one after
-//! the other. Metrics are their mean.
+//! The models of a trial with their data: one, or one for each fold. In each epoch of the trial,
+//! all models train for an epoch, one after the other. Metrics are their mean.
 
 mod evaluation;
 #[cfg(test)]
@@ -12,7 +12,7 @@ use bonfire_data::Loader;
 use bonfire_domain::Digest;
 use bonfire_domain::batch::mark;
 use bonfire_domain::dataset::PreparedManifest;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, LocalUpdates, Spec};
 use bonfire_engine::step::{add_shards, each_shard, fused_shards, train_step};
 use bonfire_engine::{
@@ -22,7 +22,7 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalData;
 
 use super::batches;
-use super::kept_bins::KeptBins;
+use super::bin_cache::KeptBins;
 use super::model_data::{EvalSplit, ModelData, from_data_error};
 use super::stopwatch::{Activity, Stopwatch};
 use super::threads::ThreadControl;
@@ -71,6 +71,7 @@ impl Models {
                     format!("cannot read the pretrained weights: {e}"),
                 )
             })?;
+
             let trainer = build(&TrainerConfig {
                 spec,
                 input: &data.manifest.input,
@@ -80,6 +81,7 @@ impl Models {
                 device: device.clone(),
                 pretrained: &pretrained.unwrap_or_default(),
             });
+
             let steps = data.steps_per_epoch();
             models.push(Model {
                 data,
@@ -87,6 +89,7 @@ impl Models {
                 first_step,
                 loader: None,
             });
+
             first_step += steps;
         }
 
@@ -172,7 +175,8 @@ impl Models {
         Ok(())
     }
 
-    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of this worker. Trees need none.
+    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of
+    /// this worker. Trees need none.
     ///
     /// # Errors
     /// How the attempt ends if that is not possible.
@@ -231,7 +235,8 @@ impl Models {
         }
     }
 
-    /// Trains step `step` of the trial, on the model to which it belongs. [`Models::load`] must be called before.
+    /// Trains step `step` of the trial, on the model to which it belongs. [`Models::load`] must be
+    /// called before.
     ///
     /// # Errors
     /// How the attempt ends.
@@ -341,14 +346,16 @@ impl Models {
         let sum = sum.map_err(from_train_error)?;
 
         self.stopwatch.begin(Activity::Update);
-        let step_report = trainer.apply(own_step, &sum, report);
-        let step_report = step_report.map_err(from_train_error)?;
+        let step_report = trainer
+            .apply(own_step, &sum, report)
+            .map_err(from_train_error)?;
         training_group.keep_report(Some(step_report.clone()));
         training_group.check_weights(step + 1, || trainer.checksum())?;
         Ok(Ok(step_report))
     }
 
-    /// The index of the model that is trained in a step of the trial, and the number of this step for the model.
+    /// The index of the model that is trained in a step of the trial, and the number of this step
+    /// for the model.
     fn model_of(&self, step: u64) -> (usize, u64) {
         let steps = self.steps_per_epoch();
         let has_started = |model: &Model| model.first_step <= step % steps;
@@ -395,7 +402,8 @@ impl Models {
 }
 
 impl Model {
-    /// Number of steps of this model after `step` steps of the trial. `steps`: steps in an epoch of the trial.
+    /// Number of steps of this model after `step` steps of the trial. `steps`: steps in an epoch of
+    /// the trial.
     fn own_step(&self, step: u64, steps: u64) -> u64 {
         let own_steps = self.data.steps_per_epoch();
         step / steps * own_steps

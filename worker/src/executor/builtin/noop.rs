@@ -1,9 +1,10 @@
-//! A trial without training, for tests and benchmarks: it sleeps, and reports values from a formula.
+//! A trial without training, for tests and benchmarks: it sleeps, and reports values from a
+//! formula.
 
 use std::time::Duration;
 
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::Point;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::metric::Point;
 use bonfire_domain::spec::Millis;
 use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::machine::clock;
@@ -18,10 +19,12 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
     trial.report_started(from);
     let mut saved_epoch = from;
     let mut value = None;
+
     for epoch in from + 1..=order.target_epoch {
         if sleep.0 > 0 {
             trial.outbox.flush();
         }
+
         let sleep = Duration::from_millis(sleep.0);
         if let Some(save) = trial.inbox.wait_end(sleep) {
             if save && saved_epoch < epoch - 1 {
@@ -29,6 +32,7 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
             }
             return AttemptEnd::on_order(save);
         }
+
         let last = epoch == order.target_epoch;
         let at = Position {
             step: epoch,
@@ -36,6 +40,7 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
             epoch_ends: true,
             last,
         };
+
         value = None;
         if trial.evaluates_at(at) {
             let loss = (x - 0.3) * (x - 0.3) + 1.0 / epoch as f64;
@@ -53,11 +58,13 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
                 value = Some(loss);
             }
         }
+
         if at.completes(trial.spec.checkpoint.every) || (last && trial.ends_at_rung()) {
             write(trial, epoch, value);
             saved_epoch = epoch;
         }
     }
+
     AttemptEnd::Reached
 }
 

@@ -1,13 +1,14 @@
 //! What the members of a group send to the first one for their share of an evaluation.
 //!
-//! For each batch, these are its predictions. If the rows are sharded, its targets and its sample weights come before them, so that the
-//! first member need not download the rows of the others. Ids are exact as f32, because there are fewer than 2^24.
+//! For each batch, these are its predictions. If the rows are sharded, its targets and its sample
+//! weights come before them, so that the first member need not download the rows of the others. Ids
+//! are exact as f32, because there are fewer than 2^24.
 
 use std::ops::Range;
 
 use bonfire_domain::batch::{Batch, Target};
 use bonfire_domain::dataset::{InputShape, OutputShape};
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::{EvalSplit, ModelData};
@@ -62,7 +63,8 @@ impl<'a> Predictions<'a> {
 
     /// The batches with the rows of all other members.
     ///
-    /// - `received`: empty if a member was lost. The batches then have their inputs, and no predictions.
+    /// - `received`: empty if a member was lost. The batches then have their inputs, and no
+    ///   predictions.
     pub fn batches(self, split: EvalSplit, rows: Range<u64>, received: Vec<f32>) -> Batches<'a> {
         let has_labels = self.targets > 0 && !received.is_empty();
         let mut received = received.into_iter();
@@ -77,6 +79,7 @@ impl<'a> Predictions<'a> {
                 })),
             };
         }
+
         let size = self.data.evaluated_rows;
         let end = rows.end;
         Box::new(rows.step_by(size as usize).map(move |start| {

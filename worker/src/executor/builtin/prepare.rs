@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bonfire_data::{DataError, Division, FeatureJob, PendingPart, Progress, prepare_from_features};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::protocol::ends::damaged_dataset;
 use bonfire_runtime::protocol::frames::{ExecutorMessage, PrepareOrder};
@@ -57,8 +57,8 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
 
     let pool = rayon::ThreadPoolBuilder::new()
         .num_threads(order.threads)
-        .build();
-    let pool = pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
+        .build()
+        .map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
     pool.install(|| task.run(order, outbox, &mut progress))
 }
 
@@ -99,6 +99,7 @@ impl PrepareDocuments {
                 .flat_map(|d| d.files.clone()))
             .collect(),
         };
+
         let local = by_digest(&order.files);
         let downloaded: RefCell<io::Result<Option<(Digest, File)>>> = RefCell::new(Ok(None));
         let path = |digest: &Digest| {
@@ -120,6 +121,7 @@ impl PrepareDocuments {
                 _ => PathBuf::new(), // cannot be opened, which ends the preparation
             }
         };
+
         let to_json =
             |manifest: PreparedManifest| serde_json::to_string(&manifest).map_err(json_error);
         let blobs = FleetBlobs(order.socket.clone());
@@ -143,6 +145,7 @@ impl PrepareDocuments {
                 .map_err(from_data_error)
                 .and_then(to_json)
         };
+
         match downloaded.into_inner() {
             Ok(_) => prepared,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_dataset(error)),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bonfire_domain::time_use::TimeUse;
+use bonfire_domain::model::time_use::TimeUse;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Activity {

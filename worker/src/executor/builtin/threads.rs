@@ -39,7 +39,8 @@ impl ThreadControl {
         }
     }
 
-    /// Lets the tuner begin with all cores, for a model whose steps would take seconds on one thread.
+    /// Lets the tuner begin with all cores, for a model whose steps would take seconds on one
+    /// thread.
     pub fn begin_with_all(&mut self) {
         if let Some(tuner) = &mut self.tuner {
             *tuner = Tuner::new(usize::MAX);
@@ -51,7 +52,8 @@ impl ThreadControl {
         self.set(trial, Tuner::threads);
     }
 
-    /// Must be called before each batch of an evaluation, which takes no part in the tuner's probes.
+    /// Must be called before each batch of an evaluation, which takes no part in the tuner's
+    /// probes.
     pub fn adjust_for_evaluation(&mut self, trial: &Trial<'_>) {
         self.set(trial, |tuner, limit| tuner.fastest(limit));
     }

@@ -1,18 +1,18 @@
 //! An attempt that trains a built-in model.
 
 mod advice;
+mod distributed;
 mod failure;
 mod objective;
 mod save;
 mod timing;
-mod together;
 
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bonfire_domain::Digest;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
 use bonfire_domain::numerics::{self, is_repeatable, is_same};
 use bonfire_domain::spec::{DeviceSpec, MODEL_PARAMETERS};
 use bonfire_engine::{StepReport, TrainError};
@@ -20,9 +20,9 @@ use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::ends::before_uploads;
 
+use super::bin_cache::KeptBins;
 use super::epoch_totals::EpochTotals;
 use super::hold::wait_while_held;
-use super::kept_bins::KeptBins;
 use super::model_data::EvalSplit;
 use super::models::Models;
 use super::stopwatch::Activity;
@@ -42,7 +42,8 @@ pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut KeptBins) -> AttemptEnd 
         Ok(mut training) => {
             training.log_start();
             let end = training.run(bins);
-            // A checkpoint that is being written belongs to this attempt, so it is reported before the end.
+            // A checkpoint that is being written belongs to this attempt, so it is reported before
+            // the end.
             let written = training.finish_writing();
             training.report_last_time();
             let end = match (end, written) {
@@ -66,7 +67,8 @@ struct Training<'a> {
     rows_per_epoch: (u64, u64),
     /// Set if several workers train the model.
     training_group: Option<TrainingGroup>,
-    /// Whether the other workers were one step ahead, so that they have already evaluated and saved after this step.
+    /// Whether the other workers were one step ahead, so that they have already evaluated and saved
+    /// after this step.
     caught_up: bool,
     steps_per_epoch: u64,
     /// Number of completed steps.
@@ -87,7 +89,8 @@ struct Training<'a> {
     /// When metrics were last reported, and the number of samples since then.
     last_report: Instant,
     samples: u64,
-    /// The threads of its own slots. Borrowed threads would make the manifests of equal checkpoints differ.
+    /// The threads of its own slots. Borrowed threads would make the manifests of equal checkpoints
+    /// differ.
     own_threads: u32,
     time_reports: TimeReports,
 }
@@ -110,6 +113,7 @@ impl<'a> Training<'a> {
             ),
             None => (DeviceSpec::Cpu, numerics),
         };
+
         let threads = ThreadControl::start(&trial);
         let models = Models::open(&trial.spec, &device, &trial.begin.data, threads)?;
         let mut training = Training {
@@ -134,6 +138,7 @@ impl<'a> Training<'a> {
             time_reports: TimeReports::default(),
         };
         training.models.stopwatch.begin(Activity::Checkpoint);
+
         training.resume()?;
         training.models.stopwatch.begin(Activity::Data);
         Ok(training)
@@ -175,11 +180,13 @@ impl<'a> Training<'a> {
         let Some(from) = &self.trial.begin.order.from else {
             return Ok(());
         };
+
         let damaged =
             |detail: String| failed(Failure::DamagedCheckpoint { step: from.step }, detail);
         let Some(checkpoint) = &self.trial.begin.resume else {
             return Err(damaged("it has no manifest".into()));
         };
+
         let manifest = &checkpoint.manifest;
         if manifest
             .prepared
@@ -191,12 +198,13 @@ impl<'a> Training<'a> {
             );
             return Err(failed(Failure::Unusable, detail));
         }
+
         let is_same_spec = manifest.spec == self.spec;
         for (model, trainer) in self.models.trainers().enumerate() {
             let loaded = checkpoint_files::read(checkpoint, model, |weights, state| {
                 trainer.load_from(weights, state)
-            });
-            let loaded = loaded.map_err(|error| match error {
+            })
+            .map_err(|error| match error {
                 // The disk of this machine has failed. The checkpoint may be intact.
                 LoadError::Read { .. } => failed(Failure::Io, error),
                 error => damaged(error.to_string()),
@@ -206,10 +214,13 @@ impl<'a> Training<'a> {
                 error => failed(Failure::Unusable, error),
             })?;
         }
-        // The spec differs if the trial is a fork or trains longer than planned. The data and the batch size are always the same.
+
+        // The spec differs if the trial is a fork or trains longer than planned. The data and the
+        // batch size are always the same.
         self.step = manifest.step;
         self.saved_step = self.step;
         self.totals = EpochTotals::from_manifest(&manifest.metrics);
+
         // The best value of its parent does not count for a fork.
         self.best = manifest.best.filter(|_| is_same_spec);
         self.exact = manifest.exact
@@ -228,6 +239,7 @@ impl<'a> Training<'a> {
             .target_epoch
             .saturating_mul(self.steps_per_epoch);
         self.models.bin_rows(&self.trial, bins)?;
+
         match &self.trial.begin.member {
             Some(member) => {
                 self.training_group = Some(TrainingGroup::new(&self.trial, member)?);
@@ -240,11 +252,13 @@ impl<'a> Training<'a> {
             }
             None => self.load(until)?,
         }
+
         // The previous attempt may have had no time to evaluate after its last step.
         let from = self.trial.begin.order.from.as_ref();
         if from.is_some_and(|from| from.step == self.step && from.value.is_none()) {
             self.repeat_evaluation(until)?;
         }
+
         self.last_report = Instant::now();
         while self.step < until {
             wait_while_held(self.step, || {
@@ -256,9 +270,11 @@ impl<'a> Training<'a> {
                 }
                 return Ok(AttemptEnd::on_order(save));
             }
+
             let Some(at) = self.step_once(until)? else {
                 continue;
             };
+
             let evaluation = if !self.trial.evaluates_at(at) {
                 Ok(Evaluation::default())
             } else if self.trial.is_reporter() {
@@ -268,26 +284,31 @@ impl<'a> Training<'a> {
             } else {
                 Ok(Evaluation::default())
             };
+
             if let Err(AttemptEnd::Yielded) = evaluation {
                 self.write_checkpoint(Evaluation::default())?;
             }
+
             let evaluation = evaluation?;
             if at.epoch_ends {
                 self.totals = EpochTotals::default();
             }
+
             let checkpoint = self.trial.spec.checkpoint;
             let keeps_as_best = evaluation.may_be_best && checkpoint.keep_best > 0;
             if at.last || at.completes(checkpoint.every) || keeps_as_best {
                 self.write_checkpoint(evaluation)?;
             }
+
             self.report_time();
             self.trial.report_progress();
         }
+
         Ok(AttemptEnd::Reached)
     }
 
-    /// Trains one step. Returns the position after it, or `None` if there was no step because the workers had to connect again,
-    /// or the attempt must end.
+    /// Trains one step. Returns the position after it, or `None` if there was no step because the
+    /// workers had to connect again, or the attempt must end.
     fn step_once(&mut self, until: u64) -> Result<Option<Position>, AttemptEnd> {
         self.balance(until)?;
         let asked = Instant::now();
@@ -344,18 +365,22 @@ impl<'a> Training<'a> {
                 self.samples as f64 / seconds,
             ),
         ];
-        // At the end of an epoch, metrics are those of the epoch. In between, they are those of the last batch.
+
+        // At the end of an epoch, metrics are those of the epoch. In between, they are those of the
+        // last batch.
         if let Some(loss) = step_report.loss {
             self.totals.add(TRAIN_LOSS, loss, step_report.samples);
             let mean = self.totals.mean(TRAIN_LOSS).filter(|_| at.epoch_ends);
             values.push((TRAIN_LOSS.to_owned(), mean.unwrap_or(loss)));
         }
+
         self.totals.add_tally(&step_report.tally);
         let metrics = if at.epoch_ends {
             self.models.metrics_of(self.totals.tally())
         } else {
             step_report.metrics.clone()
         };
+
         if at.epoch_ends
             && let Some(rows) = self.totals.rows()
         {
@@ -363,6 +388,7 @@ impl<'a> Training<'a> {
             let is_complete = f64::from(rows == self.rows_per_epoch);
             values.push((ROWS_COMPLETE.to_owned(), is_complete));
         }
+
         let metrics = metrics.into_iter();
         values.extend(metrics.map(|(name, value)| (format!("train.{name}"), value)));
         self.last_report = Instant::now();
@@ -397,10 +423,9 @@ impl<'a> Training<'a> {
     fn evaluate(&mut self, at: Position) -> Result<Evaluation, AttemptEnd> {
         let training_group = self.training_group.as_mut().filter(|_| !self.caught_up);
         let split = EvalSplit::Valid;
-        let metrics = self
+        let metrics: Vec<(String, f64)> = self
             .models
-            .evaluate(&self.trial, split, at.step, training_group)?;
-        let metrics: Vec<(String, f64)> = metrics
+            .evaluate(&self.trial, split, at.step, training_group)?
             .into_iter()
             .map(|(name, value)| (format!("valid.{name}"), value))
             .collect();
@@ -408,9 +433,13 @@ impl<'a> Training<'a> {
         let objective = &self.trial.spec.objective;
         let mut judged = metrics.clone();
         judged.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
-        let value = judged.iter().find(|(key, _)| *key == objective.metric);
-        let value = value.map(|(_, value)| *value);
-        let value = value.or_else(|| self.train_metric(&objective.metric));
+
+        let value = judged
+            .iter()
+            .find(|(key, _)| *key == objective.metric)
+            .map(|(_, value)| *value)
+            .or_else(|| self.train_metric(&objective.metric));
+
         // Within an epoch, training metrics may not be known yet.
         let is_known = objective.metric.starts_with("valid.")
             || (at.epoch_ends && self.totals.mean(TRAIN_LOSS).is_some());
@@ -418,6 +447,7 @@ impl<'a> Training<'a> {
             let detail = explain_missing(&objective.metric, &judged);
             return Err(failed(Failure::Unusable, detail));
         }
+
         let mut may_be_best = false;
         if let Some(value) = value {
             if !value.is_finite() {
@@ -430,6 +460,7 @@ impl<'a> Training<'a> {
             }
             self.trial.report_evaluation(at, value, judged);
         }
+
         self.trial.outbox.flush();
         // The number of samples per second does not include the time for evaluations.
         self.last_report = Instant::now();
@@ -441,7 +472,8 @@ impl<'a> Training<'a> {
         })
     }
 
-    /// Metrics on the test rows. They are only stored with the best value of the trial, so that nobody optimizes for them.
+    /// Metrics on the test rows. They are only stored with the best value of the trial, so that
+    /// nobody optimizes for them.
     fn evaluate_test(&mut self) -> Result<Vec<(String, f64)>, AttemptEnd> {
         let metrics = self
             .models

@@ -1,7 +1,9 @@
-//! Trains one model on several workers. Each computes the gradients of some virtual shards, and all apply the same sum.
+//! Trains one model on several workers. Each computes the gradients of some virtual shards, and all
+//! apply the same sum.
 //!
-//! When a worker is lost or added, the others get a new member list from the coordinator. They connect again, agree on the current step,
-//! and divide the shards again. Workers that train are at most one step apart. One that is behind or new gets the state from another one.
+//! When a worker is lost or added, the others get a new member list from the coordinator. They
+//! connect again, agree on the current step, and divide the shards again. Workers that train are at
+//! most one step apart. One that is behind or new gets the state from another one.
 
 mod balance;
 mod state;
@@ -12,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use balance::Measurement;
 use bonfire_collective::{Division, Group, GroupError, Identity, Member, Sums};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::Peer;
+use bonfire_domain::messages::order::Peer;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_engine::{DeviceSums, ShardGradient, StepReport, TrainError, all_reduce_int8};
 use bonfire_runtime::executor::peers;
 use bonfire_runtime::executor::trial::Trial;
@@ -21,9 +23,11 @@ use bonfire_runtime::protocol::frames::MemberInfo;
 
 use super::stopwatch::{Activity, Stopwatch};
 
-/// After an error, how long to wait for a new member list from the coordinator before connecting to the same workers again.
+/// After an error, how long to wait for a new member list from the coordinator before connecting to
+/// the same workers again.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
-/// If connecting again has not led to a successful step within this time, and no new member list comes, the attempt ends.
+/// If connecting again has not led to a successful step within this time, and no new member list
+/// comes, the attempt ends.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of steps between two checks whether all workers have the same weights.
 const WEIGHT_CHECK_STEPS: u64 = 1_000;
@@ -46,12 +50,14 @@ pub(super) struct TrainingGroup {
     group: Option<Group>,
     /// The last member list from the coordinator.
     members: Vec<Peer>,
-    /// Since when connecting has not led to a successful step. `None` if there was no error since the last one.
+    /// Since when connecting has not led to a successful step. `None` if there was no error since
+    /// the last one.
     failing_since: Option<Instant>,
     /// The report of the last step, for members that have missed it.
     last_report: Option<StepReport>,
     virtual_shards: u32,
-    /// Whether members wait until the first one has the predictions of all. Earlier workers, which run other specs, do not.
+    /// Whether members wait until the first one has the predictions of all. Earlier workers, which
+    /// run other specs, do not.
     confirms_predictions: bool,
     /// Which member computes which shards.
     division: Division,
@@ -88,12 +94,14 @@ impl TrainingGroup {
         })
     }
 
-    /// Waits for the current member list, and connects to the members. `None` if the attempt has to end.
+    /// Waits for the current member list, and connects to the members. `None` if the attempt has to
+    /// end.
     ///
     /// `error`: why the members have to connect again; `None` at the start.
     ///
     /// # Errors
-    /// How the attempt ends if no step has succeeded for too long. The inner error is that of [`Group::connect`].
+    /// How the attempt ends if no step has succeeded for too long. The inner error is that of
+    /// [`Group::connect`].
     pub fn connect(
         &mut self,
         trial: &Trial<'_>,
@@ -115,6 +123,7 @@ impl TrainingGroup {
                 }
             }
         }
+
         self.failing_since.get_or_insert_with(Instant::now);
         let connected = connect(
             trial,
@@ -155,7 +164,8 @@ impl TrainingGroup {
 
     /// Adds the gradients of all members; `None` if nobody has any.
     ///
-    /// - `parameters`, `length`: number of trainable parameters, and of all values including batch statistics.
+    /// - `parameters`, `length`: number of trainable parameters, and of all values including batch
+    ///   statistics.
     /// - `gradients`: those of this member, each with its node in the reduction tree.
     ///
     /// # Errors
@@ -171,10 +181,14 @@ impl TrainingGroup {
         let started = Instant::now();
         let mut reading = Duration::ZERO;
         let virtual_shards = self.virtual_shards;
-        let on_gpu = gradients.iter_mut().filter_map(|(_, g)| g.on_device.take());
-        let on_gpu: Vec<DeviceSums> = on_gpu.collect();
-        let sums = gradients.into_iter();
-        let sums = sums.map(|(tree_node, gradient)| (tree_node, gradient.into_sums()));
+        let on_gpu: Vec<DeviceSums> = gradients
+            .iter_mut()
+            .filter_map(|(_, g)| g.on_device.take())
+            .collect();
+        let sums = gradients
+            .into_iter()
+            .map(|(tree_node, gradient)| (tree_node, gradient.into_sums()));
+
         let sum = match self.group() {
             Err(error) => Err(error),
             Ok(group) if on_gpu.is_empty() => {
@@ -184,14 +198,17 @@ impl TrainingGroup {
                 let scalars = sums.map(|(node, sums)| (node, sums.scalars)).collect();
                 let read = |chunk: Range<usize>| {
                     let asked = Instant::now();
-                    let chunks = on_gpu.iter().map(|sums| sums.read(chunk.clone()));
-                    let chunks = chunks.collect::<Result<_, _>>();
+                    let chunks = on_gpu
+                        .iter()
+                        .map(|sums| sums.read(chunk.clone()))
+                        .collect::<Result<_, _>>();
                     reading += asked.elapsed();
                     chunks
                 };
                 group.all_reduce_while_reading(step, virtual_shards, length, scalars, read)?
             }
         };
+
         // A GPU computes until its results are read.
         stopwatch.count_as(Activity::Computing, reading);
         self.count_work(reading, Duration::ZERO);
@@ -199,7 +216,8 @@ impl TrainingGroup {
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
     }
 
-    /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. These cannot be added before they are sent.
+    /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. These cannot be added
+    /// before they are sent.
     ///
     /// # Errors
     /// The connection to another member has failed.
@@ -237,8 +255,8 @@ impl TrainingGroup {
         shares.get(rank).cloned().unwrap_or(0..0)
     }
 
-    /// Receives the other members' predictions for their rows, with `per_row` numbers each. Empty if a member is lost; the next step then
-    /// fails.
+    /// Receives the other members' predictions for their rows, with `per_row` numbers each. Empty
+    /// if a member is lost; the next step then fails.
     pub fn receive_predictions(
         &mut self,
         step: u64,
@@ -266,7 +284,8 @@ impl TrainingGroup {
         };
         match group.gather(tag, predictions, lengths) {
             Ok(received) => {
-                // After the last step, a member that ends early would interrupt the first one, which would then download all rows.
+                // After the last step, a member that ends early would interrupt the first one,
+                // which would then download all rows.
                 if self.confirms_predictions && group.barrier(tag).is_err() {
                     self.group = None; // if there is a next step, it fails
                 }
@@ -280,8 +299,9 @@ impl TrainingGroup {
         }
     }
 
-    /// Regularly compares the weights of all members. If they differ, the version that most members have is right. If several versions are
-    /// equally frequent, the one whose first member has the lowest rank is right.
+    /// Regularly compares the weights of all members. If they differ, the version that most members
+    /// have is right. If several versions are equally frequent, the one whose first member has the
+    /// lowest rank is right.
     ///
     /// `checksum`: computes the checksum of this member's weights, if needed.
     ///
@@ -367,16 +387,21 @@ fn connect(
     identity: &Identity,
     listener: &TcpListener,
 ) -> Result<Group, GroupError> {
-    let members = peers.iter().filter_map(|peer| Member::parse(&peer.address));
-    let members: Vec<Member> = members.collect();
-    let rank = peers.iter().position(|peer| peer.number == member_id);
-    let rank = rank.filter(|_| members.len() == peers.len());
-    let rank = rank.ok_or_else(|| {
-        let text = "the member list from the coordinator is invalid";
-        GroupError::Connect(std::io::Error::other(text))
-    })?;
+    let members: Vec<Member> = peers
+        .iter()
+        .filter_map(|peer| Member::parse(&peer.address))
+        .collect();
+    let rank = peers
+        .iter()
+        .position(|peer| peer.number == member_id)
+        .filter(|_| members.len() == peers.len())
+        .ok_or_else(|| {
+            let text = "the member list from the coordinator is invalid";
+            GroupError::Connect(std::io::Error::other(text))
+        })?;
     trial.set_reporter(rank == 0);
-    // A new member list or an order to end interrupts an exchange of data. Waiting for other members counts as progress.
+    // A new member list or an order to end interrupts an exchange of data. Waiting for other
+    // members counts as progress.
     let inbox = trial.inbox.clone();
     let report_progress = trial.outbox.progress_reporter();
     let is_interrupted = move || {

@@ -5,7 +5,8 @@ use bonfire_domain::spec::Precision;
 use super::training::Trained;
 use crate::gpus::task::GpuTaskError;
 
-/// The gradient of some parameters is zero but for rounding. So a difference is divided by at least this share of the norm of all gradients.
+/// The gradient of some parameters is zero but for rounding. So a difference is divided by at least
+/// this share of the norm of all gradients.
 const NORM_SHARE_MIN: f64 = 0.01;
 
 /// Relative differences from the CPU.
@@ -20,7 +21,8 @@ pub(super) struct Differences {
     pub gradient: f64,
     /// The path of that parameter.
     parameter: String,
-    /// All compared numbers, as lines of a report. They show in which step and in which layer a fault begins.
+    /// All compared numbers, as lines of a report. They show in which step and in which layer a
+    /// fault begins.
     details: Vec<String>,
 }
 
@@ -71,8 +73,9 @@ impl Differences {
 
     /// The first difference that is above `share` of its tolerance.
     ///
-    /// TF32, in which GPUs multiply matrices of f32, has three correct digits like f16; bf16 has two. Rounding also changes which values
-    /// pass a ReLU or a pooling layer, which affects gradients much more than losses.
+    /// TF32, in which GPUs multiply matrices of f32, has three correct digits like f16; bf16 has
+    /// two. Rounding also changes which values pass a ReLU or a pooling layer, which affects
+    /// gradients much more than losses.
     pub fn problem(&self, precision: Precision, share: f64) -> Option<String> {
         let tolerances = match precision {
             Precision::F32 | Precision::F16 => [0.01, 0.05, 0.01, 0.15],
@@ -105,7 +108,8 @@ fn describe_steps(gpu: &Trained, cpu: &Trained) -> Vec<String> {
     lines
 }
 
-/// The norm of the difference, divided by that of `expected`, or by `norm_min` if that is larger. Infinite if a value is not finite.
+/// The norm of the difference, divided by that of `expected`, or by `norm_min` if that is larger.
+/// Infinite if a value is not finite.
 pub fn relative_difference(found: &[f32], expected: &[f32], norm_min: f64) -> f64 {
     let difference = norm_of(found.iter().zip(expected).map(|(a, b)| a - b));
     if !difference.is_finite() || found.len() != expected.len() {

@@ -9,7 +9,8 @@ const CLASSES: usize = 10;
 /// Rows in the short last batch of an epoch.
 const SHORT_ROWS: usize = 5;
 
-/// GPUs have other kernels, and pad their rows, if sizes are no multiples of 2, 4 or 16. So the last three models only have odd ones.
+/// GPUs have other kernels, and pad their rows, if sizes are no multiples of 2, 4 or 16. So the
+/// last three models only have odd ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckModel {
@@ -132,7 +133,8 @@ impl CheckModel {
         batch(&input, &self.output(), rows)
     }
 
-    /// The batch of the last step. A short batch reuses kernels that were fused for other sizes, and memory that has old values.
+    /// The batch of the last step. A short batch reuses kernels that were fused for other sizes,
+    /// and memory that has old values.
     pub fn last_batch(self) -> Batch {
         match self {
             CheckModel::Mlp | CheckModel::Cnn | CheckModel::Transformer => self.batch(),

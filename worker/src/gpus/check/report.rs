@@ -1,4 +1,5 @@
-//! The report of `bonfire worker check`. Somebody without access to the machine must be able to find a fault from the report alone.
+//! The report of `bonfire worker check`. Somebody without access to the machine must be able to
+//! find a fault from the report alone.
 
 use std::collections::BTreeMap;
 use std::{env, fs};
@@ -7,7 +8,8 @@ use serde::Serialize;
 
 use crate::gpus::Gpu;
 
-/// The variables that choose a GPU, a driver or a compiler. Users paste the report, and a prefix would also match `NVIDIA_API_KEY`.
+/// The variables that choose a GPU, a driver or a compiler. Users paste the report, and a prefix
+/// would also match `NVIDIA_API_KEY`.
 const REPORTED_VARIABLES: [&str; 11] = [
     "CONDA_PREFIX",
     "CUDA_DEVICE_ORDER",
@@ -43,7 +45,8 @@ pub struct GpuReport {
     pub driver: Option<String>,
     /// In bytes.
     pub memory: Option<u64>,
-    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use it.
+    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use
+    /// it.
     pub numerics: Option<String>,
     /// The path of NVRTC.
     pub compiler: Option<String>,

@@ -1,5 +1,6 @@
-//! Networks of a realistic size, for `bonfire worker check --speed`: how fast they train, and the results of a step. They get other kernels
-//! than small models. `bench/peers/gpu_speed.py` measures the same with PyTorch.
+//! Networks of a realistic size, for `bonfire worker check --speed`: how fast they train, and the
+//! results of a step. They get other kernels than small models. `bench/peers/gpu_speed.py` measures
+//! the same with PyTorch.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use super::training::{Trained, first_pass, measure};
 pub const ROWS: usize = 32;
 /// For how long the speed is measured at least.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
-/// To how many numbers the gradient of a parameter is reduced. It is a prime, so that no rows or columns share theirs.
+/// To how many numbers the gradient of a parameter is reduced. It is a prime, so that no rows or
+/// columns share theirs.
 const FOLDED_VALUES: usize = 1_021;
 
 /// The name, the layers and the input of each network.
@@ -50,7 +52,8 @@ pub fn networks() -> [(&'static str, Architecture, InputShape); 2] {
     ]
 }
 
-/// Trains all of a network, as a pretrained model with `train: all` does, starting with random weights.
+/// Trains all of a network, as a pretrained model with `train: all` does, starting with random
+/// weights.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::gpus) struct SpeedTest {
     pub architecture: Architecture,
@@ -80,7 +83,8 @@ impl SpeedTest {
         })
     }
 
-    /// The results of one step, with folded gradients. It has no dropout, whose random numbers differ between devices.
+    /// The results of one step, with folded gradients. It has no dropout, whose random numbers
+    /// differ between devices.
     ///
     /// # Errors
     /// Those of the trainer.
@@ -142,7 +146,8 @@ impl SpeedTest {
     }
 }
 
-/// The head starts as zeros, so all other gradients would be zero. An update with a made-up gradient gives it the same weights on all devices.
+/// The head starts as zeros, so all other gradients would be zero. An update with a made-up
+/// gradient gives it the same weights on all devices.
 fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
     let mut sum = vec![0.0; trainer.parameters()];
     let parameters = trainer.info().parameter_ranges();
@@ -159,7 +164,8 @@ fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
     trainer.apply(0, &gradient, false).map(drop)
 }
 
-/// Adds the values, with random signs, to a few sums. That keeps norms and distances to within some percent, and each value counts.
+/// Adds the values, with random signs, to a few sums. That keeps norms and distances to within some
+/// percent, and each value counts.
 ///
 /// Source: Charikar et al. 2002, "Finding frequent items in data streams" (count sketch).
 fn fold(values: &[f32]) -> Vec<f32> {

@@ -135,8 +135,9 @@ pub(super) fn first_pass(
         None => shard.sum,
     };
     let parameters = trainer.info().parameter_ranges();
-    let gradients = parameters.map(|(path, range)| (path.to_owned(), keep(&gradient[range])));
-    let gradients: Vec<_> = gradients.collect();
+    let gradients: Vec<_> = parameters
+        .map(|(path, range)| (path.to_owned(), keep(&gradient[range])))
+        .collect();
     let kept = gradients.iter().flat_map(|(_, values)| values);
     // JSON has no such numbers.
     if !shard.loss.is_finite() || !kept.chain(&predictions).all(|x| x.is_finite()) {
@@ -167,8 +168,9 @@ fn train(
     Ok(results)
 }
 
-/// Samples per second in the first round that takes at least `time`. Each round has twice the steps of the one before, and ends when the
-/// device has computed them. Two steps before them compile the kernels.
+/// Samples per second in the first round that takes at least `time`. Each round has twice the steps
+/// of the one before, and ends when the device has computed them. Two steps before them compile the
+/// kernels.
 ///
 /// # Errors
 /// Those of the trainer.

@@ -1,8 +1,10 @@
-//! Loads NVIDIA's management library once, since some versions leave a file open each time they are loaded.
+//! Loads NVIDIA's management library once, since some versions leave a file open each time they are
+//! loaded.
 //!
-//! Two things need more than one lasting session of the library. A GPU cannot be reset during a session, so sessions are short while a
-//! GPU is broken. And a loaded library goes on working after an update of the driver with which no new process can start, so the library
-//! is loaded again when its file is replaced, and after a failure.
+//! Two things need more than one lasting session of the library. A GPU cannot be reset during a
+//! session, so sessions are short while a GPU is broken. And a loaded library goes on working after
+//! an update of the driver with which no new process can start, so the library is loaded again when
+//! its file is replaced, and after a failure.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
 //! Which blobs the events of a worker refer to, and what becomes of events whose blobs are missing.
 
 use bonfire_domain::dataset::{BlobRef, PreparedManifest};
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::{AttemptId, Digest};
 
 /// An event with its sequence number.

@@ -1,14 +1,15 @@
 //! Passes the events of a worker to the main loop, each after the check of its blobs.
 //!
-//! The stream does not wait long for a check, because the store may be away, or a checkpoint huge. The event is postponed instead
-//! (`crates/domain/src/cluster/postponed.rs`), and its check goes on. If that fails, it begins again when the worker repeats the event.
+//! The stream does not wait long for a check, because the store may be away, or a checkpoint huge.
+//! The event is postponed instead (`crates/domain/src/cluster/attempt/event_order.rs`), and its
+//! check goes on. If that fails, it begins again when the worker repeats the event.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bonfire_domain::cluster::POSTPONED_MAX;
 use bonfire_domain::leader;
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::messages::order::WorkerEvent;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,14 +60,16 @@ impl EventChecks {
         self.postponed = self.postponed.split_off(&first_unacknowledged);
     }
 
-    /// Starts the check of an event, unless one runs. Returns whether that has passed the event on by now.
+    /// Starts the check of an event, unless one runs. Returns whether that has passed the event on
+    /// by now.
     async fn check(&mut self, session: &Session, event: Numbered, deadline: Instant) -> bool {
         let sequence = event.0;
         let earlier = self.postponed.get(&sequence);
         if earlier.is_some_and(|check| !check.is_finished()) {
             return false;
         }
-        // Waiting for each repetition, or for each of many slow checks, would let the stream fall behind, and its heartbeats with it.
+        // Waiting for each repetition, or for each of many slow checks, would let the stream fall
+        // behind, and its heartbeats with it.
         let may_wait = earlier.is_none() && self.postponed.values().all(|c| c.is_finished());
         let check = tokio::spawn(check_and_pass_on(session.clone(), event));
         let mut check = AbortOnDropHandle::new(check);
@@ -81,9 +84,10 @@ impl EventChecks {
     }
 }
 
-/// Returns whether the event was passed on. It is not while the store is away, or if blobs of its checkpoint are missing: the worker is
-/// told to upload these again. An event about prepared data with missing blobs is passed on without the manifest, so the data will be
-/// prepared again. Kept files without a blob are left out.
+/// Returns whether the event was passed on. It is not while the store is away, or if blobs of its
+/// checkpoint are missing: the worker is told to upload these again. An event about prepared data
+/// with missing blobs is passed on without the manifest, so the data will be prepared again. Kept
+/// files without a blob are left out.
 async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
     let context = &session.context;
     let worker = session.worker;
@@ -92,12 +96,15 @@ async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
     // The log would refuse a checkpoint with these, and their deletion needs the store.
     let digests = blobs.iter().map(|blob| blob.digest);
     let is_checkpoint = matches!(event.1, WorkerEvent::Checkpointed { .. });
-    let condemned = digests.filter(|digest| is_checkpoint && context.app.is_condemned(*digest));
-    let condemned: Vec<_> = condemned.collect();
+    let marked_blobs: Vec<_> = digests
+        .filter(|digest| is_checkpoint && context.app.is_marked_for_deletion(*digest))
+        .collect();
+
     let Ok(mut missing) = context.missing_blobs(blobs).await else {
         return false;
     };
-    missing.extend(condemned);
+
+    missing.extend(marked_blobs);
     missing.sort_unstable();
     let sequence = event.0;
     let (events, incomplete) = separate_incomplete(vec![event], &missing);
@@ -110,9 +117,11 @@ async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
             chunks,
         });
     }
+
     let is_complete = !events.is_empty();
     if is_complete {
         session.pass_on(leader::Input::Events { worker, events });
     }
+
     is_complete
 }

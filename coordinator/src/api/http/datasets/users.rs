@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bonfire_domain::dataset::parse_version;
-use bonfire_domain::retraining::Retraining;
+use bonfire_domain::leader::retraining::Retraining;
 use bonfire_domain::{Cluster, Digest};
 use bonfire_records::{Deployment, Retrain, is_view};
 use serde::Serialize;
@@ -86,7 +86,8 @@ impl Deletion<'_> {
         if let Some(input) = source["from"].get(self.name) {
             return self.is_whole || self.includes(version(input));
         }
-        // The rows that an import has left out are in the datasets NAME.quarantine and NAME.unreadable. Long names are shortened.
+        // The rows that an import has left out are in the datasets NAME.quarantine and
+        // NAME.unreadable. Long names are shortened.
         let Some((origin, kind @ ("quarantine" | "unreadable"))) = self.name.rsplit_once('.')
         else {
             return false;
@@ -100,13 +101,16 @@ impl Deletion<'_> {
         let retrain = Retrain::read(Some(retrain));
         let spec = retrain.spec.as_deref().unwrap_or_default();
         let spec: Value = serde_json::from_str(spec).unwrap_or_default();
-        let valid = retrain.valid.as_deref();
-        let valid = valid.filter(|valid| valid.split('@').next() == Some(self.name));
+        let valid = retrain
+            .valid
+            .as_deref()
+            .filter(|valid| valid.split('@').next() == Some(self.name));
         let uses_newest = retrain.dataset.as_deref() == Some(self.name) || joins(&spec, self.name);
         (self.is_whole && uses_newest) || self.includes(valid.and_then(parse_version))
     }
 
-    /// Whether a retraining that has yet to register its model has chosen these rows. Its jobs ask for them by name.
+    /// Whether a retraining that has yet to register its model has chosen these rows. Its jobs ask
+    /// for them by name.
     fn is_chosen_by_retraining(&self, deployment: &Deployment) -> bool {
         let last = Retraining::read_all(&deployment.retrainings).pop();
         let open = last.filter(|last| !last.has_ended() && last.version.is_none());
@@ -131,7 +135,8 @@ impl Deletion<'_> {
     }
 }
 
-/// The training and validation rows in the description of a model. None for programs, images and language models, which are never compared.
+/// The training and validation rows in the description of a model. None for programs, images and
+/// language models, which are never compared.
 pub(super) fn compared_rows(description: &Value) -> Vec<Digest> {
     let data = &description["spec"]["data"];
     if description["format"] == "program" || !data["image"].is_null() || data["label"].is_null() {

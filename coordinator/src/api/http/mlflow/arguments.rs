@@ -196,7 +196,8 @@ fn from_query(query: &str) -> Map<String, Value> {
     fields
 }
 
-/// The body of a `log-batch` call that only contains metrics. Parsing it directly is about ten times faster.
+/// The body of a `log-batch` call that only contains metrics. Parsing it directly is about ten
+/// times faster.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MetricsBatch {

@@ -21,13 +21,13 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::ReaderStream;
 
 use super::calls::new_id;
-use super::{Failure, hidden, stored_files};
+use super::{Failure, redaction, stored_files};
 use crate::access::caller::{calling_run, submitter};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
+use crate::api::deletion_guard;
 use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
-use crate::api::needed;
 use crate::blobs::store::Store;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::replicator::BlobStore;
@@ -94,6 +94,7 @@ async fn upload(
             .await
             .map_err(|e| Failure::from(e).into_response())?;
     }
+
     // A trial that continues may log the files of its own run again.
     if calling_run().is_some_and(|run| path.split('/').nth(1) != Some(&run)) {
         let file = path.clone();
@@ -103,6 +104,7 @@ async fn upload(
             require(Group::Control, what).map_err(|error| error.response(true))?;
         }
     }
+
     let stored = match &context.blobs.store {
         Some(store) => stored_files::upload(&context, store, body)
             .await
@@ -111,6 +113,7 @@ async fn upload(
             .await
             .map_err(IntoResponse::into_response),
     };
+
     let blob = match stored? {
         Ok(blob) => blob,
         Err(Upload::TooLarge) => return Err(too_large(context.limits.blob_bytes_max)),
@@ -126,11 +129,13 @@ async fn upload(
     Ok(axum::Json(json!({})))
 }
 
-/// Stores a body on a majority of the coordinators. The inner error says why the body is not complete.
+/// Stores a body on a majority of the coordinators. The inner error says why the body is not
+/// complete.
 async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, Upload>, Failure> {
     let blobs = context.runs.files().clone();
     let bytes_max = context.limits.blob_bytes_max;
-    // The digest is only known after the upload. Until then, the digest of a random id names the partial file.
+    // The digest is only known after the upload. Until then, the digest of a random id names the
+    // partial file.
     let id = new_id()?;
     let stored = spawn_blocking(move || {
         let mut writer = blobs.begin(Digest::of(id.as_bytes()), 0)?;
@@ -142,11 +147,13 @@ async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, 
             }
         }
     });
+
     let blob = match stored.await.map_err(unavailable)?.map_err(unavailable)? {
         Ok(blob) => blob,
         incomplete => return Ok(incomplete),
     };
     context.is_full.store(false, Ordering::Relaxed);
+
     if let Some(replicator) = &context.replicator {
         let path = context.runs.files().path(blob.digest);
         if !replicator
@@ -157,6 +164,7 @@ async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, 
             return Err(unavailable(problem));
         }
     }
+
     Ok(Ok(blob))
 }
 
@@ -170,8 +178,10 @@ async fn list(
     State(context): State<Context>,
     Query(folder): Query<FolderQuery>,
 ) -> Result<axum::Json<serde_json::Value>, Failure> {
-    let found = context.runs.read(move |db| runs::files(db, &folder.path));
-    let found = found.await?;
+    let found = context
+        .runs
+        .read(move |db| runs::files(db, &folder.path))
+        .await?;
     Ok(axum::Json(if found.is_empty() {
         json!({})
     } else {
@@ -183,9 +193,10 @@ async fn download(
     State(context): State<Context>,
     Path(path): Path<String>,
 ) -> Result<Response, Failure> {
-    if let Some(response) = hidden::replacement(&context, &path).await? {
+    if let Some(response) = redaction::replacement(&context, &path).await? {
         return Ok(response);
     }
+
     let name = path.rsplit('/').next().unwrap_or_default().to_owned();
     let (digest, bytes) = context.runs.read(move |db| runs::file(db, &path)).await?;
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
@@ -205,7 +216,9 @@ async fn download(
             ))
         }
     };
-    // Always sent as a download, so that a browser never shows a logged file as a part of the web interface.
+
+    // Always sent as a download, so that a browser never shows a logged file as a part of the web
+    // interface.
     let file_name: String = name
         .chars()
         .map(|c| match c {
@@ -235,7 +248,7 @@ async fn delete(
         content: None,
         time: 0,
     };
-    needed::check_write(&context.runs, &write).await?;
+    deletion_guard::check_write(&context.runs, &write).await?;
     context.runs.write(write).await?;
     Ok(axum::Json(json!({})))
 }

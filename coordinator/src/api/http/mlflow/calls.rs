@@ -1,6 +1,6 @@
 //! MLflow's calls for experiments and runs.
 
-use bonfire_domain::metric::Point;
+use bonfire_domain::model::metric::Point;
 use bonfire_proto::bodies::ErrorCode;
 use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bonfire_records::{
@@ -53,10 +53,13 @@ impl Call<'_> {
         Ok(Some(json!({})))
     }
 
-    /// The arguments of a search. `view_type`: the name of the argument that selects active or deleted objects.
+    /// The arguments of a search. `view_type`: the name of the argument that selects active or
+    /// deleted objects.
     pub fn search(&self, view_type: &str) -> Result<Search, Failure> {
-        let limit = self.arguments.integer("max_results")?;
-        let limit = limit.map(|limit| usize::try_from(limit).unwrap_or(0));
+        let limit = self
+            .arguments
+            .integer("max_results")?
+            .map(|limit| usize::try_from(limit).unwrap_or(0));
         Ok(Search {
             filter: self.arguments.text("filter").unwrap_or_default(),
             order: self.arguments.texts("order_by"),
@@ -160,7 +163,8 @@ impl Call<'_> {
             }
             ("POST", "update") => {
                 let id = arguments.run()?;
-                // MLflow does not have the argument `experiment_name`. Workers use it if the program of a trial has set an experiment.
+                // MLflow does not have the argument `experiment_name`. Workers use it if the
+                // program of a trial has set an experiment.
                 let mut experiment = None;
                 if let Some(name) = arguments.text("experiment_name") {
                     let read = self
@@ -234,11 +238,13 @@ impl Call<'_> {
             ("POST", "log-inputs") => {
                 let link = |item: &Value| {
                     let dataset = &item["dataset"];
-                    // A run may use one dataset in several contexts, such as training and evaluation.
+                    // A run may use one dataset in several contexts, such as training and
+                    // evaluation.
                     let mut tags = item["tags"].as_array().into_iter().flatten();
-                    let context = tags.find(|tag| tag["key"] == "mlflow.data.context");
-                    let context = context.map(|tag| format!("@{}", tag["value"]));
-                    let context = context.unwrap_or_default();
+                    let context = tags
+                        .find(|tag| tag["key"] == "mlflow.data.context")
+                        .map(|tag| format!("@{}", tag["value"]))
+                        .unwrap_or_default();
                     let name = format!("{}@{}{context}", dataset["name"], dataset["digest"]);
                     (name, item.to_string())
                 };
@@ -273,8 +279,10 @@ impl Call<'_> {
     pub async fn history(&self, context: &Context) -> CallResult {
         let run = self.arguments.run()?;
         let key = self.arguments.required_text("metric_key")?;
-        let limit = self.arguments.integer("max_results")?;
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        let limit = self
+            .arguments
+            .integer("max_results")?
+            .and_then(|limit| usize::try_from(limit).ok());
         let from = self.arguments.text("page_token").unwrap_or_default();
         let id = run.clone();
         let wanted = key.clone();
@@ -288,9 +296,11 @@ impl Call<'_> {
             Ok((found, trial))
         });
         let (found, trial) = read.await?;
+
         let Some(trial) = trial else {
             return Ok(Some(page("metrics", found)));
         };
+
         // If the trial has no such metric, the history is empty.
         let points = documents::history(context, trial, &key)
             .await
@@ -325,7 +335,8 @@ impl Call<'_> {
 
     async fn create_run(&self) -> CallResult {
         let arguments = &self.arguments;
-        // MLflow does not have the argument `run_id`. With it, runs that are imported from another server keep their ids.
+        // MLflow does not have the argument `run_id`. With it, runs that are imported from another
+        // server keep their ids.
         let id = match arguments.text("run_id") {
             Some(id) => {
                 let run_id = id.clone();
@@ -337,6 +348,7 @@ impl Call<'_> {
             }
             None => new_id()?,
         };
+
         let mut tags = arguments.pairs("tags")?;
         shorten(&mut tags, runs::TAG_MAX);
         let run = NewRun {
@@ -354,6 +366,7 @@ impl Call<'_> {
             tags,
         };
         self.runs.write(Write::CreateRun(run)).await?;
+
         let read = self.runs.read(move |db| runs::run(db, &id));
         respond(RunResponse { run: read.await? })
     }

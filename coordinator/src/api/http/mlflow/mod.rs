@@ -1,12 +1,13 @@
 //! MLflow's REST API, so that MLflow's clients can use the coordinator as their server.
 //!
-//! The response to an invalid request must not have status 500 or 429, because clients would repeat the request for minutes.
+//! The response to an invalid request must not have status 500 or 429, because clients would repeat
+//! the request for minutes.
 
 mod arguments;
 mod artifacts;
 mod calls;
-mod hidden;
 mod models;
+mod redaction;
 mod stored_files;
 
 use std::time::Duration;
@@ -100,7 +101,8 @@ async fn handle(
     if !matches!(&result, Err(failure) if failure.status == StatusCode::NOT_FOUND) {
         return result;
     }
-    // The run may be a trial that was created after the last update. If the update fails, the run is still missing.
+    // The run may be a trial that was created after the last update. If the update fails, the run
+    // is still missing.
     let _ = context.trial_runs.update(Duration::ZERO).await;
     answer(&context, &method, &uri, &body).await
 }
@@ -126,6 +128,7 @@ async fn answer(
         context.runs.write(write).await?;
         return Ok(axum::Json(json!({})));
     }
+
     let arguments = Arguments::read(method, uri, body)?;
     let now = context.milliseconds();
     let request = Call {
@@ -141,6 +144,7 @@ async fn answer(
     if reads_runs {
         context.trial_runs.update_for_reading().await?;
     }
+
     let response = match (method.as_str(), parts.as_slice()) {
         (method, ["experiments", call]) => request.experiments(method, call).await?,
         ("GET", ["metrics", "get-history"]) => request.history(context).await?,
@@ -151,6 +155,7 @@ async fn answer(
         (method, ["model-versions", call]) => request.versions(method, call).await?,
         _ => None,
     };
+
     response.map(axum::Json).ok_or_else(|| Failure {
         status: StatusCode::NOT_FOUND,
         code: ErrorCode::EndpointNotFound,

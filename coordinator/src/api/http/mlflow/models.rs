@@ -12,7 +12,7 @@ use super::Failure;
 use super::calls::{Call, CallResult, new_id, page, respond};
 use crate::access::caller::caller;
 use crate::access::paths::decode;
-use crate::api::needed;
+use crate::api::deletion_guard;
 
 /// The dataset that an argument of a search for logged models names.
 fn dataset(item: &Value) -> Option<DatasetFilter> {
@@ -43,7 +43,7 @@ fn order(item: &Value) -> Option<(String, Option<DatasetFilter>)> {
 impl Call<'_> {
     async fn change(&self, write: ModelWrite) -> CallResult {
         let write = Write::Model(write);
-        needed::check_write(self.runs, &write).await?;
+        deletion_guard::check_write(self.runs, &write).await?;
         self.write(write).await
     }
 
@@ -246,6 +246,7 @@ impl Call<'_> {
                 arguments.required_integer("version")?,
             ))
         };
+
         match (method, call) {
             ("POST", "create") => {
                 let name = arguments.required_text("name")?;

@@ -1,4 +1,5 @@
-//! Files of runs in a store. MLflow's client knows no signed addresses here, so their bytes pass through the coordinator.
+//! Files of runs in a store. MLflow's client knows no signed addresses here, so their bytes pass
+//! through the coordinator.
 
 use axum::body::Body;
 use bonfire_domain::Digest;
@@ -17,7 +18,8 @@ pub(super) async fn upload(
     store: &Store,
     mut body: Body,
 ) -> Result<Result<BlobRef, Upload>, StoreFault> {
-    // The names of the objects contain the digest, so the file waits on the disk until that is known.
+    // The names of the objects contain the digest, so the file waits on the disk until that is
+    // known.
     let file = tempfile::tempfile_in(&context.data).map_err(StoreFault::unavailable)?;
     let mut file = tokio::fs::File::from_std(file);
     let mut hash = blake3::Hasher::new();

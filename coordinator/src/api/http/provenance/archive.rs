@@ -1,4 +1,5 @@
-//! Lists and compares the files in the archives of programs. No bytes stand for an archive without files.
+//! Lists and compares the files in the archives of programs. No bytes stand for an archive without
+//! files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -40,6 +41,7 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
     let old = read(old, &changed)?;
     let new = read(new, &changed)?;
     let deadline = Instant::now() + SEARCH_TIME_MAX;
+
     let compare = |name: &String| {
         let sides = [old.get(name), new.get(name)];
         let change = match sides {
@@ -72,17 +74,20 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
     if archive.is_empty() {
         return Ok(entries);
     }
+
     let mut archive = tar::Archive::new(zstd::Decoder::new(archive)?.take(UNPACKED_BYTES_MAX));
     for file in archive.entries()? {
         let mut file = file?;
         if !file.header().entry_type().is_file() {
             continue;
         }
+
         let name = file.path()?.display().to_string();
         let bytes = file.size();
         let mode = file.header().mode()?;
         let mut hasher = blake3::Hasher::new();
         let mut text = None;
+
         if wanted.contains(&name) && bytes <= TEXT_BYTES_MAX.min(room) {
             let mut content = Vec::new();
             file.read_to_end(&mut content)?;
@@ -92,6 +97,7 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
                 .filter(|text| !text.contains('\0'));
             room -= text.as_ref().map_or(0, |_| bytes);
         }
+
         let digest = hasher.update_reader(file)?.finalize();
         entries.insert(
             name,
@@ -103,5 +109,6 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
             },
         );
     }
+
     Ok(entries)
 }

@@ -1,5 +1,5 @@
-//! Receives a user's tar archive, and packs the files of a program as the command line does. Nothing is unpacked under its own name: the
-//! contents wait in one temporary file.
+//! Receives a user's tar archive, and packs the files of a program as the command line does.
+//! Nothing is unpacked under its own name: the contents wait in one temporary file.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,7 +28,8 @@ const PATH_BYTES_MAX: usize = 1_024;
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the zeros after the last entry.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
-/// The time of all files, and the level of zstd. With those of the command line, equal files give the same blob from both.
+/// The time of all files, and the level of zstd. With those of the command line, equal files give
+/// the same blob from both.
 const MODIFIED: u64 = 946_684_800;
 const COMPRESSION: i32 = 3;
 
@@ -63,7 +64,8 @@ impl Archive {
     /// - `folder`: for temporary files.
     ///
     /// # Errors
-    /// [`ErrorKind::FileTooLarge`] beyond a limit; or it is no complete archive, or has a path that leaves it.
+    /// [`ErrorKind::FileTooLarge`] beyond a limit; or it is no complete archive, or has a path that
+    /// leaves it.
     pub(super) fn receive(body: Body, folder: &Path) -> io::Result<Archive> {
         let mut archive = Archive {
             contents: tempfile::tempfile_in(folder)?,
@@ -74,6 +76,7 @@ impl Archive {
         let inner = decompress(BodyReader::new(body))?;
         let mut tar = tar::Archive::new(Limited(inner, &allowed));
         let mut total: u64 = 0;
+
         for (count, entry) in tar.entries()?.enumerate() {
             let mut entry = entry.map_err(|error| match (count, error.kind()) {
                 // The library's text would quote the bytes.
@@ -86,21 +89,25 @@ impl Archive {
                     "is a sparse file in the format pax",
                 ));
             }
+
             let size = entry.size();
             if count >= ENTRIES_MAX {
                 return Err(too_large(&format!("{ENTRIES_MAX} files and folders")));
             }
+
             // A hard link counts like the file that it repeats.
             let original = archive.original_of(&entry)?;
             total = total.saturating_add(original.map_or(size, |file| file.bytes.max(size)));
             if total > CONTENTS_BYTES_MAX {
                 return Err(too_large(&format!("{} MiB", CONTENTS_BYTES_MAX >> 20)));
             }
+
             allowed.set(size);
             let offset = archive.contents.stream_position()?;
             if io::copy(&mut entry, &mut archive.contents)? < size {
                 return Err(invalid("it ends within a file"));
             }
+
             allowed.set(HEADERS_BYTES_MAX);
             let content = match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
@@ -123,7 +130,9 @@ impl Archive {
             };
             archive.files.insert(inner_path(&entry.path()?)?, content);
         }
-        // Reading to the end verifies the checksum of the compression. An archive that was cut between two files has no zeros there.
+
+        // Reading to the end verifies the checksum of the compression. An archive that was cut
+        // between two files has no zeros there.
         allowed.set(PADDING_BYTES_MAX);
         match io::copy(&mut tar.into_inner(), &mut io::sink())? {
             0 => Err(invalid("it is empty, or its end is missing")),
@@ -143,7 +152,8 @@ impl Archive {
         }
     }
 
-    /// The text of the spec at a path. Only the files in its folder remain, with paths that are relative to it.
+    /// The text of the spec at a path. Only the files in its folder remain, with paths that are
+    /// relative to it.
     ///
     /// # Errors
     /// There is no such file.
@@ -182,7 +192,8 @@ impl Archive {
             && start == START
     }
 
-    /// The files as a compressed archive, which only depends on names, contents and permissions. `None` if there are none.
+    /// The files as a compressed archive, which only depends on names, contents and permissions.
+    /// `None` if there are none.
     pub(super) fn pack(mut self) -> io::Result<Option<(BlobRef, File)>> {
         if self.files.is_empty() {
             return Ok(None);
@@ -222,7 +233,8 @@ pub(super) fn inner_path(path: &Path) -> io::Result<PathBuf> {
     checked.collect()
 }
 
-/// The library does not know such entries: it would return the map of their holes as their content, under another name.
+/// The library does not know such entries: it would return the map of their holes as their content,
+/// under another name.
 fn is_sparse_in_pax(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<bool> {
     // The extensions of a global header are its content, which is read later.
     if entry.header().entry_type() == EntryType::XGlobalHeader {

@@ -1,11 +1,12 @@
-//! Chooses the files of a program among those of a user's archive, and checks that they have what its command names.
+//! Chooses the files of a program among those of a user's archive, and checks that they have what
+//! its command names.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::admit::Notices;
-use bonfire_domain::admit::left_over::LeftOver;
-use bonfire_domain::admit::paths::{relative_path, script_of, words};
+use bonfire_domain::admission::Notices;
+use bonfire_domain::admission::leftover_checkpoints::LeftOver;
+use bonfire_domain::admission::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
 
 use super::archive::{Archive, SubmittedEntry, inner_path};
@@ -21,7 +22,8 @@ pub(super) struct Selection {
     pub(super) notices: Notices,
 }
 
-/// Removes from an archive what is private, what `files` of the program does not list, and checkpoints of earlier runs.
+/// Removes from an archive what is private, what `files` of the program does not list, and
+/// checkpoints of earlier runs.
 pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     let mut selection = Selection::default();
     let private = find_private(archive);
@@ -52,7 +54,8 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     archive
         .files
         .retain(|_, entry| !matches!(entry, SubmittedEntry::Folder));
-    // What the command names is left out if the archive has it before the selection, but not after it.
+    // What the command names is left out if the archive has it before the selection, but not after
+    // it.
     let named = program.command.iter().flat_map(|argument| words(argument));
     let mut left_out: BTreeSet<_> = named.filter_map(relative_path).collect();
     left_out.retain(|path| has(archive, path));
@@ -97,8 +100,8 @@ fn is_in(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
     path.ancestors().any(|part| paths.contains(part))
 }
 
-/// Repositories, caches, secrets, virtual environments, and data directories with their tokens. All readers of the fleet can download the
-/// files of a program.
+/// Repositories, caches, secrets, virtual environments, and data directories with their tokens. All
+/// readers of the fleet can download the files of a program.
 fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
     let mut private = BTreeSet::new();
     for (path, entry) in &archive.files {
@@ -120,8 +123,11 @@ fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
 fn private_note(private: &BTreeSet<PathBuf>) -> Option<String> {
     let is_outermost =
         |path: &&PathBuf| !path.parent().is_some_and(|parent| is_in(private, parent));
-    let names = private.iter().filter(is_outermost);
-    let mut names: Vec<_> = names.map(|path| path.display().to_string()).collect();
+    let mut names: Vec<_> = private
+        .iter()
+        .filter(is_outermost)
+        .map(|path| path.display().to_string())
+        .collect();
     if names.len() > NAMED_MAX {
         let more = names.split_off(NAMED_MAX).len();
         names.push(format!("and {more} more"));

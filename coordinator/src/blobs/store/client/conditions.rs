@@ -20,7 +20,8 @@ enum Written {
 }
 
 impl Client {
-    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns whether it did.
+    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns
+    /// whether it did.
     pub(in crate::blobs::store) async fn replace(
         &self,
         name: &str,
@@ -44,7 +45,8 @@ impl Client {
 
     /// Warns if the store lets a write replace the probe although its condition is false.
     pub(super) async fn check_conditions(&self, content: Bytes) {
-        // Not "if it does not exist", because another coordinator may have deleted the probe a moment ago.
+        // Not "if it does not exist", because another coordinator may have deleted the probe a
+        // moment ago.
         let wrong = UpdateVersion {
             e_tag: Some(format!("\"{}\"", "0".repeat(32))),
             version: Some("1".to_owned()),
@@ -57,8 +59,8 @@ impl Client {
         }
     }
 
-    /// Ceph sends ETags with quotes, but some releases compare `If-Match` with the tag without them. Trying both forms is safe, because
-    /// neither matches an object that has changed.
+    /// Ceph sends ETags with quotes, but some releases compare `If-Match` with the tag without
+    /// them. Trying both forms is safe, because neither matches an object that has changed.
     async fn put_if_unchanged(
         &self,
         path: &Path,
@@ -78,7 +80,8 @@ impl Client {
         if written != Written::No || !has_quotes {
             return Ok(written);
         }
-        // The first answer has shown that the store knows conditions. If it refuses the other form, that answer stands.
+        // The first answer has shown that the store knows conditions. If it refuses the other form,
+        // that answer stands.
         if self.put_if(path, content, PutMode::Update(second)).await? != Written::Yes {
             return Ok(Written::No);
         }

@@ -1,4 +1,5 @@
-//! Signs the addresses with which clients use the store themselves. Without an address, their blobs pass through the coordinator.
+//! Signs the addresses with which clients use the store themselves. Without an address, their blobs
+//! pass through the coordinator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -51,7 +52,8 @@ impl Signing {
 }
 
 impl Client {
-    /// Writes and reads the probe as clients will. If the store refuses that, no more addresses are signed.
+    /// Writes and reads the probe as clients will. If the store refuses that, no more addresses are
+    /// signed.
     pub(super) async fn check_signed(&self, content: Bytes) {
         let signed = SignedClient::default();
         let checksum = checksum(&content);

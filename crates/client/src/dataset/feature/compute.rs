@@ -35,6 +35,7 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
         let text = format!("the dataset {} exists and is not a feature view", view.name);
         return Err(Error::invalid(text).hint("give the view another name"));
     }
+
     let datasets =
         documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;
     let mut sql = Sql::open(folder)?;
@@ -43,12 +44,14 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
             sql.declare(&dataset.name, &documents::columns(dataset), &view.sql)?;
         }
     }
+
     let uses = match &view.dataset {
         Some(name) => all_columns(view, name, &datasets)?,
         None => sql
             .uses(&view.sql)
             .map_err(|e| invalid_query(view, &datasets, &e))?,
     };
+
     let mut versions = BTreeMap::new();
     let mut sources = Vec::new();
     for name in uses.keys() {
@@ -56,6 +59,7 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
         versions.insert(name.clone(), manifest.version.hex());
         sources.push((name.clone(), manifest));
     }
+
     let parse = |stored| serde_json::from_value::<StoredView>(stored).ok();
     let stored = stored.and_then(parse);
     if let Some(stored) = &stored
@@ -67,23 +71,28 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
     {
         return Ok(dataset);
     }
+
     client
         .reporter
         .note(&format!("computing the feature view {}", view.name));
     let job = LineageOperation::begin(&view.name);
-    let inputs = versions.keys().map(|name| (String::new(), name.clone()));
-    let inputs = inputs.collect();
+    let inputs = versions
+        .keys()
+        .map(|name| (String::new(), name.clone()))
+        .collect();
     let computed: Result<DatasetManifest, Error> = async move {
         for (_, manifest) in &sources {
             files::fetch(client, manifest, folder).await?;
         }
-        let reads = uses.iter().map(|(name, columns)| {
-            (
-                name.clone(),
-                columns.iter().cloned().collect::<Vec<String>>(),
-            )
-        });
-        let reads = reads.collect();
+        let reads = uses
+            .iter()
+            .map(|(name, columns)| {
+                (
+                    name.clone(),
+                    columns.iter().cloned().collect::<Vec<String>>(),
+                )
+            })
+            .collect();
         let dataset = match sources.first().filter(|_| view.dataset.is_some()) {
             // The view shares the files of its dataset.
             Some((_, dataset)) => dataset.clone(),
@@ -154,8 +163,10 @@ fn all_columns(view: &View, name: &str, datasets: &[DatasetDocument]) -> Result<
     if dataset.tree.is_some() {
         return Err(documents::has_no_rows(name).context(&view.name));
     }
-    let columns = documents::columns(dataset).into_iter();
-    let columns: Vec<String> = columns.map(|column| column.name).collect();
+    let columns: Vec<String> = documents::columns(dataset)
+        .into_iter()
+        .map(|column| column.name)
+        .collect();
     let problem = match missing_column(view, &columns) {
         Some(column) => format!("has no column {column}"),
         None if !columns.iter().any(|column| view.is_feature(column)) => {
@@ -244,7 +255,8 @@ struct ViewComputation<'a> {
 }
 
 impl ViewComputation<'_> {
-    /// Writes the rows of the view to a file. Returns its path, and the names of the columns that contain texts.
+    /// Writes the rows of the view to a file. Returns its path, and the names of the columns that
+    /// contain texts.
     fn compute(
         &self,
         sql: &Sql,
@@ -293,8 +305,8 @@ impl ViewComputation<'_> {
         Err(Error::invalid(text).hint(format!("it selects {}", names.join(", "))))
     }
 
-    /// Computes the view again without the later half of the rows. If earlier rows change, they use later data, and a model would learn
-    /// from data that was not known at the time.
+    /// Computes the view again without the later half of the rows. If earlier rows change, they use
+    /// later data, and a model would learn from data that was not known at the time.
     fn check_no_leakage(
         &self,
         sql: &Sql,
@@ -316,6 +328,7 @@ impl ViewComputation<'_> {
             ));
             return Ok(());
         }
+
         let connection = sql.connection();
         let failed = |e: rusqlite::Error| self.query_failure(&e);
         let text = format!(
@@ -324,10 +337,12 @@ impl ViewComputation<'_> {
         let Ok(middle) = connection.query_row(&text, [], |row| row.get::<_, f64>(0)) else {
             return Ok(()); // no rows, or no times: the import reports it
         };
+
         for (name, _) in timed {
             let text = format!("DELETE FROM {} WHERE {time} > ?", quoted(name));
             connection.execute(&text, [middle]).map_err(failed)?;
         }
+
         self.create_table(sql, EARLIER)?;
         let entity = quoted(&view.entity);
         let text = format!(

@@ -1,4 +1,5 @@
-//! Keeps models and the definitions of their feature views together: with another definition, a model gets features that it does not know.
+//! Keeps models and the definitions of their feature views together: with another definition, a
+//! model gets features that it does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,8 @@ const JOINS_MAX: usize = 1_000;
 
 type Views = BTreeMap<String, StoredView>;
 
-/// Records that a join of the views `names` has made the dataset version `rows`, in them and in the views that they read. Each may change
-/// before a model of these rows is registered.
+/// Records that a join of the views `names` has made the dataset version `rows`, in them and in the
+/// views that they read. Each may change before a model of these rows is registered.
 ///
 /// - `views`: as they were before the join.
 pub(super) async fn record_join(
@@ -37,8 +38,9 @@ pub(super) async fn record_join(
     Ok(())
 }
 
-/// The joins of a view that is about to get another definition. Earlier releases recorded a join only in the views that a spec names, so
-/// those of its readers are added while its definition is still known.
+/// The joins of a view that is about to get another definition. Earlier releases recorded a join
+/// only in the views that a spec names, so those of its readers are added while its definition is
+/// still known.
 pub(super) fn joins_before_change(views: &Views, stored: &StoredView) -> Vec<(String, String)> {
     let readers = with_readers(views, &stored.view.name).into_values();
     let mut unknown: BTreeSet<_> = readers
@@ -88,7 +90,8 @@ fn with_readers<'a>(views: &'a Views, name: &str) -> BTreeMap<&'a String, &'a St
     found
 }
 
-/// The digest of the definition with which `rows` were joined. That of the current one if it gives the same rows, or if nothing is known.
+/// The digest of the definition with which `rows` were joined. That of the current one if it gives
+/// the same rows, or if nothing is known.
 fn joined_definition(stored: &StoredView, rows: &str) -> String {
     let current = stored.view.digest();
     let joins = stored.joins.iter().filter(|(version, _)| version == rows);
@@ -99,8 +102,8 @@ fn joined_definition(stored: &StoredView, rows: &str) -> String {
     }
 }
 
-/// For each view that a model joins, and each that these read, the digest of the definition that gave its training rows. What the model
-/// has not recorded comes from the joins of the views.
+/// For each view that a model joins, and each that these read, the digest of the definition that
+/// gave its training rows. What the model has not recorded comes from the joins of the views.
 pub fn trained_definitions(views: &Views, model: &ModelDescription) -> BTreeMap<String, String> {
     let mut digests = model.views.clone();
     let rows = model.dataset_version.map(|rows| rows.short());
@@ -111,7 +114,8 @@ pub fn trained_definitions(views: &Views, model: &ModelDescription) -> BTreeMap<
     digests
 }
 
-/// Checks that the views of a model, and those that they read, have the definitions of its training.
+/// Checks that the views of a model, and those that they read, have the definitions of its
+/// training.
 ///
 /// # Errors
 /// One of them has changed or does not exist.
@@ -149,7 +153,8 @@ fn check(views: &Views, name: &str, model: &ModelDescription) -> Result<(), Erro
     Ok(())
 }
 
-/// The view that a model joins and through which it needs the current definition of the view `name`. That may be `name` itself.
+/// The view that a model joins and through which it needs the current definition of the view
+/// `name`. That may be `name` itself.
 pub fn needed_through(views: &Views, name: &str, model: &ModelDescription) -> Option<String> {
     let trained = trained_definitions(views, model);
     let readers = with_readers(views, name);
@@ -186,8 +191,8 @@ mod tests {
             reading("apart", "d", &[("c", "x")]),
         ];
         let views = Views::from(views.map(|stored| (stored.view.name.clone(), stored)));
-        let expected = [("b", views["low"].view.digest()), ("a", "old".to_owned())];
-        let expected = expected.map(|(rows, digest)| (rows.to_owned(), digest));
+        let expected = [("b", views["low"].view.digest()), ("a", "old".to_owned())]
+            .map(|(rows, digest)| (rows.to_owned(), digest));
         assert_eq!(joins_before_change(&views, &views["low"]), expected);
     }
 

@@ -1,6 +1,8 @@
-//! Decides by which column of the rows each view is joined: the one with the name of the view's entity, or else `data.entity`.
+//! Decides by which column of the rows each view is joined: the one with the name of the view's
+//! entity, or else `data.entity`.
 //!
-//! The spec of a sweep names all these columns, so that predictions use the same ones as training did.
+//! The spec of a sweep names all these columns, so that predictions use the same ones as training
+//! did.
 
 use bonfire_domain::dataset::Column;
 use bonfire_domain::glob;
@@ -9,7 +11,8 @@ use bonfire_domain::spec::DataSpec;
 use super::View;
 use crate::Error;
 
-/// This name does not say what it identifies: the `id` of a view of customers is not the `id` of a payment.
+/// This name does not say what it identifies: the `id` of a view of customers is not the `id` of a
+/// payment.
 const ANY_ENTITY: &str = "id";
 
 /// The column of the rows that contains the entity of a view.
@@ -45,7 +48,8 @@ fn is_named(data: &DataSpec, name: &str) -> bool {
     names.any(|named| named == name) || data.drop.contains(&drop_entry(name))
 }
 
-/// Adds the entities of views to `data.drop`, since like `data.entity` they are no features unless `data.features` lists them.
+/// Adds the entities of views to `data.drop`, since like `data.entity` they are no features unless
+/// `data.features` lists them.
 ///
 /// - `columns`: those of the training rows.
 ///

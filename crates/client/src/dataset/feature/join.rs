@@ -19,8 +19,9 @@ pub fn joined_name(name: &str) -> String {
     derived_name(name, ".joined")
 }
 
-/// Joins the feature views in a spec to the training and validation rows, and stores the results as dataset versions. Returns the name and
-/// the manifest of the training rows, replaces `data.valid`, and adds the entities of the views to `data.drop`.
+/// Joins the feature views in a spec to the training and validation rows, and stores the results as
+/// dataset versions. Returns the name and the manifest of the training rows, replaces `data.valid`,
+/// and adds the entities of the views to `data.drop`.
 ///
 /// - `name`, `rows`: the training rows.
 ///
@@ -58,8 +59,8 @@ pub async fn join(
     Ok((name, joined))
 }
 
-/// Joins the current feature views to the rows of a file, so that a model trained with `data.join` can predict them. Writes `joined.csv` to
-/// `folder`.
+/// Joins the current feature views to the rows of a file, so that a model trained with `data.join`
+/// can predict them. Writes `joined.csv` to `folder`.
 ///
 /// - `options`: how to read the file.
 ///

@@ -36,6 +36,7 @@ pub async fn publish(
     let path = format!("/v1/features/{}", api::escape(&view.name));
     // Rows of the same dataset version may count at other times if the definition has changed.
     let version = format!("{}-{}", dataset.version.hex(), view.digest());
+
     let put = async |rows: Vec<NewestRow>, is_end: bool| {
         let body = FeaturesWrite {
             view: String::new(),
@@ -45,6 +46,7 @@ pub async fn publish(
         };
         api.change(Method::PUT, &path, &body).await
     };
+
     let now = documents::now().0 as f64 / 1e3;
     let mut rows = Vec::new();
     let mut bytes = 0;
@@ -69,6 +71,7 @@ pub async fn publish(
             }
         }
     }
+
     if later > 0 {
         let name = &view.name;
         let rows = text::count(later, "row");
@@ -76,6 +79,7 @@ pub async fn publish(
             "{name}: {rows} with a time in the future (UTC) will be served only from that time on"
         ));
     }
+
     put(rows, true).await
 }
 
@@ -145,6 +149,7 @@ fn histories(
     let time_divisor = per_second(&view.time);
     let created_divisor = view.created.as_deref().map_or(1.0, per_second);
     let mut found: HashMap<String, History> = HashMap::new();
+
     bonfire_data::rows(dataset, &names, &blob, &mut |table| {
         let column = |name: &str| table.iter().find(|(title, _)| title == name);
         let both = column(&view.entity).zip(column(&view.time));
@@ -178,6 +183,7 @@ fn histories(
         }
         Ok(())
     })?;
+
     Ok(found)
 }
 
@@ -225,8 +231,10 @@ mod tests {
             for now in [1.0, 2.0, 3.0] {
                 let known = rows.iter().filter(|row| row.0 <= now && row.1 <= now);
                 let expected = known.max_by(|a, b| a.partial_cmp(b).unwrap());
-                let found = published.iter().rfind(|row| row.since() <= now);
-                let found = found.map(|row| row.features["x"].clone());
+                let found = published
+                    .iter()
+                    .rfind(|row| row.since() <= now)
+                    .map(|row| row.features["x"].clone());
                 assert_eq!(found, expected.map(|row| json!(row.2)), "{rows:?} at {now}");
             }
         }

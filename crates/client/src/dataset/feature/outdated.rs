@@ -8,8 +8,8 @@ use serde::Serialize;
 use super::{StoredView, all, bring_up_to_date, find};
 use crate::{Client, Error, documents};
 
-/// The views that are out of date, each with the datasets that have changed since it was computed, also those that it reads through
-/// other views.
+/// The views that are out of date, each with the datasets that have changed since it was computed,
+/// also those that it reads through other views.
 pub type Outdated = BTreeMap<String, BTreeSet<String>>;
 
 /// For each view, the version of each dataset from which it was computed.
@@ -38,7 +38,8 @@ pub async fn outdated(
     Ok(find_outdated(&inputs.collect(), &newest))
 }
 
-/// Computes the views again that are out of date because of the dataset `name`. One that fails keeps its values, and gets a warning.
+/// Computes the views again that are out of date because of the dataset `name`. One that fails
+/// keeps its values, and gets a warning.
 ///
 /// # Errors
 /// The fleet does not answer.
@@ -57,7 +58,8 @@ pub async fn update_readers(client: &Client, name: &str) -> Result<Vec<UpdatedVi
         |view: &String, left: &Outdated| views[view].from.keys().any(|d| left.contains_key(d));
     while let Some(name) = left.keys().min_by_key(|view| waits(view, &left)).cloned() {
         left.remove(&name);
-        // The views before may have taken long, and this one may have got another definition meanwhile.
+        // The views before may have taken long, and this one may have got another definition
+        // meanwhile.
         let update = async { bring_up_to_date(client, &find(client, &name).await?.view).await };
         let error = update.await.err().map(|failure| failure.text);
         if let Some(error) = &error {

@@ -36,6 +36,7 @@ impl Journals {
             );
             scratch.to_owned()
         });
+
         let mut earlier = Vec::new();
         for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
             let found = entry.file_name().to_string_lossy().into_owned();
@@ -47,6 +48,7 @@ impl Journals {
                 earlier.push(entry.path());
             }
         }
+
         earlier.sort();
         let own = folder.join(name);
         let _lock = Lock::EXCLUSIVE.take(&own).ok();
@@ -91,8 +93,9 @@ fn lasting_folder(client: &Client) -> Option<PathBuf> {
     if let Location::Directory(data) = &client.location {
         return Some(data.join("imports"));
     }
-    let given = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let given = given.filter(|path| path.is_absolute());
+    let given = std::env::var_os("XDG_CACHE_HOME")
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute());
     let cache = given.or_else(|| Some(std::env::home_dir()?.join(".cache")))?;
     Some(cache.join("bonfire").join("imports"))
 }

@@ -26,7 +26,8 @@ pub(super) struct FleetStore {
 }
 
 impl FleetStore {
-    /// Does the work on another thread. The coordinator keeps the blobs that it has found or uploaded, although nothing refers to them.
+    /// Does the work on another thread. The coordinator keeps the blobs that it has found or
+    /// uploaded, although nothing refers to them.
     pub async fn run<T: Send + 'static>(
         client: &Client,
         work: impl FnOnce(&FleetStore) -> Result<T, DataError> + Send + 'static,

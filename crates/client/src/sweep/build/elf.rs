@@ -1,4 +1,5 @@
-//! Reads what a Linux binary needs of its machine. Offsets are those of the 64-bit structures in `elf.h`. No I/O.
+//! Reads what a Linux binary needs of its machine. Offsets are those of the 64-bit structures in
+//! `elf.h`. No I/O.
 
 use bonfire_domain::spec::Platform;
 
@@ -23,10 +24,14 @@ pub fn platform(file: &[u8]) -> Option<Platform> {
     })
 }
 
-/// A section has a linked list of the needed libraries, each with a linked list of its needed versions.
+/// A section has a linked list of the needed libraries, each with a linked list of its needed
+/// versions.
 fn newest_glibc(file: &[u8]) -> Option<(u16, u16)> {
-    let headers = file.get(number(file, 40, 8)?..)?.chunks_exact(64);
-    let headers: Vec<&[u8]> = headers.take(number(file, 60, 2)?).collect();
+    let headers: Vec<&[u8]> = file
+        .get(number(file, 40, 8)?..)?
+        .chunks_exact(64)
+        .take(number(file, 60, 2)?)
+        .collect();
     let content = |header: &[u8]| {
         file.get(number(header, 24, 8)?..)?
             .get(..number(header, 32, 8)?)

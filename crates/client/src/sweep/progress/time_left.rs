@@ -40,8 +40,8 @@ impl SweepProgress {
         (self.state == SweepStatus::Running && left > 0.0).then_some(left)
     }
 
-    /// Estimates the remaining time from the number of epochs, if it is planned, otherwise from the number of trials. Assumes that the last
-    /// trial is not stopped early.
+    /// Estimates the remaining time from the number of epochs, if it is planned, otherwise from the
+    /// number of trials. Assumes that the last trial is not stopped early.
     fn seconds_for_trials(&self) -> Option<f64> {
         let (done, left, longest) = match self.epochs_left() {
             Some((left, longest)) => (self.epochs, left, longest),
@@ -57,7 +57,8 @@ impl SweepProgress {
         is_running.then(|| (self.seconds - self.waited_seconds) * left / done)
     }
 
-    /// The number of remaining epochs: of all trials together, and the maximum of a single trial. `None` if no number is planned.
+    /// The number of remaining epochs: of all trials together, and the maximum of a single trial.
+    /// `None` if no number is planned.
     fn epochs_left(&self) -> Option<(f64, f64)> {
         let trials = self.rungs.first()?.planned?;
         let end = self.rungs.last()?.at as f64;
@@ -70,7 +71,8 @@ impl SweepProgress {
         let done = self.epochs;
         let started: u32 = self.counts.values().sum();
         let to_start = trials.saturating_sub(started);
-        // If more trials than planned continue at the rungs, the plan is too low. New trials probably train as long as the average so far.
+        // If more trials than planned continue at the rungs, the plan is too low. New trials
+        // probably train as long as the average so far.
         let as_before = done / f64::from(started.max(1)) * f64::from(to_start);
         let running = self.running.iter();
         let longest = match to_start {
@@ -91,8 +93,8 @@ mod tests {
     use super::super::tests::progress;
     use super::WaitMeter;
 
-    /// Checks the time left after 10 s of a search with 12 trials and rungs at 1, 3 and 9. On the rungs, 12 + 2 * 4 + 6 * 1 = 26 epochs are
-    /// planned.
+    /// Checks the time left after 10 s of a search with 12 trials and rungs at 1, 3 and 9. On the
+    /// rungs, 12 + 2 * 4 + 6 * 1 = 26 epochs are planned.
     ///
     /// - `running`: the epochs of the running trials.
     #[track_caller]

@@ -1,4 +1,5 @@
-//! Three nodes whose disks are busy for longer than an election timeout, as when they store a large snapshot.
+//! Three nodes whose disks are busy for longer than an election timeout, as when they store a large
+//! snapshot.
 
 use super::*;
 

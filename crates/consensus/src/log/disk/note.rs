@@ -1,8 +1,9 @@
 //! Records the length of the log at a clean shutdown.
 //!
-//! An incomplete record at the end was never acknowledged and is removed. But a file that was damaged later can look the same. So a clean
-//! shutdown writes the number of the next record to `end.note`, and a log with fewer records is refused. Format: magic, `u16` format, `u16`
-//! zero, `u64` number of the next record, `u32` CRC32C of everything before; little-endian.
+//! An incomplete record at the end was never acknowledged and is removed. But a file that was
+//! damaged later can look the same. So a clean shutdown writes the number of the next record to
+//! `end.note`, and a log with fewer records is refused. Format: magic, `u16` format, `u16` zero,
+//! `u64` number of the next record, `u32` CRC32C of everything before; little-endian.
 
 use crate::encode::DecodeError;
 

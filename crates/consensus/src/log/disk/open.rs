@@ -17,8 +17,9 @@ impl DiskLog {
     /// Opens or creates the log in `dir`. The caller must hold a lock on the directory.
     ///
     /// # Errors
-    /// [`LogError::Damaged`] or [`LogError::Format`] with file and offset, if anything before the last record is damaged. Nothing is
-    /// changed then. Also [`LogError::Io`] and [`LogError::Full`].
+    /// [`LogError::Damaged`] or [`LogError::Format`] with file and offset, if anything before the
+    /// last record is damaged. Nothing is changed then. Also [`LogError::Io`] and
+    /// [`LogError::Full`].
     pub fn open(dir: &Path) -> Result<(DiskLog, Recovered), LogError> {
         let files =
             Directory::open(dir).map_err(|error| LogError::io("open", dir.to_path_buf(), error))?;
@@ -115,7 +116,8 @@ impl DiskLog {
         Ok((log, recovered))
     }
 
-    /// Opens the last segment for writing and removes an incomplete record. Syncs it, because what was read may only be in the page cache.
+    /// Opens the last segment for writing and removes an incomplete record. Syncs it, because what
+    /// was read may only be in the page cache.
     fn resume_segment(&mut self, last: &ReadSegment) -> Result<(), LogError> {
         let name = segment::name(last.number);
         let mut file = self
@@ -232,15 +234,18 @@ impl SegmentReader<'_> {
             .map_err(|error| LogError::io("read", path.clone(), error))?;
         let (found, first_record) =
             segment::parse_header(&file).map_err(|error| decode_error(path.clone(), 0, error))?;
+
         if found != number {
             return Err(damaged(0, "the file name belongs to another segment"));
         }
+
         if self
             .expected
             .is_some_and(|expected| expected != (number, first_record))
         {
             return Err(damaged(0, "records before this segment are missing"));
         }
+
         let mut last_index = 0;
         let replay = &mut self.replay;
         let (valid_bytes, end, next_record) =
@@ -256,6 +261,7 @@ impl SegmentReader<'_> {
                 }
                 Ok(())
             })?;
+
         self.expected = Some((number + 1, next_record));
         let torn_bytes = match end {
             segment::End::Clean => 0,
@@ -273,6 +279,7 @@ impl SegmentReader<'_> {
                 ));
             }
         };
+
         Ok(ReadSegment {
             number,
             last_index,

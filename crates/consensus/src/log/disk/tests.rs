@@ -152,7 +152,8 @@ fn an_incomplete_record_at_the_end_is_removed() {
         assert!(log.append(&[batch(3, 3..=3, 1)]).is_err());
         disk.crash(torn);
         let (mut log, recovered) = open(&disk).unwrap();
-        // The last bytes of a record may be zeros, so it can be complete before all of it is written.
+        // The last bytes of a record may be zeros, so it can be complete before all of it is
+        // written.
         let is_complete = recovered.last_index() == 3;
         assert!(
             is_complete || (recovered.last_index() == 2 && recovered.cut_bytes() > 0),
@@ -378,7 +379,8 @@ fn a_full_disk_that_is_only_reported_at_the_sync_loses_nothing() {
     }
 }
 
-/// Appends entries, stores snapshots and deletes old entries until the power fails. Then returns the last acknowledged entry and snapshot.
+/// Appends entries, stores snapshots and deletes old entries until the power fails. Then returns
+/// the last acknowledged entry and snapshot.
 fn write_until_failure(log: &mut DiskLog) -> Result<(), (u64, u64)> {
     let mut last = 0;
     let mut stored = 0;
@@ -410,6 +412,7 @@ fn a_power_failure_at_any_operation_loses_nothing_acknowledged() {
             let Err((last, stored)) = write_until_failure(&mut log) else {
                 break;
             };
+
             disk.crash(torn);
             let (mut log, recovered) =
                 open(&disk).unwrap_or_else(|error| panic!("{operations} {torn}: {error}"));
@@ -427,11 +430,13 @@ fn a_power_failure_at_any_operation_loses_nothing_acknowledged() {
                     .iter()
                     .all(|found| *found == entry(found.index, 1))
             );
+
             let next = view.last() + 1;
             log.append(&[batch(1, next..=next, 1)]).unwrap();
             check(&disk, Ok(next));
             operations += 1;
         }
+
         assert!(
             operations > 50,
             "the power failed at only {operations} different operations"

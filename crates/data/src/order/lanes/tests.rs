@@ -32,7 +32,8 @@ fn positions(batches: &Batches, batch: u64, shard: u32, shards: u32) -> Range<u6
     shard_positions(batch * batches.size, size, shard, shards)
 }
 
-/// Orders with one to six windows, also with batches that have fewer rows than there are lanes, or more than the data.
+/// Orders with one to six windows, also with batches that have fewer rows than there are lanes, or
+/// more than the data.
 fn orders() -> impl Strategy<Value = LaneOrder> {
     let size = prop_oneof![1_u64..300, 300_u64..9_000];
     let shape = (256_u64..1_700, 0_u32..3, 0_u64..4, 1_u32..3);
@@ -112,8 +113,10 @@ fn batches_of_sorted_rows_have_as_many_classes_as_random_ones() {
         .unwrap()
         .epoch(0);
     for batch in [0, 9_000, batches.count - 2] {
-        let classes = positions(&batches, batch, 0, 1).map(|p| epoch.row(p) / (rows / 1_000));
-        let classes = classes.into_iter().collect::<BTreeSet<_>>().len();
+        let classes = positions(&batches, batch, 0, 1)
+            .map(|p| epoch.row(p) / (rows / 1_000))
+            .collect::<BTreeSet<_>>()
+            .len();
         // Rows that are drawn independently have 1,000 (1 - exp(-4.096)) = 983.
         assert!(classes >= 965, "batch {batch}: {classes}");
     }

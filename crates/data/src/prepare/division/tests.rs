@@ -55,6 +55,7 @@ fn images_in_parts_equal_those_of_one_machine() {
     let dataset = images(folder, &[1, 2, 3]);
     let other = images(folder, &[4]);
     let blob = |digest: &Digest| folder.join(digest.hex());
+
     // With 80 pixels a side, decoded files have checksums.
     for (split, size, valid, is_damaged) in [
         ("{ train: 0.6, valid: 0.2, test: 0.1 }", 80, None, false),

@@ -102,6 +102,7 @@ fn pieces_of_several_machines_equal_the_features_of_one() {
         blob: &blob,
         stored: &[],
     };
+
     let mut compute = |input, rows: usize| {
         let BatchInput::Tokens(tokens) = input else {
             panic!("texts become tokens");
@@ -111,6 +112,7 @@ fn pieces_of_several_machines_equal_the_features_of_one() {
             .flat_map(|row| [row[0] as f32, rows as f32])
             .collect())
     };
+
     let out = folder.path();
     let mut keys = Vec::new();
     let division = crate::Division::of(&dataset, None, &preparation).unwrap();

@@ -18,8 +18,8 @@ impl EncodedRows {
         };
         let read = |(weight, row): (Option<f64>, u64)| {
             let weight = weight
-                .ok_or_else(|| "is empty, but the evaluation needs the sample weight".to_owned());
-            let weight = weight.and_then(weights::checked);
+                .ok_or_else(|| "is empty, but the evaluation needs the sample weight".to_owned())
+                .and_then(weights::checked);
             weight.map_err(|problem| DataError::value(row, name, problem))
         };
         let weights: Vec<f64> = numbers
@@ -75,6 +75,7 @@ impl EncodedRows {
                 "is empty, but the evaluation needs the correct answer".to_owned(),
             ));
         }
+
         let rows = 0..batch.num_rows();
         match (&self.model.output, &values) {
             (OutputShape::Value { mean, std }, Values::Numbers(numbers)) => {

@@ -33,7 +33,8 @@ fn read_file(name: &str, text: &str, model: ModelColumns) -> (Batch, Vec<String>
     (rows.next_block().unwrap().unwrap(), rows.notes())
 }
 
-/// The features of rows and the notes about them, which must be the same in a file and in a request.
+/// The features of rows and the notes about them, which must be the same in a file and in a
+/// request.
 #[track_caller]
 fn read_rows(rows: Value, model: ModelColumns) -> (Vec<f32>, Vec<String>) {
     let (batch, notes) = read_file("a.json", &rows.to_string(), model.clone());
@@ -74,14 +75,14 @@ fn categories_that_are_stored_by_index_give_the_same_batches() {
 #[test]
 fn training_has_one_category_for_all_spellings() {
     let (model, _) = trained();
-    let categories = model
+    let categories: Vec<String> = model
         .encodings
         .iter()
         .filter_map(|encoding| match encoding {
             Encoding::OneHot { values, .. } => Some(values.join("|")),
             _ => None,
-        });
-    let categories: Vec<String> = categories.collect();
+        })
+        .collect();
     assert_eq!(categories, ["Private|State", "4|6|c", "False|t"]);
     let names = vec!["high".into(), "low".into()];
     let counts = vec![2, 2];

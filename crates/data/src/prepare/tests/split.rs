@@ -76,8 +76,9 @@ fn split_column_is_a_feature_only_if_it_is_named() {
 #[track_caller]
 fn check_times(time: impl Fn(i64) -> String) {
     // Rows in mixed order. Row n has time n / 2, so that two rows have the same time.
-    let rows = (0..40).map(|i| i * 17 % 40);
-    let rows = rows.map(|n| format!("{n},{},{}\n", time(n / 2), n % 3));
+    let rows = (0..40)
+        .map(|i| i * 17 % 40)
+        .map(|n| format!("{n},{},{}\n", time(n / 2), n % 3));
     let types: &[(&str, ColumnKind)] = match time(0).parse::<i64>() {
         Ok(_) => &[],
         Err(_) => &[("t", ColumnKind::Categorical)],
@@ -215,11 +216,13 @@ fn datasets_with_several_blocks_are_prepared() {
         seed: 1,
         ..preparation.split
     };
+
     let (manifest, prepared) = data.prepare(&preparation).unwrap();
     assert_eq!((manifest.train.rows, manifest.valid.rows), (4_500, 2_250));
     let Encoding::Standardise { mean, std, .. } = manifest.encodings[0] else {
         panic!()
     };
+
     let (train, valid) = all(&prepared);
     let original = |batch: &Batch| {
         values(batch)
@@ -233,6 +236,7 @@ fn datasets_with_several_blocks_are_prepared() {
         train_rows.is_sorted() && valid_rows.is_sorted(),
         "rows stay in their order"
     );
+
     let mut both: Vec<i64> = train_rows.iter().chain(&valid_rows).copied().collect();
     both.sort_unstable();
     both.dedup();

@@ -168,7 +168,8 @@ fn names_of_missing_values_may_be_categories() {
     }
 }
 
-/// The error for rows that a model for images of this size cannot use. The path of their file is replaced by `FILE`.
+/// The error for rows that a model for images of this size cannot use. The path of their file is
+/// replaced by `FILE`.
 fn image_error(size: [u32; 3], text: &str) -> String {
     let mut model = model(&["1", "2"]);
     model.encodings = vec![Encoding::Image {

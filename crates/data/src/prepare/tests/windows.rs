@@ -41,9 +41,10 @@ fn check(csv: &str, missing: Missing, expected: Result<(u64, u64), &str>) {
         column: "t".to_owned(),
         context: 2,
     });
-    let found = data.prepare(&preparation);
-    let found = found.map(|(manifest, _)| (manifest.train.rows, manifest.valid.rows));
-    let found = found.map_err(|e| e.to_string());
+    let found = data
+        .prepare(&preparation)
+        .map(|(manifest, _)| (manifest.train.rows, manifest.valid.rows))
+        .map_err(|e| e.to_string());
     assert_eq!(
         found,
         expected.map_err(str::to_owned),

@@ -2,7 +2,8 @@
 
 use std::io::{self, Read};
 
-/// Leaves one blank between values, and none at the start and the end of a line. Quoted values stay as they are.
+/// Leaves one blank between values, and none at the start and the end of a line. Quoted values stay
+/// as they are.
 pub(super) struct SingleBlanks<R> {
     inner: R,
     state: BlankScanState,

@@ -1,4 +1,5 @@
-//! Detects how a CSV file is written: its delimiter, how quotes are escaped, and where the header is.
+//! Detects how a CSV file is written: its delimiter, how quotes are escaped, and where the header
+//! is.
 
 use std::io::Read;
 
@@ -11,13 +12,15 @@ use crate::source::COLUMNS_MAX;
 
 /// Number of rows at the beginning from which the dialect is detected.
 const ROWS: usize = 256;
-/// Cells that are kept of each of these rows: enough to notice too many columns, even if the first is a row index.
+/// Cells that are kept of each of these rows: enough to notice too many columns, even if the first
+/// is a row index.
 const CELLS_MAX: usize = COLUMNS_MAX + 2;
 /// Possible delimiters. If two fit equally well, the first is chosen.
 const DELIMITERS: [u8; 4] = [b',', b'\t', b';', b'|'];
 /// Stands for any number of blanks and tabs.
 pub(super) const BLANKS: u8 = b' ';
-/// The share of the rows that must have the same number of values, if the extension does not say that a file is a table.
+/// The share of the rows that must have the same number of values, if the extension does not say
+/// that a file is a table.
 const REGULAR_MIN: f64 = 0.9;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +59,7 @@ impl Dialect {
             None => &DELIMITERS,
         };
         let mut best: Option<(f64, u8, Vec<Vec<String>>)> = None;
+
         for candidate in candidates {
             let rows = rows(text, is_all, *candidate, has_escapes);
             let score = regularity(&rows);
@@ -66,6 +70,7 @@ impl Dialect {
                 best = Some((score, *candidate, rows));
             }
         }
+
         let (_, found, rows) = best.unwrap_or((0.0, b',', Vec::new()));
         let split = |delimiter, mut rows: Vec<Vec<String>>| {
             let preamble_rows = if finds_titles {
@@ -89,6 +94,7 @@ impl Dialect {
                 return blanks;
             }
         }
+
         dialect
     }
 
@@ -104,7 +110,8 @@ impl Dialect {
             }
     }
 
-    /// Whether the delimiter leaves one column, or only divides a row of aligned numbers from a last value.
+    /// Whether the delimiter leaves one column, or only divides a row of aligned numbers from a
+    /// last value.
     fn may_have_blanks(&self) -> bool {
         let has_numbers = |row: &Vec<String>| {
             let words = || row[0].split_whitespace();
@@ -120,7 +127,8 @@ impl Dialect {
             return false;
         };
         let width = common_width(below);
-        // R leaves out the name of the first column. But one name above `5 EUR` is the name of both words.
+        // R leaves out the name of the first column. But one name above `5 EUR` is the name of both
+        // words.
         let has_row_names = first.len() + 1 == width && first.len() > 1;
         if below.is_empty() {
             first.len() > 1 && first.iter().all(|cell| is_number(cell))
@@ -145,7 +153,8 @@ impl Dialect {
     }
 }
 
-/// A value for `data.delimiter` that may suit a file that was read as one column, because its character appears equally often in each row.
+/// A value for `data.delimiter` that may suit a file that was read as one column, because its
+/// character appears equally often in each row.
 pub(super) fn possible_delimiter(rows: &[Vec<String>]) -> Option<&'static str> {
     let (first, below) = rows.split_first()?;
     let count = |row: &Vec<String>, separator: &str| {
@@ -187,7 +196,8 @@ fn has_escaped_quotes(text: &str) -> bool {
     })
 }
 
-/// The first rows, read with this delimiter. A last row that may continue after the sample is left out.
+/// The first rows, read with this delimiter. A last row that may continue after the sample is left
+/// out.
 fn rows(text: &str, is_all: bool, delimiter: u8, has_escapes: bool) -> Vec<Vec<String>> {
     let text: Box<dyn Read + '_> = match delimiter {
         BLANKS => Box::new(SingleBlanks::new(text.as_bytes())),
@@ -281,6 +291,7 @@ mod tests {
             1,
             "id/price",
         );
+
         check("from,2026-01-01,,\nid,a,b,c\n1,2,3,4\n", ',', 1, "id/a/b/c");
         check(
             "Rates\n\nland,2019,2020\nAruba,9.5,9\n",
@@ -294,6 +305,7 @@ mod tests {
             1,
             "land/2019",
         );
+
         check("Rates,\nland,rate\nAruba,9.5\n", ',', 1, "land/rate");
         check("Rates, by land\nland,a,b\nAruba,1,2\n", ',', 1, "land/a/b");
         check(
@@ -310,17 +322,20 @@ mod tests {
             1,
             "land/code/1960/",
         );
+
         check(
             &format!("{}a,b\n{}", "# note\n".repeat(40), "1,2\n".repeat(50)),
             ',',
             40,
             "a/b",
         );
+
         // R leaves out the name of the first column.
         check("x,y\n1,2,3\n2,5,4\n", ',', 0, "x/y");
         check("x\na,2\nb,5\n", ',', 0, "x");
         // Data with missing values.
         check("5,,,\n1,2,3,4\n", ',', 0, "5///");
+
         // `x,` is a header, not a title.
         check("x,\n1,\n2,\n", ',', 0, "x/");
         check(",x\n0,5\n1,6\n", ',', 0, "/x");

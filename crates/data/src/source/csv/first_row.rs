@@ -56,6 +56,7 @@ impl<'a> FirstRow<'a> {
         if texts().any(|i| is_named(self.cells[i].trim())) {
             return FirstRowKind::Names;
         }
+
         let is_shifted = self.cells.len() != width;
         if self.has(CellKind::Number) || self.has(CellKind::Date) {
             let is_header = is_shifted
@@ -68,9 +69,11 @@ impl<'a> FirstRow<'a> {
                 FirstRowKind::Data
             };
         }
+
         if is_shifted || self.below.is_empty() || texts().any(|i| self.is_above_values(i)) {
             return FirstRowKind::Names;
         }
+
         let similar: Vec<usize> = texts().filter(|i| self.resembles_its_column(*i)).collect();
         if similar
             .iter()
@@ -84,7 +87,8 @@ impl<'a> FirstRow<'a> {
         }
     }
 
-    /// Whether the row can hardly be anything but a header: it has texts, years or dates above other values, and no other numbers.
+    /// Whether the row can hardly be anything but a header: it has texts, years or dates above
+    /// other values, and no other numbers.
     pub fn names_values(&self) -> bool {
         if self.has(CellKind::Number) {
             return self.has_years() || self.has_steps();
@@ -107,8 +111,11 @@ impl<'a> FirstRow<'a> {
 
     /// The cells below the first one that are not missing.
     fn values(&self, column: usize) -> impl Iterator<Item = &str> {
-        let cells = self.below.iter().filter_map(move |row| row.get(column));
-        let cells = cells.map(|cell| cell.trim());
+        let cells = self
+            .below
+            .iter()
+            .filter_map(move |row| row.get(column))
+            .map(|cell| cell.trim());
         cells.filter(|cell| self.nulls.classify(cell) == Missing::No)
     }
 
@@ -164,12 +171,16 @@ impl<'a> FirstRow<'a> {
         numbers().all(|i| is_year(self.cells[i].trim())) && numbers().any(is_above_others)
     }
 
-    /// Whether the numbers of the row are integers, each one more than the number before it. A single number must be 0. Beside texts, they
-    /// are rather classes if they all occur again below.
+    /// Whether the numbers of the row are integers, each one more than the number before it. A
+    /// single number must be 0. Beside texts, they are rather classes if they all occur again
+    /// below.
     fn counts_columns(&self) -> bool {
         let columns: Vec<usize> = self.columns(CellKind::Number).collect();
-        let numbers = columns.iter().map(|i| self.cells[*i].trim().parse().ok());
-        let numbers: Vec<i64> = numbers.collect::<Option<_>>().unwrap_or_default();
+        let numbers: Vec<i64> = columns
+            .iter()
+            .map(|i| self.cells[*i].trim().parse().ok())
+            .collect::<Option<_>>()
+            .unwrap_or_default();
         let is_consecutive = match numbers.as_slice() {
             [] => false,
             [only] => *only == 0,
@@ -181,12 +192,12 @@ impl<'a> FirstRow<'a> {
         is_consecutive && !(self.has(CellKind::Text) && columns.iter().all(occurs_again))
     }
 
-    /// Whether the numbers of the row rise or fall in equal steps, such as wavelengths, and those of most rows below do not.
+    /// Whether the numbers of the row rise or fall in equal steps, such as wavelengths, and those
+    /// of most rows below do not.
     fn has_steps(&self) -> bool {
         let columns: Vec<usize> = self.columns(CellKind::Number).collect();
         let in_steps = |row: &[String]| {
-            let numbers = columns.iter().map(|i| number(row.get(*i)?));
-            let numbers: Option<Vec<f64>> = numbers.collect();
+            let numbers: Option<Vec<f64>> = columns.iter().map(|i| number(row.get(*i)?)).collect();
             numbers.is_some_and(|numbers| are_steps(&numbers))
         };
         in_steps(self.cells)

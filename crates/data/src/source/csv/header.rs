@@ -23,7 +23,8 @@ pub(super) struct Header {
 impl Header {
     /// - `rows`: the first rows of the file, including the header if there is one.
     /// - `given`: the user's choice whether there is a header.
-    /// - `is_named`: whether the user names a column. It is then imported even if it looks like a row index.
+    /// - `is_named`: whether the user names a column. It is then imported even if it looks like a
+    ///   row index.
     pub fn detect(
         rows: &[Vec<String>],
         given: Option<bool>,
@@ -33,14 +34,17 @@ impl Header {
         let Some((first, below)) = rows.split_first() else {
             return Header::default();
         };
+
         let mut notices = Vec::new();
         let rows_of = |width: usize| below.iter().filter(|row| row.len() == width).count();
         let width = match common_width(below) {
-            // The first two rows agree, so the rows that differ are the exception, however many they are.
+            // The first two rows agree, so the rows that differ are the exception, however many
+            // they are.
             _ if below.first().is_some_and(|row| row.len() == first.len()) => first.len(),
             common if rows_of(common) > rows_of(first.len()) => common,
             _ => first.len(),
         };
+
         let content = match given {
             Some(true) => FirstRowKind::Names,
             Some(false) => FirstRowKind::Data,
@@ -54,6 +58,7 @@ impl Header {
                 "the first row ({shown}, ...) is read as column names. If it is data, set data.header: false (with init or dataset add: --header false)"
             )));
         }
+
         let is_empty = |column: usize| {
             let cells = below.iter().filter_map(|row| row.get(column));
             cells.into_iter().all(|cell| cell.trim().is_empty())
@@ -78,10 +83,12 @@ impl Header {
                 notices,
             };
         }
+
         let mut names: Vec<&str> = first.iter().map(|name| name.trim()).collect();
         if names.len() + 1 == width && !is_empty(width - 1) {
             names.insert(0, ""); // R leaves out the name of the row names
         }
+
         names.resize(width.max(names.len()), "");
         let count = names.len();
         let column = |(i, name): (usize, &str)| {
@@ -98,6 +105,7 @@ impl Header {
                 name => Some(name.to_owned()),
             }
         };
+
         let unnamed = (1..count).find(|i| names[*i].is_empty() && !is_empty(*i));
         let names = names.into_iter().enumerate().map(column).collect();
         notices.extend(unnamed.map(|i| {
@@ -106,6 +114,7 @@ impl Header {
                 i + 1
             ))
         }));
+
         Header {
             names,
             is_present,
@@ -122,8 +131,9 @@ pub(super) fn make_unique(names: Vec<String>, log: &ImportLog) -> Vec<String> {
         if seen.insert(name.clone()) {
             return name;
         }
-        let free = (1..).map(|i| format!("{name}.{i}"));
-        let mut free = free.filter(|new| !existing.contains(new) && !seen.contains(new));
+        let mut free = (1..)
+            .map(|i| format!("{name}.{i}"))
+            .filter(|new| !existing.contains(new) && !seen.contains(new));
         let new = free.next().unwrap_or_default();
         log.note(Notice::source(format!(
             "the column name {:?} is repeated; this column is called {:?}",
@@ -140,7 +150,8 @@ pub(super) fn make_unique(names: Vec<String>, log: &ImportLog) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Compares the column names for rows divided by `;` and values divided by `,`. A column that is not imported is `-`.
+    /// Compares the column names for rows divided by `;` and values divided by `,`. A column that
+    /// is not imported is `-`.
     #[track_caller]
     fn check(rows: &str, given: Option<bool>, expected: &str, is_present: bool) {
         let rows: Vec<Vec<String>> = rows

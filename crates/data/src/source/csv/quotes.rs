@@ -1,8 +1,9 @@
 //! Normalises the quotes and line ends of a CSV file before it is parsed.
 //!
-//! All lines then end in `\n`, so that line numbers are correct. A quote inside a quoted value is doubled, even if Spark or MySQL escaped
-//! it with a backslash. A quote that is not closed is an error, because the rest of the file would belong to the quoted value. In the last
-//! line it can be allowed, because it affects no other row there.
+//! All lines then end in `\n`, so that line numbers are correct. A quote inside a quoted value is
+//! doubled, even if Spark or MySQL escaped it with a backslash. A quote that is not closed is an
+//! error, because the rest of the file would belong to the quoted value. In the last line it can be
+//! allowed, because it affects no other row there.
 
 use std::io::{self, Read};
 
@@ -19,7 +20,8 @@ pub(super) struct QuoteNormaliser<R> {
     /// Whether the last line ends inside a quoted value. Known once that line has been read.
     pub is_cut_off: bool,
     state: QuoteScanState,
-    /// Number of backslashes right before the current byte. They are written later, since the next byte may be a quote.
+    /// Number of backslashes right before the current byte. They are written later, since the next
+    /// byte may be a quote.
     backslashes: usize,
     /// Whether the last byte was a `\r` that ended a line.
     after_return: bool,

@@ -10,7 +10,8 @@ use super::quotes::QuoteNormaliser;
 use crate::options::Reading;
 use crate::source::ROW_BYTES_MAX;
 
-/// Bytes at the beginning of a file from which its dialect is detected. More are read if they have fewer than [`SAMPLE_LINES_MIN`] lines.
+/// Bytes at the beginning of a file from which its dialect is detected. More are read if they have
+/// fewer than [`SAMPLE_LINES_MIN`] lines.
 const SAMPLE_BYTES: u64 = 1 << 18;
 const SAMPLE_LINES_MIN: usize = 16;
 
@@ -38,6 +39,7 @@ impl Start {
         if let Some(lines) = reading.skip {
             text = skip_lines(text, lines)?;
         }
+
         let (sample, is_all) = read_sample(&mut text)?;
         let dialect = Dialect::detect(
             &String::from_utf8_lossy(&sample),
@@ -46,12 +48,14 @@ impl Start {
             reading.skip.is_none(),
         );
         text = Box::new(Cursor::new(sample).chain(text));
+
         if dialect.has_sep_line {
             text = skip_lines(text, 1)?;
         }
         if dialect.delimiter == BLANKS {
             text = Box::new(SingleBlanks::new(text));
         }
+
         let content = QuoteNormaliser::new(
             text,
             dialect.delimiter,
@@ -65,6 +69,7 @@ impl Start {
             .delimiter(dialect.delimiter)
             .buffer_capacity(1 << 16)
             .from_reader(content);
+
         Ok(Start {
             lines_before: u64::from(reading.skip.unwrap_or(0)) + u64::from(dialect.has_sep_line),
             dialect,
@@ -72,7 +77,8 @@ impl Start {
         })
     }
 
-    /// Reads on until a row has a value in this column. Rows that cannot be parsed end the search; the import reports them.
+    /// Reads on until a row has a value in this column. Rows that cannot be parsed end the search;
+    /// the import reports them.
     pub fn has_value_in(mut self, column: usize) -> bool {
         let mut record = ByteRecord::new();
         let mut rows = 0;

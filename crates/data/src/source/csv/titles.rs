@@ -14,8 +14,12 @@ pub(super) fn count_title_rows(rows: &[Vec<String>]) -> usize {
         return 0;
     }
     // Spreadsheets add empty columns.
-    let used = rows.iter().filter(|row| row.len() == width);
-    let used = used.map(|row| filled(row)).max().unwrap_or(0);
+    let used = rows
+        .iter()
+        .filter(|row| row.len() == width)
+        .map(|row| filled(row))
+        .max()
+        .unwrap_or(0);
     let count =
         above_full_row_of_names(rows, width).or_else(|| above_names_of_values(rows, width, used));
     count
@@ -34,7 +38,8 @@ fn above_full_row_of_names(rows: &[Vec<String>], width: usize) -> Option<usize> 
     (has_names && is_certain && rows.len() > titles.len() + 1).then_some(titles.len())
 }
 
-/// Rows that do not fill the table, above a row that is clearly a header: it has texts or years above other numbers.
+/// Rows that do not fill the table, above a row that is clearly a header: it has texts or years
+/// above other numbers.
 ///
 /// - `used`: the number of columns with values.
 fn above_names_of_values(rows: &[Vec<String>], width: usize, used: usize) -> Option<usize> {

@@ -1,4 +1,5 @@
-//! Decides which folders of images are classes, and which only divide the images into sets, such as `train` and `seg_test`.
+//! Decides which folders of images are classes, and which only divide the images into sets, such as
+//! `train` and `seg_test`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -124,7 +125,8 @@ impl ImageFolderLayout {
 }
 
 impl ImageFolder {
-    /// The purpose of one of its folders, if that is a set. A name alone does not decide: `train`, `valid` and `test_tube` are classes, too.
+    /// The purpose of one of its folders, if that is a set. A name alone does not decide: `train`,
+    /// `valid` and `test_tube` are classes, too.
     fn purpose_of(&self, name: &str) -> Option<Purpose> {
         let folder = &self.folders[name];
         let Some((purpose, rest)) = parse(name) else {
@@ -146,7 +148,8 @@ impl ImageFolder {
         (has_partner || is_set).then_some(purpose)
     }
 
-    /// Whether one of its folders is named like a set, and has all the classes of `folder`, as `train/cat` has beside `extra/cat`.
+    /// Whether one of its folders is named like a set, and has all the classes of `folder`, as
+    /// `train/cat` has beside `extra/cat`.
     fn has_set_like(&self, folder: &ImageFolder) -> bool {
         let has_classes = |set: &ImageFolder| {
             folder
@@ -161,7 +164,8 @@ impl ImageFolder {
         folder.images.is_empty() && sets.any(|(_, set)| has_classes(set))
     }
 
-    /// Whether it shares the name of one of its folders with another folder of `parent`, as sets with the same classes do.
+    /// Whether it shares the name of one of its folders with another folder of `parent`, as sets
+    /// with the same classes do.
     fn shares_folders_within(&self, parent: &ImageFolder) -> bool {
         self.folders.keys().any(|name| {
             let all = parent.folders.values();

@@ -1,4 +1,5 @@
-//! Chooses the folders for training and for validation in a folder of images that is divided into sets.
+//! Chooses the folders for training and for validation in a folder of images that is divided into
+//! sets.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,19 +16,22 @@ pub struct ImageSets {
     pub notices: Vec<Notice>,
 }
 
-/// `None` if the folder should be read as a whole: it has no training set with classes, or no validation set but other labelled data.
+/// `None` if the folder should be read as a whole: it has no training set with classes, or no
+/// validation set but other labelled data.
 pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     let (files, mut unread) = all_files(folder, &mut |_| true).ok()?;
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
     let (images, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_image);
     let names = ImageFiles::new(folder, images.clone()).names;
     let layout = ImageFolderLayout::of(&names);
+
     let labelled = || {
         names
             .iter()
             .zip(&layout.classes)
             .filter_map(|(name, class)| Some((name, class.as_deref()?)))
     };
+
     let classes = |set: &Path| -> BTreeSet<&str> {
         let inside = labelled().filter(|(name, _)| name.starts_with(set));
         inside.map(|(_, class)| class).collect()
@@ -41,6 +45,7 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     let validation = sets.iter().find(|(set, purpose)| {
         matches!(purpose, Purpose::Validation | Purpose::Test) && !classes(set).is_disjoint(&known)
     });
+
     let is_table =
         |file: &PathBuf| !matches!(Format::of(file), None | Some(Format::Text | Format::Json));
     let is_elsewhere = |(name, class): (&PathBuf, &str)| {
@@ -50,6 +55,7 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     if validation.is_none() && (others.iter().any(is_table) || labelled().any(is_elsewhere)) {
         return None;
     }
+
     let training = folder.join(training);
     let validation = validation.map(|(set, _)| folder.join(set));
     let is_in_set = |image: &Path| {
@@ -63,12 +69,15 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
             None => "not in the folder of a class; bonfire predict can use such images",
         });
     }
+
     for file in others {
         unread.add(file, "outside the folders for training and validation");
     }
+
     for set in std::iter::once(&training).chain(&validation) {
         unread.forget(set);
     }
+
     Some(ImageSets {
         notices: unread.notices().collect(),
         training,

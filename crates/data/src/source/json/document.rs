@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use bonfire_spec::json::replace_non_finite;
 use serde_json::{Map, Value};
 
-/// Maximum size in bytes of a document that is a single object. Arrays and lines are read as a stream.
+/// Maximum size in bytes of a document that is a single object. Arrays and lines are read as a
+/// stream.
 pub(super) const BYTES_MAX: usize = 1 << 30;
 
 /// The rows of a document:
@@ -21,12 +22,14 @@ pub(super) fn rows(document: Value) -> Result<Vec<Map<String, Value>>, String> {
     let Value::Object(mut object) = document else {
         return Err("not a JSON object".to_owned());
     };
+
     if let (Some(Value::Array(_)), Some(Value::Array(_))) =
         (object.get("columns"), object.get("data"))
     {
         let data = object["data"].take();
         return from_split(&object["columns"], data);
     }
+
     // `orient="table"` says which columns are the index.
     let key = object
         .get("schema")
@@ -53,9 +56,11 @@ pub(super) fn rows(document: Value) -> Result<Vec<Map<String, Value>>, String> {
         }
         return Ok(rows);
     }
+
     if object.is_empty() || !object.values().all(Value::is_object) {
         return Ok(vec![object]);
     }
+
     let first = object.values().next().and_then(Value::as_object);
     let index: Vec<String> = first.map_or_else(Vec::new, |o| o.keys().cloned().collect());
     let mut rows = vec![Map::new(); index.len()];
@@ -65,6 +70,7 @@ pub(super) fn rows(document: Value) -> Result<Vec<Map<String, Value>>, String> {
             row.insert(name.clone(), value);
         }
     }
+
     Ok(rows)
 }
 

@@ -1,4 +1,5 @@
-//! Finds the types of a Parquet file's columns from its schema and the metadata of pandas, polars, Spark and Hugging Face's `datasets`.
+//! Finds the types of a Parquet file's columns from its schema and the metadata of pandas, polars,
+//! Spark and Hugging Face's `datasets`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -69,7 +70,8 @@ impl ColumnTypes {
         kind_of(field.data_type())
     }
 
-    /// Replaces the numbers of classes by their names. Other numbers, such as -1, become missing values.
+    /// Replaces the numbers of classes by their names. Other numbers, such as -1, become missing
+    /// values.
     pub fn with_class_names(&self, heading: &Heading, array: &ArrayRef) -> ArrayRef {
         let names = self.classes.get(&heading.name);
         let Some((names, numbers)) = names.zip(array.as_primitive_opt::<Int64Type>()) else {
@@ -127,8 +129,7 @@ fn kind_of(kind: &DataType) -> Option<ColumnKind> {
 
 /// Columns that pandas marked as the row index.
 fn pandas_index(metadata: &ParquetMetaData) -> Vec<String> {
-    let pandas = metadata_value(metadata, "pandas");
-    let pandas: serde_json::Value = pandas
+    let pandas: serde_json::Value = metadata_value(metadata, "pandas")
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();
     let index = pandas["index_columns"].as_array().into_iter().flatten();
@@ -137,12 +138,11 @@ fn pandas_index(metadata: &ParquetMetaData) -> Vec<String> {
         .collect()
 }
 
-/// The names of classes, as Hugging Face's `datasets` stores them. Only for a file with images: in other tables, these columns have always
-/// been read as numbers.
+/// The names of classes, as Hugging Face's `datasets` stores them. Only for a file with images: in
+/// other tables, these columns have always been read as numbers.
 fn class_names(metadata: &ParquetMetaData, schema: &Schema) -> BTreeMap<String, Vec<String>> {
-    let info = metadata_value(metadata, "huggingface");
-    let info = info.or(schema.metadata().get("huggingface").map(String::as_str));
-    let info: serde_json::Value = info
+    let info: serde_json::Value = metadata_value(metadata, "huggingface")
+        .or(schema.metadata().get("huggingface").map(String::as_str))
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();
     let features = info["info"]["features"].as_object().into_iter().flatten();
@@ -195,7 +195,8 @@ fn wide_integers(metadata: &ParquetMetaData) -> BTreeSet<String> {
         .collect()
 }
 
-/// Reads Spark's old timestamps (INT96) as microseconds, because 64-bit nanoseconds end in the year 2262. `None` if there are none.
+/// Reads Spark's old timestamps (INT96) as microseconds, because 64-bit nanoseconds end in the
+/// year 2262. `None` if there are none.
 fn with_microseconds(metadata: &ParquetMetaData, schema: &Schema) -> Option<Schema> {
     let int96 = columns_where(metadata, |column| column.physical_type() == Physical::INT96);
     let fields = schema.fields().iter().map(|field| {

@@ -1,4 +1,5 @@
-//! Tests that a table is read in the same way however people, spreadsheets and other programs write it.
+//! Tests that a table is read in the same way however people, spreadsheets and other programs write
+//! it.
 
 use std::io::Write;
 
@@ -179,6 +180,7 @@ fn json_layouts_are_detected() {
         "{\"x\":{\"0\":1,\"1\":null},\"c\":{\"0\":\"a\",\"1\":\"b\"}}",
         found,
     );
+
     check(
         "a.json",
         "{\n \"rows\": [\n {\"x\":1,\"c\":\"a\"},\n {\"c\":\"b\"}]\n}\n",
@@ -255,8 +257,9 @@ fn notice_suggests_another_delimiter() {
         let path = directory.path().join("a.csv");
         std::fs::write(&path, text).unwrap();
         let notices = peek(&path, &ImportOptions::default()).unwrap().notices;
-        let matching = notices.iter().map(ToString::to_string);
-        let matching = matching
+        let matching = notices
+            .iter()
+            .map(ToString::to_string)
             .filter(|n| n.contains("set data.delimiter: \"space\""))
             .count();
         assert_eq!(matching == 1, has_notice, "{text:?}: {notices:?}");

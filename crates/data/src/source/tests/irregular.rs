@@ -84,6 +84,7 @@ fn blanks_separate_values() {
         cars,
         Ok("0:numeric 1:numeric 2:numeric 3:categorical 2"),
     );
+
     check("a.csv", "price\n5 EUR\n6 EUR\n", Ok("price:numeric 2"));
     let names = "full name\nAnn Lee\nBob Ray\n";
     let found = read("a.csv", names, &ImportOptions::default());
@@ -92,6 +93,7 @@ fn blanks_separate_values() {
             && found.ends_with("(with init or dataset add: --delimiter 'space')"),
         "{found}"
     );
+
     for delimiter in ["space", " "] {
         let options = with(Reading {
             delimiter: Some(delimiter.to_owned()),
@@ -250,6 +252,7 @@ fn parquet_may_have_nested_times_empty_lists_and_binary_texts() {
     .unwrap();
     let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
     writer.write(&batch).unwrap();
+
     let expected = "event:text empty:text none:numeric-2 day:numeric-1 word:categorical nothing:numeric-2 coded:categorical gaps:text 2";
     check("a.parquet", writer.into_inner().unwrap(), Ok(expected));
 }

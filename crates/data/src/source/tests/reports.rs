@@ -172,6 +172,7 @@ fn each_pass_over_a_folder_of_images_reports_its_progress_and_can_be_cancelled()
             .save(folder.path().join(name))
             .unwrap();
     }
+
     let run = |calls_max: usize| {
         let mut calls = Vec::new();
         let result = import(
@@ -186,6 +187,7 @@ fn each_pass_over_a_folder_of_images_reports_its_progress_and_can_be_cancelled()
         (result, calls)
     };
     let (result, calls) = run(usize::MAX);
+
     assert_eq!(result.unwrap().0.rows, 3);
     let files = |done, total| Progress::Rows { done, total };
     assert_eq!(calls[..3], [0, 1, 2].map(|done| files(done, None)));

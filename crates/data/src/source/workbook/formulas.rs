@@ -1,4 +1,5 @@
-//! Finds formulas without a saved value. Libraries such as openpyxl write formulas but do not compute them, and neither does bonfire.
+//! Finds formulas without a saved value. Libraries such as openpyxl write formulas but do not
+//! compute them, and neither does bonfire.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub(super) fn notices(formulas: &Range<String>, values: &Range<Data>) -> Vec<Not
             .used_cells()
             .map(|(row, column, _)| (top + row as u32, left + column as u32))
     };
+
     // For each column, the first row with such a formula, and their number.
     let mut columns: BTreeMap<u32, (u32, u64)> = BTreeMap::new();
     let is_unsaved =
@@ -23,6 +25,7 @@ pub(super) fn notices(formulas: &Range<String>, values: &Range<Data>) -> Vec<Not
     for (row, column) in cells().filter(is_unsaved) {
         columns.entry(column).or_insert((row, 0)).1 += 1;
     }
+
     let notice = |(column, (row, count)): (u32, (u32, u64))| {
         let cell = cell_name(row, column);
         let text = match count {
@@ -39,6 +42,7 @@ pub(super) fn notices(formulas: &Range<String>, values: &Range<Data>) -> Vec<Not
         }
     };
     let mut notices: Vec<Notice> = columns.into_iter().map(notice).collect();
+
     // XlsxWriter saves 0 as the value of each formula.
     let is_zero = |cell: (u32, u32)| values.get_value(cell) == Some(&Data::Float(0.0));
     if let Some((row, column)) = cells().next().filter(|_| cells().all(is_zero)) {
@@ -47,6 +51,7 @@ pub(super) fn notices(formulas: &Range<String>, values: &Range<Data>) -> Vec<Not
             cell_name(row, column)
         )));
     }
+
     notices
 }
 

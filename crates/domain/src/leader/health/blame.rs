@@ -1,26 +1,28 @@
 //! Finds out whether a machine or a GPU is the cause of failures (decision 0043).
 //!
-//! An early failure is an incident. It is confirmed when its trial runs well elsewhere, and forgotten when that fails elsewhere, too. Only
-//! confirmed incidents lead to a quarantine, so a program that fails everywhere closes nothing. `judge.rs` feeds this ledger. It is not
+//! An early failure is an incident. It is confirmed when its trial runs well elsewhere, and
+//! forgotten when that fails elsewhere, too. Only confirmed incidents lead to a quarantine, so a
+//! program that fails everywhere closes nothing. `judge.rs` feeds this ledger. It is not
 //! replicated: a new leader starts with an empty one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::cluster::Sweep;
-use crate::fault::Failure;
 use crate::id::{Attempt, AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
-use crate::placement::is_server;
+use crate::model::fault::Failure;
 
 /// The confirmed incidents of so many trials keep their sweep away.
 const SWEEP_TRIALS: usize = 2;
 /// Those of so many trials, from more than one sweep, keep all away.
 const QUARANTINE_TRIALS: usize = 3;
-/// The length of the first quarantine. Each further one is twice as long, until a trial runs well there.
+/// The length of the first quarantine. Each further one is twice as long, until a trial runs well
+/// there.
 const QUARANTINE_MS: u64 = 600_000;
 const QUARANTINE_MS_MAX: u64 = 4 * 3_600_000;
-/// A sweep leaves a worker alone on which two of its trials have just failed, for as long as they have been failing there, within these
-/// bounds. They are short, because the cause may also be the parameters of those trials.
+/// A sweep leaves a worker alone on which two of its trials have just failed, for as long as they
+/// have been failing there, within these bounds. They are short, because the cause may also be the
+/// parameters of those trials.
 const PAUSE_MS_MIN: u64 = 10_000;
 const PAUSE_MS_MAX: u64 = 120_000;
 /// Attempts whose starts are this close have met the same machine.
@@ -62,9 +64,11 @@ pub(in crate::leader) struct Incident {
     pub(in crate::leader) keeps_away: bool,
     /// For how long after the failure it does, as things stand.
     pub(in crate::leader) patience_ms: u64,
-    /// Other GPUs of the machine count as elsewhere, because they work, or there is no other machine.
+    /// Other GPUs of the machine count as elsewhere, because they work, or there is no other
+    /// machine.
     pub(in crate::leader) is_of_gpus: bool,
-    /// More speaks against this machine than against the trial, which therefore also waits for machines that are closed or away.
+    /// More speaks against this machine than against the trial, which therefore also waits for
+    /// machines that are closed or away.
     pub(in crate::leader) awaits_repair: bool,
     /// Another sweep has run well there since.
     pub(in crate::leader) others_ran: bool,
@@ -159,10 +163,13 @@ impl Ledger {
         all.filter(|one| self.now.since(one.began) < one.length_ms)
     }
 
-    /// Whether a whole worker is or was in quarantine for this sweep, and has run nothing well since.
+    /// Whether a whole worker is or was in quarantine for this sweep, and has run nothing well
+    /// since.
     pub(in crate::leader) fn has_quarantined(&self, worker: WorkerId, sweep: SweepId) -> bool {
-        let found = [None, Some(sweep)].map(|scope| self.quarantines.get(&(worker, scope)));
-        let mut found = found.into_iter().flatten();
+        let mut found = [None, Some(sweep)]
+            .map(|scope| self.quarantines.get(&(worker, scope)))
+            .into_iter()
+            .flatten();
         found.any(|one| one.charge.site.gpus.is_empty())
     }
 
@@ -179,7 +186,8 @@ impl Ledger {
         started.is_some_and(|started| incident.is_before(*started))
     }
 
-    /// Whether more than this incident speaks against its worker. `works`: other trials of its sweep run well.
+    /// Whether more than this incident speaks against its worker. `works`: other trials of its
+    /// sweep run well.
     pub(in crate::leader) fn is_suspect(
         &self,
         id: AttemptId,
@@ -211,7 +219,8 @@ impl Ledger {
             || self.incidents.iter().any(speaks_against)
     }
 
-    /// The incidents whose sites a sweep leaves alone for now, so that a bad machine does not take one trial after the other.
+    /// The incidents whose sites a sweep leaves alone for now, so that a bad machine does not take
+    /// one trial after the other.
     pub(in crate::leader) fn pauses(&self, sweep: SweepId) -> Vec<&Incident> {
         let mut by_worker: BTreeMap<WorkerId, Vec<&Incident>> = BTreeMap::new();
         for (_, one) in self.of_sweep(sweep).filter(|(_, one)| one.is_waiting()) {
@@ -230,7 +239,8 @@ impl Ledger {
             .collect()
     }
 
-    /// An attempt has run well at these sites. Returns the earlier attempts of its trial whose incidents this confirms.
+    /// An attempt has run well at these sites. Returns the earlier attempts of its trial whose
+    /// incidents this confirms.
     pub(in crate::leader) fn record_success(
         &mut self,
         id: AttemptId,
@@ -260,6 +270,7 @@ impl Ledger {
             }
             true
         });
+
         self.quarantines.retain(|(_, sweep), one| {
             let applies = sweep.is_none_or(|sweep| sweep == id.trial.sweep);
             !(applies && started > one.since && has_run_at(&one.charge.site))
@@ -268,6 +279,7 @@ impl Ledger {
             let latest = self.worked.entry(site.worker).or_insert(started);
             *latest = started.max(*latest);
         }
+
         confirmed
     }
 
@@ -309,6 +321,7 @@ impl Ledger {
             (all, trials.len(), sweeps.len())
         };
         let (mut all, trials, sweeps) = confirmed(&|_, one| !one.others_ran);
+
         let mut sweep = None;
         let mut who = format!("{trials} trials of {sweeps} sweeps");
         if trials < QUARANTINE_TRIALS || sweeps < 2 {
@@ -320,6 +333,7 @@ impl Ledger {
             sweep = Some(id.trial.sweep);
             who = format!("{trials} of its trials");
         }
+
         Some(Charge {
             site: Site {
                 worker: latest.site.worker,
@@ -333,8 +347,7 @@ impl Ledger {
 
     /// The GPUs that explain these incidents of one worker; none if it is the machine.
     fn blamed_gpus(&self, incidents: &[&Incident]) -> Vec<String> {
-        let used = incidents.iter().flat_map(|one| &one.site.gpus);
-        let used: BTreeSet<&String> = used.collect();
+        let used: BTreeSet<&String> = incidents.iter().flat_map(|one| &one.site.gpus).collect();
         let is_common = |gpu: &&&String| incidents.iter().all(|one| one.site.gpus.contains(*gpu));
         let common: Vec<String> = used
             .iter()
@@ -402,7 +415,8 @@ impl Ledger {
     }
 }
 
-/// Too much time or memory, panics and values that are not finite say nothing about a machine. Servers have their own rules.
+/// Too much time or memory, panics and values that are not finite say nothing about a machine.
+/// Servers have their own rules.
 pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
     let may_be = match failure {
         Failure::Command
@@ -416,5 +430,5 @@ pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
         Failure::Unusable => sweep.spec.program.is_some(),
         _ => false,
     };
-    may_be && !is_server(&sweep.spec)
+    may_be && !sweep.spec.is_server()
 }

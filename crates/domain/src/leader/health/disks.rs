@@ -1,12 +1,13 @@
 //! Moves trials away from workers whose disk is full or read-only.
 
 use crate::cluster::Cluster;
-use crate::command::Command;
 use crate::id::{AttemptId, WorkerId};
 use crate::leader::{Action, Leader, Pending, Time};
+use crate::messages::command::Command;
 use crate::placement::Load;
 
-/// A disk may be full for this long before trials move, because they lose the work since their last checkpoint.
+/// A disk may be full for this long before trials move, because they lose the work since their last
+/// checkpoint.
 const FULL_MS_MAX: u64 = 3_000;
 
 impl Leader {
@@ -15,8 +16,8 @@ impl Leader {
         contact.is_some_and(|contact| contact.status.disk_full)
     }
 
-    /// Ends an attempt that waits for a disk, if it can continue on idle slots. This does not count as a failure. Without such slots it
-    /// keeps waiting, and loses nothing if the disk gets space.
+    /// Ends an attempt that waits for a disk, if it can continue on idle slots. This does not count
+    /// as a failure. Without such slots it keeps waiting, and loses nothing if the disk gets space.
     pub(in crate::leader) fn move_from_full_disk(
         &mut self,
         time: Time,
@@ -30,8 +31,9 @@ impl Leader {
             let since = contact.disk_full_since;
             contact.connected && since.is_some_and(|since| time.now.since(since) >= FULL_MS_MAX)
         });
-        let waiting = contacts.flat_map(|contact| &contact.status.waiting_for_disk);
-        let mut waiting = waiting.map(|member| member.without_member());
+        let mut waiting = contacts
+            .flat_map(|contact| &contact.status.waiting_for_disk)
+            .map(|member| member.without_member());
         let id = waiting.find(|id| self.can_move(cluster, *id, load))?;
         self.moving.insert(id);
         Some(self.propose(vec![Command::Resize { id }], Pending::default()))

@@ -1,35 +1,36 @@
-//! Collects the [holds](crate::hold) on workers and GPUs, and keeps trials away from them.
+//! Collects the [holds](crate::model::hold) on workers and GPUs, and keeps trials away from them.
 //!
-//! Closures and reported troubles always apply. What the leader has only concluded from failures gives way if a trial could run nowhere
-//! else.
+//! Closures and reported troubles always apply. What the leader has only concluded from failures
+//! gives way if a trial could run nowhere else.
 
 use std::borrow::Cow;
 use std::vec::IntoIter;
 
 use super::blame::{Incident, Site, Verdict};
-use crate::cluster::{Cluster, Sweep};
-use crate::command::Admission;
-use crate::hold::{Closure, Hold, HoldKind, machine_of, slots_of};
+use crate::cluster::{Cluster, Sweep, slots_of};
 use crate::id::{SlotId, SweepId, TrialId, WallMs};
-use crate::leader::Leader;
-use crate::order::TroubleKind;
-use crate::placement::{Load, Place};
-use crate::view::HoldDocument;
+use crate::leader::{HoldDocument, Leader};
+use crate::messages::command::Admission;
+use crate::messages::order::HealthConditionKind;
+use crate::model::hold::{Cordon, Hold, HoldKind, machine_of};
+use crate::model::place::Place;
+use crate::placement::Load;
 
 /// The most holds that the reason of a waiting trial names.
 const NAMED_MAX: usize = 3;
 
 /// Where a trial has failed early.
-pub(in crate::leader) struct Shunned {
+pub(in crate::leader) struct Exclusions {
     /// It does not start on these.
     barred: Vec<SlotId>,
     /// It takes these last.
-    disliked: Vec<SlotId>,
+    last_resort: Vec<SlotId>,
 }
 
-/// All holds, also those on workers that are away. Without a leader, only what users have decided is known.
+/// All holds, also those on workers that are away. Without a leader, only what users have decided
+/// is known.
 pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'a>> {
-    let mut holds: Vec<Hold<'a>> = cluster.closures().iter().map(Closure::hold).collect();
+    let mut holds: Vec<Hold<'a>> = cluster.cordons().iter().map(Cordon::hold).collect();
     for worker in cluster.workers() {
         holds.extend(match &worker.admission {
             Admission::Open => None,
@@ -40,7 +41,7 @@ pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'
         });
     }
     if let Some(leader) = leader {
-        holds.extend(leader.troubles(cluster));
+        holds.extend(leader.health_conditions(cluster));
         holds.extend(leader.quarantines(cluster));
     }
     holds
@@ -48,22 +49,28 @@ pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'
 
 impl Leader {
     /// What workers report.
-    pub(in crate::leader) fn troubles<'a>(&'a self, cluster: &'a Cluster) -> Vec<Hold<'a>> {
+    pub(in crate::leader) fn health_conditions<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> Vec<Hold<'a>> {
         let mut holds = Vec::new();
-        let workers = self.health.troubled.iter();
-        let workers = workers.filter_map(|id| cluster.worker(*id).zip(self.contact(*id)));
+        let workers = self
+            .health
+            .troubled
+            .iter()
+            .filter_map(|id| cluster.worker(*id).zip(self.contact(*id)));
         for (worker, contact) in workers {
-            for trouble in &contact.status.troubles {
-                let kind = match trouble.kind {
-                    TroubleKind::Broken => HoldKind::Unhealthy,
-                    TroubleKind::Occupied => HoldKind::Occupied,
-                    TroubleKind::Checking => HoldKind::Checking,
-                    TroubleKind::NoDriver => HoldKind::NoDriver,
-                    TroubleKind::NoEngine => HoldKind::NoEngine,
+            for health_condition in &contact.status.health_conditions {
+                let kind = match health_condition.kind {
+                    HealthConditionKind::Broken => HoldKind::Unhealthy,
+                    HealthConditionKind::Occupied => HoldKind::Occupied,
+                    HealthConditionKind::Checking => HoldKind::Checking,
+                    HealthConditionKind::NoDriver => HoldKind::NoDriver,
+                    HealthConditionKind::NoEngine => HoldKind::NoEngine,
                 };
                 holds.push(Hold {
-                    device: trouble.device.as_deref(),
-                    ..Hold::new(&worker.info, kind, &trouble.text)
+                    device: health_condition.device.as_deref(),
+                    ..Hold::new(&worker.info, kind, &health_condition.text)
                 });
             }
         }
@@ -93,20 +100,21 @@ impl Leader {
         holds
     }
 
-    /// The slots that are closed or in trouble. A check that is under way does not count: it ends in a moment.
+    /// The slots that are closed or in trouble. A check that is under way does not count: it ends
+    /// in a moment.
     pub(in crate::leader) fn unusable_slots(&self, cluster: &Cluster) -> Vec<SlotId> {
-        let closures = cluster.closures().iter().map(Closure::hold);
-        let troubles = self.troubles(cluster).into_iter();
-        let holds = closures.chain(troubles.filter(|hold| hold.kind != HoldKind::Checking));
+        let cordons = cluster.cordons().iter().map(Cordon::hold);
+        let health_conditions = self.health_conditions(cluster).into_iter();
+        let holds = cordons.chain(health_conditions.filter(|hold| hold.kind != HoldKind::Checking));
         holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
     }
 
     /// Whether a worker or a GPU is closed, in trouble or away, and may come back.
     pub(in crate::leader) fn expects_repair(&self, cluster: &Cluster) -> bool {
-        !cluster.closures().is_empty()
+        !cluster.cordons().is_empty()
             || !self.unusable_slots(cluster).is_empty()
             || cluster.workers().any(|w| w.admission != Admission::Open)
-            || self.away_workers(cluster).next().is_some()
+            || self.unreachable_workers(cluster).next().is_some()
     }
 
     /// The slots on which pools should not count.
@@ -119,13 +127,16 @@ impl Leader {
         slots
     }
 
-    /// The slots that the sweep cannot use, and those in quarantine as far as it can do without them.
+    /// The slots that the sweep cannot use, and those in quarantine as far as it can do without
+    /// them.
     fn slots_out(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
         if sweep.spec.has_image() {
-            let troubles = self.troubles(cluster).into_iter();
-            let troubles = troubles.filter(|hold| hold.kind == HoldKind::NoEngine);
-            let workers = troubles.filter_map(|hold| cluster.worker(hold.worker));
+            let health_conditions = self
+                .health_conditions(cluster)
+                .into_iter()
+                .filter(|hold| hold.kind == HoldKind::NoEngine);
+            let workers = health_conditions.filter_map(|hold| cluster.worker(hold.worker));
             slots.extend(workers.flat_map(|worker| slots_of(worker, |_| true)));
         }
         for one in self.health.ledger.quarantines() {
@@ -151,7 +162,8 @@ impl Leader {
         self.can_start_without(cluster, sweep, &slots)
     }
 
-    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot do without them.
+    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot do without
+    /// them.
     pub(in crate::leader) fn slots_at_incidents(
         &self,
         cluster: &Cluster,
@@ -187,8 +199,8 @@ impl Leader {
     /// The slots on which no trial of a sweep may start now.
     pub(in crate::leader) fn barred_slots(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
         let mut slots = self.slots_out(cluster, sweep);
-        let troubles = self.troubles(cluster).into_iter();
-        for hold in troubles.filter(|hold| hold.kind == HoldKind::Checking) {
+        let health_conditions = self.health_conditions(cluster).into_iter();
+        for hold in health_conditions.filter(|hold| hold.kind == HoldKind::Checking) {
             slots.extend(slots_held(cluster, &hold));
         }
         if self.health.ledger.of_sweep(sweep.id).next().is_some() {
@@ -196,7 +208,8 @@ impl Leader {
                 .waiting()
                 .first()
                 .filter(|_| sweep.waiting().len() == 1);
-            // What holds for the only trial that wants slots holds for the sweep, so that it can reserve others.
+            // What holds for the only trial that wants slots holds for the sweep, so that it can
+            // reserve others.
             let incidents = match only.filter(|_| sweep.trials_left() == 0) {
                 Some(number) => self.awaited(sweep.id_of(*number)),
                 None => self.health.ledger.pauses(sweep.id),
@@ -232,8 +245,9 @@ impl Leader {
                 .any(|one| one.charge.sweep == Some(sweep))
     }
 
-    /// Where the only trial of a job does not want to run; empty for a search. Jobs of one queue with the same answer fit the same slots.
-    pub(in crate::leader) fn shunned_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
+    /// Where the only trial of a job does not want to run; empty for a search. Jobs of one queue
+    /// with the same answer fit the same slots.
+    pub(in crate::leader) fn sites_excluded_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
         let site = |one: &Incident| {
             let mut site = one.site.clone();
             site.gpus.retain(|_| one.is_of_gpus);
@@ -246,21 +260,21 @@ impl Leader {
     }
 
     /// `None` unless the trial has failed early.
-    pub(in crate::leader) fn shunned(
+    pub(in crate::leader) fn exclusions(
         &self,
         cluster: &Cluster,
         sweep: &Sweep,
         number: u32,
-    ) -> Option<Shunned> {
+    ) -> Option<Exclusions> {
         let trial = sweep.id_of(number);
         self.health.ledger.of_trial(trial).next()?;
         let awaited = Some(self.awaited(trial)).filter(|all| !all.is_empty());
         let barred = awaited.and_then(|all| self.slots_at_incidents(cluster, sweep, &all));
         let sites = self.health.ledger.of_trial(trial).map(|(_, one)| &one.site);
         let on_gpus = sites.filter(|site| !site.gpus.is_empty());
-        Some(Shunned {
+        Some(Exclusions {
             barred: barred.unwrap_or_default(),
-            disliked: on_gpus.flat_map(|site| slots_at(cluster, site)).collect(),
+            last_resort: on_gpus.flat_map(|site| slots_at(cluster, site)).collect(),
         })
     }
 
@@ -288,7 +302,7 @@ impl Leader {
     }
 
     /// Names a trial of the sweep that waits for another machine.
-    pub(in crate::leader) fn why_shunned(
+    pub(in crate::leader) fn why_excluded(
         &self,
         cluster: &Cluster,
         sweep: &Sweep,
@@ -308,7 +322,7 @@ impl Leader {
     }
 }
 
-impl Shunned {
+impl Exclusions {
     /// Lets `take` choose from the free places that are not barred. The others stay in `free`.
     pub(in crate::leader) fn choose(
         &self,
@@ -321,7 +335,7 @@ impl Shunned {
         };
         let (barred, mut others): (Vec<Vec<Place>>, Vec<Vec<Place>>) =
             free.partition(|places| uses(places, &self.barred));
-        others.sort_by_key(|places| uses(places, &self.disliked));
+        others.sort_by_key(|places| uses(places, &self.last_resort));
         let mut others = others.into_iter();
         let taken = take(&mut others);
         *free = others.chain(barred).collect::<Vec<_>>().into_iter();

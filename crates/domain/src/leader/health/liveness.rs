@@ -1,16 +1,16 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
-use crate::ability::Abilities;
 use crate::cluster::{Cluster, EventTiming, WorkerState};
-use crate::command::{Admission, Command};
-use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{AttemptId, Now, WallMs, WorkerId};
-use crate::job::JOB_LABEL;
-use crate::leader::files::keep_earlier_files;
+use crate::leader::legacy_files::keep_earlier_files;
 use crate::leader::member_ends::{judge_loss, judge_member_end};
 use crate::leader::{Action, Leader, Pending, Time, orders};
-use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
-use crate::placement::is_server;
+use crate::messages::command::{Admission, Command};
+use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
+use crate::model::allocation::JOB_LABEL;
+use crate::model::capability::Capabilities;
+use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::worker::WorkerInfo;
 
 /// What the leader knows about the connection of a worker.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,12 +19,13 @@ pub struct Contact {
     /// The description that it sent when it connected.
     pub info: Option<WorkerInfo>,
     /// From its greeting.
-    pub abilities: Option<Abilities>,
-    /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
+    pub capabilities: Option<Capabilities>,
+    /// When it last sent something. A new leader starts with a time in the future, which gives
+    /// workers longer to connect.
     pub last_message: Now,
     /// The same time for users; `None` if this leader has never heard it.
     pub last_heard: Option<WallMs>,
-    /// See [`WorkerTimeouts::silent_ms`](crate::leader::WorkerTimeouts::silent_ms).
+    /// See [`WorkerTimeouts::silent_ms`](crate::model::worker_timeouts::WorkerTimeouts::silent_ms).
     pub is_silent: bool,
     /// When its last silence ended.
     pub returned: Option<Now>,
@@ -47,7 +48,7 @@ impl Contact {
         Contact {
             connected: false,
             info: None,
-            abilities: None,
+            capabilities: None,
             last_message,
             last_heard: None,
             is_silent: false,
@@ -82,11 +83,14 @@ impl Leader {
         self.contacts.get(&worker)
     }
 
-    /// What each worker can do. One that has not greeted this leader yet gets no trials anyway, and is not said to lack anything.
-    pub(in crate::leader) fn abilities(&self) -> impl Fn(WorkerId) -> Abilities {
+    /// What each worker can do. One that has not greeted this leader yet gets no trials anyway, and
+    /// is not said to lack anything.
+    pub(in crate::leader) fn capabilities(&self) -> impl Fn(WorkerId) -> Capabilities {
         |worker| {
-            let greeted = self.contact(worker).and_then(|contact| contact.abilities);
-            greeted.unwrap_or(Abilities::ALL)
+            let greeted = self
+                .contact(worker)
+                .and_then(|contact| contact.capabilities);
+            greeted.unwrap_or(Capabilities::ALL)
         }
     }
 
@@ -95,7 +99,7 @@ impl Leader {
         time: Time,
         cluster: &Cluster,
         info: WorkerInfo,
-        abilities: Abilities,
+        capabilities: Capabilities,
         status: WorkerStatus,
     ) -> Vec<Action> {
         let worker = info.worker;
@@ -104,7 +108,7 @@ impl Leader {
         let contact = Contact {
             connected: true,
             info: Some(info.clone()),
-            abilities: Some(abilities),
+            capabilities: Some(capabilities),
             is_silent: earlier.is_some_and(|earlier| earlier.is_silent),
             returned: earlier.and_then(|earlier| earlier.returned),
             status: status.clone(),
@@ -113,6 +117,7 @@ impl Leader {
             ..Contact::absent(time.now)
         };
         self.contacts.insert(worker, contact);
+
         self.record_return(time, &info, status.replaces);
         let mut actions = Vec::new();
         if let Some(replaced) = status.replaces {
@@ -124,15 +129,18 @@ impl Leader {
                 contact.is_replaced = true;
             }
         }
+
         if !has_joined {
             actions.push(self.join(time, cluster, info, status.first_unacknowledged));
         }
+
         actions.extend(self.heartbeat(time, cluster, worker, status));
         actions.extend(self.schedule(time, cluster));
         actions
     }
 
-    /// Handles a heartbeat: repeats lost orders, stops old attempts, and lets a drained worker leave.
+    /// Handles a heartbeat: repeats lost orders, stops old attempts, and lets a drained worker
+    /// leave.
     pub(in crate::leader) fn heartbeat(
         &mut self,
         time: Time,
@@ -143,6 +151,7 @@ impl Leader {
         let Some(contact) = self.contacts.get_mut(&worker) else {
             return vec![];
         };
+
         contact.hear(time);
         contact.is_replaced = false;
         contact.status = status.clone();
@@ -150,8 +159,10 @@ impl Leader {
         contact.disk_full_since = status.disk_full.then_some(since);
         let info = contact.info.clone();
         self.health.record_heartbeat(time, worker, &status);
+
         let must_join = match cluster.worker(worker) {
-            // It was declared lost. If it is leaving, it only joins so that the ends of its attempts can be acknowledged.
+            // It was declared lost. If it is leaving, it only joins so that the ends of its
+            // attempts can be acknowledged.
             None => !status.leaving || !status.attempts.is_empty(),
             // It joined with an old heartbeat, and no longer has the event that is expected next.
             Some(state) => state.next_event < status.first_unacknowledged,
@@ -160,12 +171,14 @@ impl Leader {
         if let Some(info) = info.filter(|_| must_join) {
             return vec![self.join(time, cluster, info, status.first_unacknowledged)];
         }
+
         let confirmations = self.confirm_ends(time, cluster, worker, &status);
         match cluster.worker(worker) {
             None => self.hide_resumable(cluster, worker, &mut status),
             Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
             Some(_) => {}
         }
+
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
             actions.extend(self.raise_limits(cluster, state));
@@ -184,11 +197,13 @@ impl Leader {
                 }
             }
         }
+
         actions.extend(confirmations);
         actions.extend(self.connect_ready(cluster, &status));
         if status.leaving {
             actions.extend(self.drain(time, cluster, worker, &status));
         }
+
         actions
     }
 
@@ -257,8 +272,8 @@ impl Leader {
         }
     }
 
-    /// Whether a worker is disconnected and not being removed already. A connected worker is alive, even if another one claims to replace
-    /// it.
+    /// Whether a worker is disconnected and not being removed already. A connected worker is alive,
+    /// even if another one claims to replace it.
     fn can_be_removed(&self, cluster: &Cluster, worker: WorkerId) -> bool {
         let connected = self.contacts.get(&worker).is_some_and(|c| c.connected);
         cluster.worker(worker).is_some() && !connected && !self.is_changing(worker)
@@ -344,7 +359,8 @@ impl Leader {
         if let Some(contact) = self.contacts.get_mut(&worker) {
             contact.hear(time);
         }
-        // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
+        // Two events change nothing, so their blobs do not matter: one that is repeated, and a
+        // checkpoint of an outdated attempt.
         let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
         let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
         if turn == Some(EventTiming::Past) || is_outdated {
@@ -373,18 +389,23 @@ impl Leader {
         if let Some(contact) = self.contacts.get_mut(&worker) {
             contact.hear(time);
         }
-        // Its attempts seem to have ended, but may be back by the time that these events are applied. The worker sends them again.
+
+        // Its attempts seem to have ended, but may be back by the time that these events are
+        // applied. The worker sends them again.
         if self.may_get_attempts_back(cluster, worker) {
             return vec![];
         }
+
         let mut pending = Pending::default();
         let mut commands = Vec::with_capacity(events.len());
         let is_ending_job = |contact: &Contact| contact.is_job && contact.status.leaving;
         for (sequence, mut event) in events {
-            // `check_progress` may turn such an end into a failure, which says nothing about the machine.
+            // `check_progress` may turn such an end into a failure, which says nothing about the
+            // machine.
             let has_yielded =
                 matches!(&event, WorkerEvent::Ended { end, .. } if *end == AttemptEnd::Yielded);
             self.check_progress(time, cluster, worker, &mut event);
+
             if let WorkerEvent::Ended { id, end } = &mut event
                 && self.contacts.get(&worker).is_some_and(is_ending_job)
             {
@@ -393,6 +414,7 @@ impl Leader {
                 }
                 self.record_cut_short(time, cluster, worker, *id);
             }
+
             let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
             // Servers are left out, because they may restart on the same slot.
             if let WorkerEvent::Ended { id, .. } = event
@@ -400,10 +422,11 @@ impl Leader {
                 && let Some(slot) = cluster.current(id).and_then(|trial| trial.slot)
                 && id.attempt.member() == 0
                 && let Some(sweep) = cluster.sweep(id.trial.sweep)
-                && !is_server(&sweep.spec)
+                && !sweep.spec.is_server()
             {
                 pending.ends.push((id.trial, slot));
             }
+
             keep_earlier_files(cluster, &mut event);
             pending.published.extend(self.published_blobs(&event));
             if let WorkerEvent::Ended { id, end } = &mut event {
@@ -413,6 +436,7 @@ impl Leader {
                 }
                 commands.extend(self.guard_end(cluster, worker, *id, end, &commands));
             }
+
             commands.push(Command::Report {
                 worker,
                 sequence,
@@ -420,9 +444,11 @@ impl Leader {
                 at: time.wall,
             });
         }
+
         if commands.is_empty() {
             return vec![];
         }
+
         let mut actions = vec![self.propose(commands, pending)];
         // An attempt that ends frees its slot, so the next one can be proposed right away.
         actions.extend(self.schedule(time, cluster));

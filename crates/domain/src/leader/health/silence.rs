@@ -1,65 +1,22 @@
 //! Decides how long the leader waits for a worker that it does not hear (decision 0047).
 //!
-//! A process that dies closes its connection, and is replaced at once. Any other silence may be the network's, while the worker trains on.
+//! A process that dies closes its connection, and is replaced at once. Any other silence may be the
+//! network's, while the worker trains on.
 
 use std::collections::BTreeSet;
 
 use super::liveness::Contact;
 use crate::cluster::{Cluster, WorkerState};
-use crate::command::Command;
-use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{AttemptId, Now, WorkerId};
 use crate::leader::member_ends::judge_loss;
 use crate::leader::{Action, Leader, Loss, Time};
-use crate::placement::is_server;
-use crate::view::time_text;
+use crate::messages::command::Command;
+use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::time::time_text;
 
-/// The least time to connect again. The last message may be old already when a stream breaks, if a coordinator on its way has hung.
+/// The least time to connect again. The last message may be old already when a stream breaks, if a
+/// coordinator on its way has hung.
 const RECONNECT_MS_MIN: u64 = 2_000;
-
-/// Each time counts from the last message of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WorkerTimeouts {
-    /// The worker counts as silent, and gets no new work.
-    pub silent_ms: u64,
-    /// The worker is lost if its connection has closed before it was silent.
-    pub closed_ms: u64,
-    /// Its servers, and the members that elastic trials can do without, are given up.
-    pub replaceable_ms: u64,
-    /// The worker is lost.
-    pub lost_ms: u64,
-    /// Replaces `lost_ms` in an outage: while at least two workers, and at least half of all, are silent.
-    pub outage_ms: u64,
-}
-
-impl WorkerTimeouts {
-    pub const DEFAULT: WorkerTimeouts = WorkerTimeouts {
-        silent_ms: 5_000,
-        closed_ms: 5_000,
-        replaceable_ms: 10_000,
-        lost_ms: 120_000,
-        outage_ms: 600_000,
-    };
-
-    /// For simulated workers that send no heartbeats.
-    pub const WITHOUT_HEARTBEATS: WorkerTimeouts = WorkerTimeouts {
-        silent_ms: u64::MAX,
-        ..WorkerTimeouts::DEFAULT
-    };
-
-    /// An operator's own timeout holds for every kind of silence. A closed connection shortens it by five seconds.
-    pub fn fixed(ms: u64) -> WorkerTimeouts {
-        WorkerTimeouts {
-            closed_ms: ms
-                .saturating_sub(5_000)
-                .max(WorkerTimeouts::DEFAULT.closed_ms),
-            replaceable_ms: ms,
-            lost_ms: ms,
-            outage_ms: ms,
-            ..WorkerTimeouts::DEFAULT
-        }
-    }
-}
 
 impl Leader {
     /// Marks silent workers, and gives up what has waited long enough.
@@ -124,10 +81,12 @@ impl Leader {
         } else {
             return None;
         };
+
         if !contact.is_replaced {
             self.record_loss(time, worker, loss);
             self.record_stranded(time, cluster, worker);
         }
+
         Some(self.remove(time, cluster, id))
     }
 
@@ -158,7 +117,8 @@ impl Leader {
         )
     }
 
-    /// Whether a member on a silent worker is a server, or belongs to an elastic trial that has enough other members.
+    /// Whether a member on a silent worker is a server, or belongs to an elastic trial that has
+    /// enough other members.
     fn is_replaceable(&self, time: Time, cluster: &Cluster, member: AttemptId) -> bool {
         let Some(spec) = cluster.sweep(member.trial.sweep).map(|sweep| &sweep.spec) else {
             return false;
@@ -175,7 +135,7 @@ impl Leader {
                 .filter(|(_, slot)| self.is_steady(time, slot.worker));
             steady.count() >= usize::from(members_min)
         };
-        is_server(spec) || (members_min < spec.resources.workers && has_enough_others())
+        spec.is_server() || (members_min < spec.resources.workers && has_enough_others())
     }
 
     /// Whether a worker answers, and has not just come back from a silence.
@@ -185,8 +145,8 @@ impl Leader {
             .is_some_and(|contact| contact.answers() && contact.returned.is_none_or(is_long_ago))
     }
 
-    /// The excuse for an attempt on several workers that fails while one of them is silent, or has just been. A program's own connections
-    /// may time out sooner than the leader gives up.
+    /// The excuse for an attempt on several workers that fails while one of them is silent, or has
+    /// just been. A program's own connections may time out sooner than the leader gives up.
     pub(super) fn silence_in_group(
         &self,
         time: Time,

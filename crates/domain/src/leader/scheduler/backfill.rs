@@ -1,19 +1,21 @@
-//! Reservations and backfill: keeps slots for a trial that does not fit yet, so that smaller trials do not take the slots again and again.
+//! Reservations and backfill: keeps slots for a trial that does not fit yet, so that smaller trials
+//! do not take the slots again and again.
 //!
 //! Kept slots run other trials meanwhile, if these end before the slots are needed.
 
 use std::collections::BTreeMap;
 
 use super::fair_share::{Account, Class, Lines, Position, Running, size};
-use super::round::Round;
+use super::pass::SchedulingPass;
 use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
 use crate::id::{AttemptId, SlotId, TrialId, WallMs};
+use crate::leader::placement::{can_use, decide_starts};
 use crate::leader::{Leader, Pending};
-use crate::placement::{
-    CPU, Load, Place, can_use, decide_starts, holds_slots_alone, is_server, takes_several,
-};
+use crate::model::place::Place;
+use crate::placement::{CPU, Load, holds_slots_alone, takes_several};
 
-/// An attempt without `limits.time` is expected to last this many lengths of a short job: by default three weeks.
+/// An attempt without `limits.time` is expected to last this many lengths of a short job: by
+/// default three weeks.
 const NO_LIMIT: u64 = 1_008;
 
 /// An attempt that has slots, or is about to get them.
@@ -34,7 +36,8 @@ pub(in crate::leader) struct ReservedSlots<'a> {
     pub(in crate::leader) wait: Option<Wait>,
 }
 
-/// How long a reservation waits for the attempts on its slots. Once it is overdue, only `until` lets others use them.
+/// How long a reservation waits for the attempts on its slots. Once it is overdue, only `until`
+/// lets others use them.
 #[derive(Clone, Copy)]
 pub(in crate::leader) struct Wait {
     /// When the last one reaches its time limit.
@@ -56,19 +59,21 @@ impl Leader {
             let attempt = attempts.entry(id.without_member());
             attempt.or_insert((sweep, Vec::new())).1.push(place);
         }
+
         let mut starts: BTreeMap<TrialId, Vec<Place>> = BTreeMap::new();
         for (trial, place) in self.pending.values().flat_map(|pending| &pending.starts) {
             starts.entry(*trial).or_default().push(place.clone());
         }
+
         let mut holders = Vec::new();
         let mut running = Vec::new();
         let mut trials = Vec::new();
         let mut add = |sweep: &'a Sweep, places: Vec<Place>, trial: Option<&'a Trial>, counts| {
-            if let Some(rank) = self.agenda.rank(sweep.id).filter(|_| counts) {
+            if let Some(rank) = self.sweep_queues.rank(sweep.id).filter(|_| counts) {
                 running.push(Running {
                     account: Account::of(sweep),
                     rank,
-                    is_movable: trial.is_some_and(|trial| self.can_make_way(sweep, trial)),
+                    is_movable: trial.is_some_and(|trial| self.is_preemptible(sweep, trial)),
                     size: size(&sweep.spec, places.len()),
                 });
                 trials.push((holders.len(), trial));
@@ -80,30 +85,37 @@ impl Leader {
                 is_leaving: !counts,
             });
         };
+
         for (id, (sweep, places)) in attempts {
             let ends = |p: &Pending| p.ends.iter().any(|(trial, _)| *trial == id.trial);
             let has_ended = self.pending.values().any(ends);
             // The load no longer has an attempt behind which the next one may be put.
             if !has_ended || holds_slots_alone(&sweep.spec) {
-                let trial = cluster.current(id);
-                let trial = trial.filter(|trial| trial.stop_request.is_none() && !has_ended);
+                let trial = cluster
+                    .current(id)
+                    .filter(|trial| trial.stop_request.is_none() && !has_ended);
                 add(sweep, places, trial, trial.is_some());
             }
         }
+
         for (id, places) in starts {
             if let Some(sweep) = cluster.sweep(id.sweep) {
-                // A start that was just applied may still be among the proposed ones. It must not count twice.
+                // A start that was just applied may still be among the proposed ones. It must not
+                // count twice.
                 add(sweep, places, None, !sweep.running().contains(&id.number));
             }
         }
+
         let (lines, positions) = Lines::new(&running);
         for ((index, trial), position) in trials.into_iter().zip(positions) {
             holders[index].running = trial.map(|trial| (trial, position));
         }
+
         (holders, lines)
     }
 
-    /// Whether a trial of this sweep could start if all others ended. Servers do not end, and waiting for a full disk is useless.
+    /// Whether a trial of this sweep could start if all others ended. Servers do not end, and
+    /// waiting for a full disk is useless.
     pub(in crate::leader) fn can_ever_start(&self, cluster: &Cluster, sweep: &Sweep) -> bool {
         self.can_start_without(cluster, sweep, &self.unusable_slots(cluster))
     }
@@ -118,17 +130,17 @@ impl Leader {
         let mut servers = Load::new();
         barred.iter().for_each(|slot| servers.block(*slot));
         for (_, other, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
-            if is_server(&other.spec) {
+            if other.spec.is_server() {
                 servers.add(&other.spec, &place);
             }
         }
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
         let spec = &sweep.spec;
-        decide_starts(cluster, self.abilities(), spec, &servers, false, usable).is_ok()
+        decide_starts(cluster, self.capabilities(), spec, &servers, false, usable).is_ok()
     }
 }
 
-impl<'a> Round<'a> {
+impl<'a> SchedulingPass<'a> {
     /// The load with the kept slots for which `counts` is true; `None` if there are none.
     pub(in crate::leader) fn load_with(
         &self,
@@ -149,9 +161,10 @@ impl<'a> Round<'a> {
         let Some(wait) = kept.wait else {
             return true;
         };
-        let usage = &self.leader.agenda.usage;
+        let usage = &self.leader.sweep_queues.usage;
         let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
-        // Users with less recent use then get all the slots. With one at a time, the others would idle, and they would never catch up.
+        // Users with less recent use then get all the slots. With one at a time, the others would
+        // idle, and they would never catch up.
         if wait.is_overtaken
             && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
             && recent_use(sweep) < recent_use(kept.sweep)
@@ -161,37 +174,48 @@ impl<'a> Round<'a> {
         let now = self.time.wall.0;
         let limit = sweep.spec.limits.time;
         let ends_in_time = limit.is_some_and(|limit| now.saturating_add(limit.0) <= wait.until.0);
-        // Most jobs have no useful limit. The guess is only trusted beside a long job, so short ones alone cannot keep the slots busy.
+        // Most jobs have no useful limit. The guess is only trusted beside a long job, so short
+        // ones alone cannot keep the slots busy.
         let seems_to = wait.seems_long && usage.seems_short(sweep);
-        is_server(&sweep.spec) || !(ends_in_time || seems_to)
+        sweep.spec.is_server() || !(ends_in_time || seems_to)
     }
 
-    /// Keeps the slots for a trial that time limits promise first. Only the first trial in the order gets that: each further reservation
-    /// would leave more slots idle. Trials that need other workers than that one have a reservation of their own.
+    /// Keeps the slots for a trial that time limits promise first. Only the first trial in the
+    /// order gets that: each further reservation would leave more slots idle. Trials that need
+    /// other workers than that one have a reservation of their own.
     pub(in crate::leader) fn reserve(
         &mut self,
         sweep: &'a Sweep,
         position: &Position,
     ) -> Option<()> {
-        let reserved = self.kept.iter().filter(|kept| kept.wait.is_some());
-        let mut reserved = reserved.flat_map(|kept| &kept.places);
+        let mut reserved = self
+            .kept
+            .iter()
+            .filter(|kept| kept.wait.is_some())
+            .flat_map(|kept| &kept.places);
         if !takes_several(&sweep.spec) || reserved.any(|place| self.can_use(sweep, place.first())) {
             return None;
         }
+
         let load = self.load_with(|_| true);
         let load = load.as_ref().unwrap_or(&self.load);
         if !self.has_idle_slot(sweep, load) {
             return None; // there is nothing to keep yet
         }
-        let ends = self.holders.iter().enumerate();
-        let ends = ends.filter_map(|(index, holder)| Some((self.end_of(holder, position)?, index)));
-        let mut ends: Vec<(WallMs, usize)> = ends.collect();
+
+        let mut ends: Vec<(WallMs, usize)> = self
+            .holders
+            .iter()
+            .enumerate()
+            .filter_map(|(index, holder)| Some((self.end_of(holder, position)?, index)))
+            .collect();
         ends.sort_unstable();
         let candidates = ends.iter().map(|(_, index)| *index).collect();
         let (chosen, mut groups) = self.decide_room(sweep, load, candidates, 1);
         let places = groups.pop()?;
         ends.retain(|(_, index)| chosen.contains(index));
         let now = self.time.wall.0;
+
         let short_ms = self.leader.config.short_ms;
         let is_long = |(end, index): &(WallMs, usize)| {
             let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
@@ -208,6 +232,7 @@ impl<'a> Round<'a> {
             seems_long: is_patient && ends.iter().any(is_long),
             is_overtaken: is_patient && starts.min().is_some_and(is_recent),
         });
+
         self.kept.push(ReservedSlots {
             sweep,
             places,
@@ -217,7 +242,7 @@ impl<'a> Round<'a> {
     }
 
     fn can_use(&self, sweep: &Sweep, slot: SlotId) -> bool {
-        can_use(self.cluster, self.leader.abilities(), &sweep.spec, slot)
+        can_use(self.cluster, self.leader.capabilities(), &sweep.spec, slot)
     }
 
     fn has_idle_slot(&self, sweep: &Sweep, load: &Load) -> bool {
@@ -250,7 +275,7 @@ impl<'a> Round<'a> {
         let spec = &holder.sweep.spec;
         let no_limit = self.leader.config.short_ms.saturating_mul(NO_LIMIT);
         let limit_ms = spec.limits.time.map_or(no_limit, |limit| limit.0);
-        (!is_server(spec)).then(|| WallMs(self.start_of(holder).0.saturating_add(limit_ms)))
+        (!spec.is_server()).then(|| WallMs(self.start_of(holder).0.saturating_add(limit_ms)))
     }
 
     /// Where trials of a sweep could start if these holders were gone.
@@ -270,8 +295,9 @@ impl<'a> Round<'a> {
         free.unwrap_or_default()
     }
 
-    /// Takes holders from the start of the list until `count` trials fit, and then leaves out those that are not needed for that. Returns
-    /// the rest, and the places of the trials. There are none if all holders are not enough.
+    /// Takes holders from the start of the list until `count` trials fit, and then leaves out those
+    /// that are not needed for that. Returns the rest, and the places of the trials. There are none
+    /// if all holders are not enough.
     pub(in crate::leader) fn decide_room(
         &self,
         sweep: &Sweep,
@@ -287,6 +313,7 @@ impl<'a> Round<'a> {
         let Some(mut groups) = places(&gone) else {
             return (vec![], vec![]);
         };
+
         let mut too_few = 0;
         while too_few < gone.len() {
             let middle = usize::midpoint(too_few, gone.len());
@@ -298,6 +325,7 @@ impl<'a> Round<'a> {
                 None => too_few = middle + 1,
             }
         }
+
         // Most are on other workers, and need not be tried one by one.
         let is_used = |on: &Place| groups.iter().flatten().any(|to| to.worker == on.worker);
         gone.retain(|index| self.holders[*index].places.iter().any(is_used));
@@ -311,6 +339,7 @@ impl<'a> Round<'a> {
                 }
             }
         }
+
         (gone, groups)
     }
 }

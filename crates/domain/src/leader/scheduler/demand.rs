@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::fair_share::{Account, Rank, size};
 use super::job_time::time_to_save;
 use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
-use crate::command::Admission;
 use crate::id::{SlotId, SweepId};
-use crate::job::JOB_LABEL;
 use crate::leader::Leader;
+use crate::leader::pool::{Machine, PoolSituation, SweepDemand};
+use crate::messages::command::Admission;
+use crate::model::allocation::JOB_LABEL;
 use crate::placement::Load;
-use crate::pool::{Machine, PoolSituation, SweepDemand};
 
 /// Of sweeps that wait with the same needs, only this many are looked at.
 const QUEUE_FRONT: usize = 1_024;
@@ -18,8 +18,8 @@ const QUEUE_FRONT: usize = 1_024;
 impl Leader {
     /// What pools decide from.
     pub fn situation(&self, cluster: &Cluster) -> PoolSituation {
-        let waiting = self.agenda.fronts(QUEUE_FRONT);
-        let ranks: BTreeSet<Rank> = waiting.chain(self.agenda.active()).collect();
+        let waiting = self.sweep_queues.fronts(QUEUE_FRONT);
+        let ranks: BTreeSet<Rank> = waiting.chain(self.sweep_queues.active()).collect();
         let sweeps = ranks.iter().filter_map(|rank| cluster.sweep(rank.sweep));
         let mut queued: BTreeMap<SweepId, usize> = BTreeMap::new();
         for queue in cluster.workers().flat_map(|worker| worker.slots.values()) {
@@ -27,6 +27,7 @@ impl Leader {
                 *queued.entry(id.trial.sweep).or_default() += 1;
             }
         }
+
         let mut demands = Vec::new();
         let mut promised = BTreeMap::new();
         for sweep in sweeps.filter(|sweep| sweep.runs_on_workers()) {
@@ -42,12 +43,15 @@ impl Leader {
                 }
             }
         }
+
         let mut load = self.load(cluster);
         for slot in self.slots_set_aside(cluster) {
             load.block(slot);
         }
-        let lost = self.lost_workers(cluster);
-        let lost = lost.filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
+
+        let lost = self
+            .lost_workers(cluster)
+            .filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
         PoolSituation {
             demands,
             machines: cluster
@@ -58,7 +62,8 @@ impl Leader {
         }
     }
 
-    /// The members that running trials of a sweep could add, and those of the trials that could start.
+    /// The members that running trials of a sweep could add, and those of the trials that could
+    /// start.
     ///
     /// - `queued`: its attempts that wait behind others on a slot. They would move to a free one.
     fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<SweepDemand> {
@@ -72,6 +77,7 @@ impl Leader {
             group,
             save_ms,
         };
+
         let mut demands = Vec::new();
         if min < max {
             let running = sweep
@@ -83,19 +89,26 @@ impl Leader {
             let missing = members.map(|members| max.saturating_sub(members)).sum();
             demands.push(demand(missing, (1, 1), 0));
         }
-        let starts = self.pending.values().flat_map(|pending| &pending.starts);
-        let starts = starts.filter(|(trial, _)| trial.sweep == sweep.id).count();
+
+        let starts = self
+            .pending
+            .values()
+            .flat_map(|pending| &pending.starts)
+            .filter(|(trial, _)| trial.sweep == sweep.id)
+            .count();
         let members = (startable_trials(sweep) + queued)
             .saturating_mul(max)
             .saturating_sub(starts);
         if members > 0 {
             demands.push(demand(members, (min, max), time_to_save(sweep)));
         }
+
         demands.retain(|demand| demand.members > 0);
         demands
     }
 
-    /// `None` for a worker that has no free slot and is no job. One that reconnects counts, because it is either back or removed soon.
+    /// `None` for a worker that has no free slot and is no job. One that reconnects counts, because
+    /// it is either back or removed soon.
     fn machine(&self, worker: &WorkerState, load: &Load) -> Option<Machine> {
         let status = self
             .contacts
@@ -112,14 +125,15 @@ impl Leader {
             load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
         matters.then(|| Machine {
             info: worker.info.clone(),
-            abilities: self.abilities()(worker.id()),
+            capabilities: self.capabilities()(worker.id()),
             load,
             time: self.job_time(worker.id()),
         })
     }
 }
 
-/// The number of trials that would start if there were enough slots. Not those that only train ahead of their promotion.
+/// The number of trials that would start if there were enough slots. Not those that only train
+/// ahead of their promotion.
 fn startable_trials(sweep: &Sweep) -> usize {
     let waiting = sweep.waiting().difference(sweep.promoted_early()).count();
     let moves = match (sweep.next_move(), sweep.scheduler().kind().population()) {

@@ -1,8 +1,9 @@
 //! Fair share: the order in which trials get slots.
 //!
-//! Each user's trials form a line, the running ones too. Of the waiting trials with the highest priority, that with the fewest GPUs ahead
-//! of it in its own line goes next; among equals, that of the user with less recent use. Within a line, sweeps take turns in the same way,
-//! and short ones come first.
+//! Each user's trials form a line, the running ones too. Of the waiting trials with the highest
+//! priority, that with the fewest GPUs ahead of it in its own line goes next; among equals, that of
+//! the user with less recent use. Within a line, sweeps take turns in the same way, and short ones
+//! come first.
 //!
 //! Cores have lines of their own. This module knows nothing of workers or the time.
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 use crate::cluster::Sweep;
 use crate::id::{LogIndex, SweepId};
-use crate::placement::{gpu_share, is_server};
+use crate::placement::gpu_share;
 use crate::spec::Spec;
 
 /// Names a line.
@@ -37,7 +38,8 @@ pub(in crate::leader) struct Rank {
     pub(in crate::leader) has_slots: bool,
     /// It has run for longer than a short job does.
     pub(in crate::leader) is_long: bool,
-    /// The log entry in which it was submitted, or last started a trial that it had not been forced to interrupt.
+    /// The log entry in which it was submitted, or last started a trial that it had not been forced
+    /// to interrupt.
     pub(in crate::leader) turn: LogIndex,
     pub(in crate::leader) sweep: SweepId,
 }
@@ -97,7 +99,7 @@ impl Account {
         Account {
             owner: sweep.owner.clone(),
             on_gpus: gpu_share(&sweep.spec) > 0,
-            for_servers: is_server(&sweep.spec),
+            for_servers: sweep.spec.is_server(),
         }
     }
 }
@@ -106,7 +108,7 @@ impl Class {
     pub(in crate::leader) fn of(spec: &Spec) -> Class {
         Class {
             negated_priority: -i32::from(spec.resources.priority),
-            is_no_server: !is_server(spec),
+            is_no_server: !spec.is_server(),
         }
     }
 }
@@ -143,7 +145,8 @@ impl Position {
         self.spot.class
     }
 
-    /// Whether this running trial should make way for a waiting one. Ties never count, or the two would interrupt each other in turn.
+    /// Whether this running trial should make way for a waiting one. Ties never count, or the two
+    /// would interrupt each other in turn.
     pub(in crate::leader) fn yields_to(&self, waiting: &Position) -> bool {
         let own = self.spot;
         let other = waiting.spot;
@@ -151,7 +154,8 @@ impl Position {
             return own.is_movable && own.class > other.class;
         }
         if self.account == waiting.account {
-            // A sweep's waiting trials are behind all its running ones, so it never interrupts itself.
+            // A sweep's waiting trials are behind all its running ones, so it never interrupts
+            // itself.
             (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long)
         } else {
             self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead
@@ -167,7 +171,8 @@ impl Line {
 }
 
 impl Lines {
-    /// Forms the lines, and returns the position of each running trial. Those of a sweep must be in the order of their numbers.
+    /// Forms the lines, and returns the position of each running trial. Those of a sweep must be in
+    /// the order of their numbers.
     pub(in crate::leader) fn new(running: &[Running]) -> (Lines, Vec<Position>) {
         let mut all = Lines::default();
         let mut spots = Vec::with_capacity(running.len());
@@ -226,7 +231,8 @@ impl Lines {
             let spot = *line.waiting.first()?;
             let ahead = line.ahead_of(&spot);
             let recent_use = line.recent_use;
-            // The key must grow along a line. Otherwise a trial that gets nothing would hold back one behind it that wins the tie.
+            // The key must grow along a line. Otherwise a trial that gets nothing would hold back
+            // one behind it that wins the tie.
             Some(((spot.class, ahead, recent_use, spot), account))
         });
         let ((_, ahead, _, spot), account) = firsts.min_by_key(|(key, _)| *key)?;

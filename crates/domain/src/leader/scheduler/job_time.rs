@@ -1,11 +1,10 @@
 //! Compares the time that the jobs of workers have left with the time that trials need.
 
 use crate::cluster::{AttemptRecord, Sweep};
-use crate::fault::AttemptEnd;
 use crate::id::WorkerId;
-use crate::job::JobTime;
 use crate::leader::Leader;
-use crate::placement::is_server;
+use crate::model::allocation::JobTime;
+use crate::model::fault::AttemptEnd;
 
 /// Number of recent trials and attempts from which the time is estimated.
 const RECENT: usize = 9;
@@ -17,10 +16,11 @@ impl Leader {
     }
 }
 
-/// Milliseconds that a trial of this sweep needs until its work is safe. For a program that saves no checkpoints, that is the median time of
-/// the latest attempts. 0 if trials can save, or if nothing is known yet.
+/// Milliseconds that a trial of this sweep needs until its work is safe. For a program that saves
+/// no checkpoints, that is the median time of the latest attempts. 0 if trials can save, or if
+/// nothing is known yet.
 pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
-    if sweep.spec.program.is_none() || is_server(&sweep.spec) {
+    if sweep.spec.program.is_none() || sweep.spec.is_server() {
         return 0;
     }
     // Trials that run tell nothing yet, and in a large fleet these are all of the newest ones.

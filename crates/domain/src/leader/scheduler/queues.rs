@@ -1,7 +1,8 @@
 //! Which sweeps the leader has to look at. It is updated only for sweeps that have changed.
 //!
-//! Sweeps that need slots wait in one queue for each user and kind of [`Needs`]. The leader goes through a queue only until a sweep gets
-//! nothing. So its work depends on the numbers of slots and queues, and not on the number of sweeps.
+//! Sweeps that need slots wait in one queue for each user and kind of [`ResourceRequirements`]. The
+//! leader goes through a queue only until a sweep gets nothing. So its work depends on the numbers
+//! of slots and queues, and not on the number of sweeps.
 
 #[cfg(test)]
 mod tests;
@@ -10,23 +11,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use super::dispatch::needs_slots;
 use super::fair_share::{Account, Class, Rank, size};
-use super::place::needs_slots;
 use super::usage::FairShareUsage;
 use crate::cluster::{Cluster, Revision, Sweep, SweepState};
 use crate::id::{LogIndex, Now, SweepId, WallMs};
 use crate::leader::asks::may_be_exhausted;
-use crate::leader::finish::{decide_ending, time_limit_end};
+use crate::leader::sweep_end::{decide_ending, time_limit_end};
 use crate::leader::{LeaderConfig, Time};
-use crate::placement::Needs;
-use crate::select::DEPLOYMENT;
+use crate::placement::ResourceRequirements;
+use crate::spec::DEPLOYMENT_TAG;
 
 /// If a sweep gets no slot, those behind it in its queue get none either.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Queue {
     account: Account,
-    needs: Needs,
-    /// The logarithm of `limits.time`. Short trials may use slots that long ones may not, and the queues must stay few.
+    needs: ResourceRequirements,
+    /// The logarithm of `limits.time`. Short trials may use slots that long ones may not, and the
+    /// queues must stay few.
     time_class: Option<u32>,
 }
 
@@ -49,7 +51,7 @@ struct Entry {
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::leader) struct Agenda {
+pub(in crate::leader) struct SweepQueues {
     /// Changes up to this one are taken into account.
     seen: Option<Revision>,
     config: LeaderConfig,
@@ -68,9 +70,9 @@ pub(in crate::leader) struct Agenda {
     pub(in crate::leader) deployments: BTreeMap<SweepId, String>,
 }
 
-impl Agenda {
-    pub(in crate::leader) fn new(config: LeaderConfig) -> Agenda {
-        Agenda {
+impl SweepQueues {
+    pub(in crate::leader) fn new(config: LeaderConfig) -> SweepQueues {
+        SweepQueues {
             seen: None,
             config,
             long_waiting: BTreeSet::new(),
@@ -86,7 +88,8 @@ impl Agenda {
         }
     }
 
-    /// Takes in what has changed since the last call. Returns the changed sweeps that have ended or were deleted.
+    /// Takes in what has changed since the last call. Returns the changed sweeps that have ended or
+    /// were deleted.
     pub(in crate::leader) fn update(&mut self, time: Time, cluster: &Cluster) -> Vec<SweepId> {
         self.usage.set_time(time.now);
         let mut closed = Vec::new();
@@ -95,21 +98,26 @@ impl Agenda {
             if let Some(before) = before.as_ref().filter(|before| before.held > 0) {
                 self.usage.give_back(&before.account, before.held);
             }
+
             let sweep = cluster
                 .sweep(id)
                 .filter(|s| s.state != SweepState::Cancelled);
-            match sweep.and_then(|sweep| sweep.spec.tracking.tags.get(DEPLOYMENT)) {
+            match sweep.and_then(|sweep| sweep.spec.tracking.tags.get(DEPLOYMENT_TAG)) {
                 Some(name) => self.deployments.insert(id, name.clone()),
                 None => self.deployments.remove(&id),
             };
+
             let Some(sweep) = sweep.filter(|sweep| !sweep.state.is_terminal()) else {
                 closed.push(id);
                 continue;
             };
-            // A step gets its place in the queue when its predecessors have succeeded. A cancelled step must still be ended.
+
+            // A step gets its place in the queue when its predecessors have succeeded. A cancelled
+            // step must still be ended.
             if sweep.awaits_steps() && decide_ending(sweep).is_none() {
                 continue;
             }
+
             let (turn, ran_ms) = match before {
                 Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
                 Some(was) => (was.rank.turn, was.ran_ms),
@@ -117,13 +125,17 @@ impl Agenda {
                 // It has begun under another leader, or continues after its end.
                 None => (cluster.applied(), sweep.running_ms(time.wall)),
             };
+
             let entry = self.entry_of(sweep, turn, ran_ms, time.now);
             if entry.held > 0 {
                 self.usage.take(&entry.account, entry.held);
             }
+
             self.insert(entry);
         }
-        // A long sweep counts as short again after a while, or its user's new ones could keep it waiting for ever.
+
+        // A long sweep counts as short again after a while, or its user's new ones could keep it
+        // waiting for ever.
         while let Some(&(since, id)) = self.long_waiting.first()
             && time.now.since(since) >= self.config.patience_ms()
             && let Some(mut entry) = self.remove(id)
@@ -132,6 +144,7 @@ impl Agenda {
             entry.rank.is_long = false;
             self.insert(entry);
         }
+
         closed
     }
 
@@ -248,7 +261,7 @@ impl Agenda {
         let account = Account::of(sweep);
         let queue = needs_slots(sweep).then(|| Queue {
             account: account.clone(),
-            needs: Needs::of(spec),
+            needs: ResourceRequirements::of(spec),
             time_class: spec.limits.time.and_then(|limit| limit.0.checked_ilog2()),
         });
         let has_slots = !spec.is_external() && !sweep.running().is_empty();
@@ -256,6 +269,7 @@ impl Agenda {
             || (sweep.runs_on_workers() && !sweep.promoted_early().is_empty())
             || (spec.is_external() && may_be_exhausted(sweep))
             || decide_ending(sweep).is_some();
+
         let members = sweep.running().len() * usize::from(spec.resources.min_workers());
         Entry {
             rank: Rank {

@@ -1,11 +1,11 @@
-//! Slots for the servers of a deployed model: they are spread over workers, and one is kept free for a server that restarts.
+//! Slots for the servers of a deployed model: they are spread over workers, and one is kept free
+//! for a server that restarts.
 
 use std::collections::BTreeMap;
 
 use crate::cluster::{Cluster, Sweep, TrialState};
 use crate::id::{Now, SlotId, WorkerId};
 use crate::leader::{Pending, Time};
-use crate::placement::is_server;
 
 /// A slot is kept free for a server that starts again within this time.
 const RESTART_MS_MAX: u64 = 5_000;
@@ -20,20 +20,22 @@ pub(in crate::leader) fn crowding<'a>(
     proposed: impl Iterator<Item = &'a Pending>,
 ) -> Crowding {
     let mut crowding = Crowding::new();
-    if !is_server(&sweep.spec) {
+    if !sweep.spec.is_server() {
         return crowding;
     }
     let staying = sweep.open_trials().filter(|trial| !trial.is_ending());
     let running = staying.filter_map(|trial| Some((trial.number, trial.slot?)));
     let starts = proposed.flat_map(|pending| &pending.starts);
-    let starting = starts.filter(|(id, _)| id.sweep == sweep.id);
-    let starting = starting.map(|(id, place)| (id.number, place.first()));
+    let starting = starts
+        .filter(|(id, _)| id.sweep == sweep.id)
+        .map(|(id, place)| (id.number, place.first()));
     // A start that was just applied may still be among the proposed ones.
     let slots: BTreeMap<u32, SlotId> = running.chain(starting).collect();
     for slot in slots.values() {
         *crowding.entry(slot.worker).or_default() += 1;
     }
-    // The worker on which the previous server has failed for good is the emptiest, and would get each of its successors.
+    // The worker on which the previous server has failed for good is the emptiest, and would get
+    // each of its successors.
     let previous = sweep.next.checked_sub(2).and_then(|n| sweep.trial(n));
     if let Some(failed) = previous.filter(|trial| trial.state == TrialState::Failed)
         && let Some(last) = failed.history.last()
@@ -46,5 +48,5 @@ pub(in crate::leader) fn crowding<'a>(
 
 /// Whether a trial that starts again at `start` is a server, and a slot stays reserved for it.
 pub(in crate::leader) fn keeps_slot(sweep: &Sweep, time: Time, start: Now) -> bool {
-    is_server(&sweep.spec) && start.since(time.now) <= RESTART_MS_MAX
+    sweep.spec.is_server() && start.since(time.now) <= RESTART_MS_MAX
 }

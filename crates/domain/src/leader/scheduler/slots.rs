@@ -6,14 +6,16 @@ use std::vec::IntoIter;
 use super::job_time::time_to_save;
 use super::servers::Crowding;
 use crate::cluster::{AttemptRecord, Cluster, Sweep, WorkerState};
-use crate::command::Command;
 use crate::id::{AttemptId, SlotId, WorkerId};
+use crate::leader::placement::decide_starts;
 use crate::leader::{Leader, Time};
+use crate::messages::command::Command;
+use crate::model::place::Place;
+use crate::model::unschedulable::Unschedulable;
+use crate::model::worker::WorkerInfo;
 use crate::numerics;
-use crate::order::WorkerInfo;
 use crate::placement::{
-    Load, Place, Skip, check_fit, decide_starts, has_several_gpus, holds_slots_alone,
-    must_mix_models, numerics_class, parts,
+    Load, check_fit, has_several_gpus, holds_slots_alone, must_mix_models, numerics_class, parts,
 };
 use crate::spec::Spec;
 
@@ -33,7 +35,8 @@ impl Leader {
                     load.add(&sweep.spec, place);
                 }
             }
-            // The next attempt can already be put behind one that ends, if that is allowed on its slot.
+            // The next attempt can already be put behind one that ends, if that is allowed on its
+            // slot.
             for (trial, slot) in &pending.ends {
                 if let Some(sweep) = cluster
                     .sweep(trial.sweep)
@@ -59,67 +62,84 @@ impl Leader {
         &self,
         sweep: &Sweep,
         worker: &WorkerState,
-    ) -> Result<usize, Skip> {
-        self.abilities()(worker.id()).check(&sweep.spec)?;
+    ) -> Result<usize, Unschedulable> {
+        self.capabilities()(worker.id()).check(&sweep.spec)?;
         let info = &worker.info;
         check_fit(&sweep.spec, &info.labels, info.memory, &info.slots)
     }
 
-    /// The places where attempts of this sweep can start now, grouped by attempt, or why there are none.
+    /// The places where attempts of this sweep can start now, grouped by attempt, or why there are
+    /// none.
     pub(in crate::leader) fn free_slots(
         &self,
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
-    ) -> Result<Vec<Vec<Place>>, Skip> {
+    ) -> Result<Vec<Vec<Place>>, Unschedulable> {
         let spec = &*sweep.spec;
         if let Some(name) = self.awaited_worker(cluster, spec) {
-            return Err(Skip::Away { name });
+            return Err(Unschedulable::Away { name });
         }
+
         let load = &*self.load_with_holds(cluster, sweep, load);
         // The time of a sweep would count while its first trial waits behind that of another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
         let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
         let save_ms = OnceCell::new();
         let lacks_time = Cell::new(false);
+
         let has_time = |worker: WorkerId| {
             let save_ms = || *save_ms.get_or_init(|| time_to_save(sweep));
             let has_time = self.job_time(worker).is_none_or(|t| t.is_enough(save_ms()));
             lacks_time.set(lacks_time.get() || !has_time);
             has_time
         };
+
         let reachable = |w: &WorkerState| self.is_reachable(w.id());
         let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
-        decide_starts(cluster, self.abilities(), spec, load, may_queue, usable).map_err(|skip| {
+        decide_starts(cluster, self.capabilities(), spec, load, may_queue, usable).map_err(|skip| {
             let would_start = || {
-                decide_starts(cluster, self.abilities(), spec, load, may_queue, reachable).is_ok()
+                decide_starts(
+                    cluster,
+                    self.capabilities(),
+                    spec,
+                    load,
+                    may_queue,
+                    reachable,
+                )
+                .is_ok()
             };
             if lacks_time.get() && would_start() {
-                Skip::TooLittleTime
+                Unschedulable::TooLittleTime
             } else {
                 skip
             }
         })
     }
 
-    /// The name of a worker that is away, if the others cannot run a spec, or only on GPUs of several models.
+    /// The name of a worker that is away, if the others cannot run a spec, or only on GPUs of
+    /// several models.
     fn awaited_worker(&self, cluster: &Cluster, spec: &Spec) -> Option<String> {
         let fits =
             |info: &&WorkerInfo| check_fit(spec, &info.labels, info.memory, &info.slots).is_ok();
-        let away = self.away_workers(cluster).find(fits)?;
+        let away = self.unreachable_workers(cluster).find(fits)?;
         let here = || cluster.workers().map(|worker| &worker.info);
         // Without any worker, there is a plainer reason.
         let is_needed = here().next().is_some() && !here().any(|info| fits(&info));
         let avoids_mix = || {
             has_several_gpus(spec)
                 && must_mix_models(spec, here().map(parts))
-                && !must_mix_models(spec, here().chain(self.away_workers(cluster)).map(parts))
+                && !must_mix_models(
+                    spec,
+                    here().chain(self.unreachable_workers(cluster)).map(parts),
+                )
         };
         (is_needed || avoids_mix()).then(|| away.name.clone())
     }
 }
 
-/// Earlier coordinators of a group can read the command, unless the slots of a member are not adjacent.
+/// Earlier coordinators of a group can read the command, unless the slots of a member are not
+/// adjacent.
 pub(in crate::leader) fn start_command(id: AttemptId, places: Vec<Place>, time: Time) -> Command {
     let at = time.wall;
     if !places.iter().all(Place::is_adjacent) {

@@ -1,4 +1,5 @@
-//! What users have and had: their recent use, whether their trials are short, and their limit of GPUs. A new leader knows no past.
+//! What users have and had: their recent use, whether their trials are short, and their limit of
+//! GPUs. A new leader knows no past.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +100,8 @@ fn kind_of(sweep: &Sweep) -> (Account, u64) {
 }
 
 impl Leader {
-    /// Whether the limit of GPUs of a sweep's owner is enough for one of its trials. It may have been lowered since the submission.
+    /// Whether the limit of GPUs of a sweep's owner is enough for one of its trials. It may have
+    /// been lowered since the submission.
     pub(in crate::leader) fn is_within_limit(&self, sweep: &Sweep) -> bool {
         let members = u64::from(sweep.spec.resources.min_workers());
         let needed = u64::from(gpu_share(&sweep.spec)) * members;
@@ -107,9 +109,11 @@ impl Leader {
         limit.is_none_or(|limit| needed <= u64::from(limit) * GPU)
     }
 
-    /// How many more members of this sweep's trials the limit of GPUs of its owner allows; `usize::MAX` if there is none.
+    /// How many more members of this sweep's trials the limit of GPUs of its owner allows;
+    /// `usize::MAX` if there is none.
     ///
-    /// - `promised`: hundredths of GPUs that the owner gets besides those of running and proposed attempts.
+    /// - `promised`: hundredths of GPUs that the owner gets besides those of running and proposed
+    ///   attempts.
     pub(in crate::leader) fn members_allowed(
         &self,
         cluster: &Cluster,
@@ -122,8 +126,9 @@ impl Leader {
         };
         let running = cluster.workers().flat_map(|worker| worker.holders());
         let starting = self.pending.values().flat_map(|pending| &pending.starts);
-        let trials = running.map(|(_, id)| id.trial);
-        let trials = trials.chain(starting.map(|(trial, _)| *trial));
+        let trials = running
+            .map(|(_, id)| id.trial)
+            .chain(starting.map(|(trial, _)| *trial));
         let sweeps = trials.filter_map(|trial| cluster.sweep(trial.sweep));
         let own = sweeps.filter(|other| other.owner == sweep.owner);
         let held: u64 = own.map(|other| u64::from(gpu_share(&other.spec))).sum();

@@ -1,15 +1,15 @@
 //! When a job in place starts again (I24).
 
-use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::TrialState::{Paused, Running};
 use bonfire_domain::cluster::plan_edit;
-use bonfire_domain::command::{Command, SweepAction, TrialAction};
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause, failed};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerStatus;
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::messages::restore_mark::RestoreMark;
+use bonfire_domain::model::capability::Capabilities;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
+use bonfire_domain::model::reason::awaits_owner;
 use bonfire_domain::placement::{PROGRAMS, SHARED};
-use bonfire_domain::reason::awaits_owner;
-use bonfire_domain::restore::RestoreMark;
 use bonfire_domain::{Cluster, Leader, LeaderConfig, SweepId, WorkerId, spec};
 
 use super::{heartbeat, pass, program, trial, why};
@@ -64,7 +64,8 @@ fn control(story: &mut Story, action: SweepAction) {
     );
 }
 
-/// A further line of the spec, whether the job has a checkpoint, and whether it starts again once its old copy has ended.
+/// A further line of the spec, whether the job has a checkpoint, and whether it starts again once
+/// its old copy has ended.
 const CASES: [(&str, bool, bool); 6] = [
     ("", false, false),
     ("", true, true),
@@ -167,7 +168,7 @@ fn a_paused_job_also_goes_on_under_a_new_leader_unless_its_resources_have_change
         };
         story.lead(Input::Connected {
             info,
-            abilities: Abilities::ALL,
+            capabilities: Capabilities::ALL,
             status,
         });
         assert_eq!(story.cluster.current(id).is_some(), goes_on, "{key}");

@@ -1,8 +1,9 @@
 //! Which older coordinators may run a sweep. The soak `upgrade` asks their binaries.
 
-use bonfire_domain::command::{self, Command};
+use bonfire_domain::messages::command::{self, Command};
+use bonfire_domain::model::settings;
 use bonfire_domain::spec::{self, Spec};
-use bonfire_domain::{Cluster, LogIndex, WallMs, settings};
+use bonfire_domain::{Cluster, LogIndex, WallMs};
 
 use super::program;
 
@@ -21,6 +22,7 @@ fn check(spec: &Spec, oldest: u32) {
             "{version}"
         );
     }
+
     let create = Command::CreateSweep {
         request: 1,
         name: "a".to_owned(),
@@ -35,6 +37,7 @@ fn check(spec: &Spec, oldest: u32) {
         matches!(stored[..], [_, Command::ReleaseSlot { .. }]),
         oldest == 4
     );
+
     let [plain, marked] = [vec![create], stored].map(|commands| {
         let mut cluster = Cluster::new();
         for command in commands {
@@ -42,6 +45,7 @@ fn check(spec: &Spec, oldest: u32) {
         }
         cluster
     });
+
     assert_eq!(Cluster::decode(&marked.encode()).unwrap(), plain);
 }
 

@@ -2,10 +2,10 @@
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::cluster::{Cluster, Trial, TrialState};
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::job::{Eviction, JOB_LABEL};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerStatus;
+use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::allocation::{Eviction, JOB_LABEL};
+use bonfire_domain::model::fault::AttemptEnd;
 
 use super::{Story, noop, worker_info};
 
@@ -35,9 +35,11 @@ fn after(jobs: &[Job]) -> Trial {
         story.join_as(info, None);
         let id = story.current(0);
         assert!(story.cluster.current(id).is_some(), "{}", story.text);
+
         if *job == Job::EvictedAfterSaving {
             story.save(number, 0, number, 0.5);
         }
+
         if *job != Job::Killed {
             let status = WorkerStatus {
                 first_unacknowledged: 1,
@@ -47,6 +49,7 @@ fn after(jobs: &[Job]) -> Trial {
             story.lead(Input::Heartbeat { worker, status });
             story.end(number, 0, AttemptEnd::Yielded);
         }
+
         story.lead(Input::Disconnected { worker });
         story.pass(11_000);
         // Each list of the pool repeats it.
@@ -61,8 +64,10 @@ fn after(jobs: &[Job]) -> Trial {
             });
             story.pass(100);
         }
+
         story.pass(45_000);
     }
+
     assert_eq!(
         Cluster::decode(&story.cluster.encode()).unwrap(),
         story.cluster

@@ -7,7 +7,8 @@ use super::format::{Attribute, DOUBLE, INT64};
 use super::graph::{Builder, ML, Name};
 use super::values::{as_input, one_hot};
 
-/// From the first of March in the year 0 to 1970. If years begin in March, the leap day is their last one.
+/// From the first of March in the year 0 to 1970. If years begin in March, the leap day is their
+/// last one.
 const DAYS_TO_1970: i64 = 719_468;
 /// That first of March was a Wednesday.
 const FIRST_WEEKDAY: i64 = 2;
@@ -26,9 +27,11 @@ pub fn inputs(
     if parts.is_empty() {
         return Vec::new();
     }
+
     let hours = hours(builder, x, is_missing, per_day);
     let days = apply(builder, &hours, &[("Div", 24)]);
-    // Counted in quarters of days, all centuries are equally long, and so are all years of a century.
+    // Counted in quarters of days, all centuries are equally long, and so are all years of a
+    // century.
     let day_of_year = apply(
         builder,
         &days,
@@ -43,6 +46,7 @@ pub fn inputs(
             ("Div", 4),
         ],
     );
+
     let input = |input: &DateInput| {
         let mut look_up = |of: fn(i64, i64) -> i64| {
             let months = (3..=12).chain(1..=2).zip(MONTH_DAYS_FROM_MARCH);
@@ -84,8 +88,10 @@ pub fn days(builder: &mut Builder<'_>, x: &str) -> Name {
     let digits = cast(builder, &digits, INT64);
     let month = apply(builder, &digits, &[("Div", 100)]);
     let day = apply(builder, &digits, &[("Mod", 100)]);
-    let months = DIGIT_YEARS.flat_map(|year| (1..=12).map(move |m| 100 * i64::from(year) + m));
-    let months: Vec<_> = months.into_iter().collect();
+    let months: Vec<_> = DIGIT_YEARS
+        .flat_map(|year| (1..=12).map(move |m| 100 * i64::from(year) + m))
+        .collect();
+
     let date = |month: i64, day: i64| days_of_digits((100 * month + day) as f64);
     // For each month, the day before its first one, and its length. Other months have no days.
     let before = |month: &i64| date(*month, 1).map_or(0, |days| days as i64 - 1);
@@ -102,6 +108,7 @@ pub fn days(builder: &mut Builder<'_>, x: &str) -> Name {
         ];
         builder.op_of(ML, "LabelEncoder", &[&month], &attributes)
     });
+
     let one = builder.ints(&[1]);
     let is_early = builder.op("Less", &[&day, &one], &[]);
     let is_late = builder.op("Less", &[&length, &day], &[]);

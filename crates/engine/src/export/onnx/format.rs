@@ -1,4 +1,5 @@
-//! The messages of the ONNX format that are needed here. Source: <https://github.com/onnx/onnx/blob/main/onnx/onnx.proto>.
+//! The messages of the ONNX format that are needed here. Source:
+//! <https://github.com/onnx/onnx/blob/main/onnx/onnx.proto>.
 
 use prost::Message;
 

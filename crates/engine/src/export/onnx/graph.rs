@@ -108,8 +108,10 @@ impl<'a> Builder<'a> {
 
     /// Adds a tensor of the model, optionally with another shape.
     pub fn weight(&mut self, weight: &str, dims: Option<&[i64]>) -> Result<Name, String> {
-        let tensor = self.weights.tensor(weight);
-        let tensor = tensor.map_err(|_| format!("the weights have no {weight}"))?;
+        let tensor = self
+            .weights
+            .tensor(weight)
+            .map_err(|_| format!("the weights have no {weight}"))?;
         let shape: Vec<i64> = tensor.shape().iter().map(|side| *side as i64).collect();
         let data = tensor.data().to_vec();
         Ok(self.constant(FLOAT, dims.unwrap_or(&shape), data))

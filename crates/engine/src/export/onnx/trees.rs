@@ -9,7 +9,8 @@ use crate::trees::forest::Forest;
 use crate::trees::tree::{Code, Node, Tree};
 
 const EQUAL: &str = "BRANCH_EQ";
-/// Is added to the indices of categories. ONNX Runtime treats tests for the numbers up to 32 in a way of its own.
+/// Is added to the indices of categories. ONNX Runtime treats tests for the numbers up to 32 in a
+/// way of its own.
 const CATEGORY_SHIFT: f32 = 64.0;
 
 /// Adds the trees. Returns their logits or their standardised value.
@@ -68,7 +69,8 @@ pub fn add(
         values("target_weights", &leaves),
     ];
     let leaves = builder.op_of(ML, "TreeEnsembleRegressor", &[&features], &attributes);
-    // ONNX Runtime ignores the attribute `base_values` for a target without trees, such as the first of two classes.
+    // ONNX Runtime ignores the attribute `base_values` for a target without trees, such as the
+    // first of two classes.
     let base = builder.floats(&[outputs as i64], &forest.base);
     Ok(builder.op("Add", &[&leaves, &base], &[]))
 }
@@ -85,7 +87,8 @@ struct Placed {
     otherwise: i64,
 }
 
-/// The nodes of a tree. A set of categories becomes a chain of tests, which all lead to the same left child.
+/// The nodes of a tree. A set of categories becomes a chain of tests, which all lead to the same
+/// left child.
 fn place(number: i64, tree: &Tree) -> Vec<Placed> {
     let placed = |(index, node): (i64, &Node)| Placed {
         tree: number,

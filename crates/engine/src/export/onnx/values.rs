@@ -1,4 +1,5 @@
-//! Lets an ONNX model read values as bonfire does: dates in any unit, and the usual spellings of categories.
+//! Lets an ONNX model read values as bonfire does: dates in any unit, and the usual spellings of
+//! categories.
 
 use bonfire_spec::dataset::{Encoding, MISSING_CATEGORY};
 use bonfire_spec::meaning::{Accepted, Categories};

@@ -1,5 +1,6 @@
-//! The products within attention. They are too small to pay for packing, so they read lines where these are. Each result is a column of
-//! lines, and its sums have the order of [`crate::kernels::matmul::product`].
+//! The products within attention. They are too small to pay for packing, so they read lines where
+//! these are. Each result is a column of lines, and its sums have the order of
+//! [`crate::kernels::matmul::product`].
 
 use pulp::{Arch, Simd, WithSimd};
 
@@ -10,7 +11,8 @@ use crate::kernels::vector::{LANES, unrolled};
 /// The lines of an output must be a multiple of this number.
 pub(super) const ROWS: usize = 8;
 
-/// Adds `left[term / LANES * stride + row].0[term % LANES] * right[term]` to `output[row]`, for each term of `right`.
+/// Adds `left[term / LANES * stride + row].0[term % LANES] *
+/// right[term]` to `output[row]`, for each term of `right`.
 pub(super) fn add_by_lines(left: &[Line], stride: usize, right: &[Line], output: &mut [Line]) {
     Arch::new().dispatch(Product::<false> {
         left,
@@ -90,6 +92,7 @@ impl<const BY_LANES: bool> Product<'_, BY_LANES> {
                         }
                     }
                 }
+
                 unrolled::<R>(
                     #[inline(always)]
                     |row| {
@@ -148,6 +151,7 @@ fn the_bits_are_those_of_the_large_product_with_any_vectors() {
             dense,
             None,
         );
+
         let ways: [fn(Product<'_, BY_LANES>); 4] = [
             |task| task.with_simd(pulp::Scalar128b),
             |task| task.with_simd(pulp::Scalar256b),

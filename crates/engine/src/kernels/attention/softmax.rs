@@ -1,6 +1,8 @@
-//! The softmax of a tile and its gradient. A tile has one line for each key and one lane for each query, so each sum goes down the lines.
+//! The softmax of a tile and its gradient. A tile has one line for each key and one lane for each
+//! query, so each sum goes down the lines.
 //!
-//! The vectors are explicit here. From loops over lines and lanes, the compiler makes vectors that gather one lane of several lines.
+//! The vectors are explicit here. From loops over lines and lanes, the compiler makes vectors that
+//! gather one lane of several lines.
 
 use pulp::{Arch, Simd, WithSimd};
 
@@ -12,7 +14,8 @@ pub(super) fn softmax(scores: &mut [Line]) {
     Arch::new().dispatch(Softmax(scores));
 }
 
-/// Replaces the gradient of the softmax's `weights` by the gradient of the scores, multiplied by `scale`.
+/// Replaces the gradient of the softmax's `weights` by the gradient of the scores, multiplied by
+/// `scale`.
 pub(super) fn softmax_gradient(gradient: &mut [Line], weights: &[Line], scale: f32) {
     Arch::new().dispatch(Gradient {
         gradient,

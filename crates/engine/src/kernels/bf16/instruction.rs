@@ -1,4 +1,5 @@
-//! Adds the products of pairs of bf16: with AVX-512's instruction if the processor has it, otherwise in f32.
+//! Adds the products of pairs of bf16: with AVX-512's instruction if the processor has it,
+//! otherwise in f32.
 
 use super::halves;
 use crate::kernels::lines::Line;
@@ -36,6 +37,7 @@ pub(super) fn in_f32(block: Operands<'_, '_>) {
             }
         },
     );
+
     let rows: Vec<usize> = left.rows.iter().map(|row| 2 * row).collect();
     let columns = left.columns.iter().flat_map(|at| [2 * at, 2 * at + 1]);
     let left = Matrix {
@@ -93,7 +95,8 @@ mod avx512 {
         #[inline(always)]
         fn add<S: Simd>(self, _: S, left: S::f32s, right: S::f32s, sums: S::f32s) -> S::f32s {
             type Lanes = [f32; LANES];
-            // SAFETY: the processor has the instruction. All these types have 64 bytes, of which any are valid.
+            // SAFETY: the processor has the instruction. All these types have 64 bytes, of which
+            // any are valid.
             let sums = unsafe {
                 transmute::<__m512, Lanes>(_mm512_dpbf16_ps(
                     transmute::<Lanes, __m512>(bytemuck::cast(sums)),

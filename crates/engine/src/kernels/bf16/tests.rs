@@ -1,4 +1,5 @@
-//! Compares the product in bf16 with that in f32: with this processor, and with a model of `vdpbf16ps` behind the same packing and loops.
+//! Compares the product in bf16 with that in f32: with this processor, and with a model of
+//! `vdpbf16ps` behind the same packing and loops.
 
 use pulp::{Simd, WithSimd};
 
@@ -8,7 +9,8 @@ use crate::kernels::matmul::{product, sum_rows};
 use crate::kernels::tiles::{AddBlock, Step};
 use crate::kernels::vector::LANES;
 
-/// Source: Intel's Software Developer's Manual, volume 2, VDPBF16PS. It leaves out which of several NaN is returned.
+/// Source: Intel's Software Developer's Manual, volume 2, VDPBF16PS. It leaves out which of several
+/// NaN is returned.
 #[derive(Clone, Copy)]
 struct Model;
 
@@ -78,6 +80,7 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
         rows,
         columns,
     };
+
     let right = numbers(depth * width, 2.3);
     let bias = widened(&numbers(width, 3.7));
     let wide = widened(&right);
@@ -85,6 +88,7 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
         bits(&sum_rows(&right, width)),
         bits(&sum_rows(&wide, width))
     );
+
     for (right, wide) in [
         (
             DenseMatrix::of(&right, width),
@@ -102,8 +106,10 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
             let is_same = sums(left, right, add) == bits(&expected);
             assert!(is_same, "way {way}: {} x {depth} x {width}", rows.len());
         }
-        let expected = product(in_f32, wide, Some(&bias));
-        let expected: Vec<bf16> = expected.into_iter().map(bf16::from_f32).collect();
+        let expected: Vec<bf16> = product(in_f32, wide, Some(&bias))
+            .into_iter()
+            .map(bf16::from_f32)
+            .collect();
         assert_eq!(product(left, right, Some(&bias)), expected);
     }
 }

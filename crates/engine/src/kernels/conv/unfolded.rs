@@ -1,7 +1,9 @@
-//! Convolutions on a GPU. Each of the three passes copies the windows of images to the rows of a matrix (unfolding) and multiplies it.
-//! Matrix products add in f32 and can use tensor cores. Without autotune, burn's own convolution does neither.
+//! Convolutions on a GPU. Each of the three passes copies the windows of images to the rows of a
+//! matrix (unfolding) and multiplies it. Matrix products add in f32 and can use tensor cores.
+//! Without autotune, burn's own convolution does neither.
 //!
-//! Only the shapes decide how the work is divided, so the bits are repeatable. Images have the channels last.
+//! Only the shapes decide how the work is divided, so the bits are repeatable. Images have the
+//! channels last.
 
 use std::ops::Range;
 
@@ -16,7 +18,8 @@ const PIECE_VALUES: usize = 1 << 24;
 /// Maximum number of windows in one product, unless one line has more.
 const PIECE_ROWS: usize = 1 << 18;
 
-/// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The dilation must be 1.
+/// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The dilation must
+///   be 1.
 pub(super) fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Tensor<4> {
     let format = x.dtype();
     let inputs = [
@@ -62,8 +65,9 @@ fn weight_gradient(windows: &Windows, dy: &Tensor<2>) -> Tensor<2> {
     sums.reduce(Tensor::add).expect("there is a piece")
 }
 
-/// A convolution of the output's gradient with the mirrored kernel. With a stride, the pixels of the padded input form cells of that size.
-/// The places in a cell meet different weights, so they are treated like channels, and a window yields a whole cell.
+/// A convolution of the output's gradient with the mirrored kernel. With a stride, the pixels of
+/// the padded input form cells of that size. The places in a cell meet different weights, so they
+/// are treated like channels, and a window yields a whole cell.
 fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
     let Conv {
         images,
@@ -71,11 +75,13 @@ fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
         outputs,
         axes,
     } = conv;
+
     let windows = Windows {
         images: dy,
         axes: axes.map(Steps::backward),
     };
     let [down, across] = windows.axes;
+
     // If the kernel is smaller than the stride, the other places of a cell meet no weight.
     let [high, wide] = axes.map(|axis| axis.stride.min(axis.kernel));
     let whole_cells = [down.kernel * high, across.kernel * wide, inputs, outputs];
@@ -90,6 +96,7 @@ fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
     if down.kernel * across.kernel > 1 {
         weight = weight.flip([0, 2]);
     }
+
     let matrix = weight
         .permute([0, 2, 5, 1, 3, 4])
         .reshape([windows.width(), high * wide * inputs]);
@@ -98,6 +105,7 @@ fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
     if strides == [1; 2] {
         return cells;
     }
+
     let cells = cells
         .reshape([images, down.count, across.count, high, wide, inputs])
         .swap_dims(2, 3);
@@ -115,6 +123,7 @@ fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
         across.count * strides[1],
         inputs,
     ]);
+
     let [top, left] = axes.map(|axis| (axis.padding[0] % axis.stride) as isize);
     frame(
         pixels,
@@ -190,7 +199,8 @@ impl Windows {
             .all(|axis| axis.kernel == 1 && axis.stride == 1)
     }
 
-    /// The rows in their order. A piece has whole images or, if one is too large, some of its lines.
+    /// The rows in their order. A piece has whole images or, if one is too large, some of its
+    /// lines.
     fn pieces(&self) -> impl Iterator<Item = Tensor<2>> {
         let [images, ..] = self.images.dims();
         let [down, across] = self.axes;
@@ -236,7 +246,8 @@ impl Windows {
     }
 }
 
-/// The part of `x` that begins at `start` and has this shape. It has zeros where it is outside of `x`.
+/// The part of `x` that begins at `start` and has this shape. It has zeros where it is outside of
+/// `x`.
 fn frame<const D: usize>(x: Tensor<D>, start: [isize; D], shape: [usize; D]) -> Tensor<D> {
     let sizes = x.dims();
     let device = x.device();

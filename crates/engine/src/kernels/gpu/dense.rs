@@ -83,7 +83,8 @@ pub(in crate::kernels) fn scale_columns(x: Tensor<2>, factors: Tensor<1>) -> Ten
     })
 }
 
-/// The rows of a table in f32. Its gradient is that of a dense layer whose input is 1 for the token and 0 for all others.
+/// The rows of a table in f32. Its gradient is that of a dense layer whose input is 1 for the token
+/// and 0 for all others.
 pub(in crate::kernels) fn embedding(table: Tensor<2>, tokens: Tensor<2, Int>) -> Tensor<3> {
     let [entries, _] = table.dims();
     let tokens = tokens.inner();
@@ -103,7 +104,8 @@ pub(in crate::kernels) fn embedding(table: Tensor<2>, tokens: Tensor<2, Int>) ->
 pub(in crate::kernels) fn weight_gradient(x: Tensor<2>, dy: Tensor<2>) -> Tensor<2> {
     let [rows, inputs] = x.dims();
     let [_, outputs] = dy.dims();
-    // Batches of the columns of `x` would be copied. The transposed result is wide, and those do not spill.
+    // Batches of the columns of `x` would be copied. The transposed result is wide, and those do
+    // not spill.
     if is_half(&x) && blocks::spills(inputs, outputs) {
         return weight_gradient(dy, x).transpose();
     }

@@ -1,4 +1,5 @@
-//! Normalisation by the mean and the variance of a row or of a channel, in f32. The channels are the last dimension.
+//! Normalisation by the mean and the variance of a row or of a channel, in f32. The channels are
+//! the last dimension.
 
 use burn::tensor::{FloatDType, Tensor};
 
@@ -15,7 +16,8 @@ pub(in crate::kernels) enum Over {
     Batch,
 }
 
-/// Returns the output, and the means and the biased variances without autodiff. `parameters` are gamma and beta.
+/// Returns the output, and the means and the biased variances without autodiff. `parameters` are
+/// gamma and beta.
 pub(in crate::kernels) fn normalize<const D: usize>(
     x: Tensor<D>,
     over: Over,
@@ -34,6 +36,7 @@ pub(in crate::kernels) fn normalize<const D: usize>(
     let size = by_group[dim] as f32;
     let mean_of = move |values: Tensor<2>| sum_dim(values, dim).div_scalar(size);
     let [gamma, beta] = parameters.map(|values| values.cast(FloatDType::F32).into_dispatch());
+
     let mut statistics = None;
     let y = operation([x.into_dispatch(), gamma, beta], |[x, gamma, beta]| {
         let [gamma, beta] = [gamma, beta].map(|values| plain::<1>(values).unsqueeze::<2>());

@@ -1,4 +1,5 @@
-//! Compares the product with loops that add one term after the other. Stored trials continue exactly only with this order of the sums.
+//! Compares the product with loops that add one term after the other. Stored trials continue
+//! exactly only with this order of the sums.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -38,6 +39,7 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
     let depth = columns.len();
     let stored = numbers(depth * width, 2.3);
     let bias = numbers(width, 3.7);
+
     for (right, strides) in [
         (DenseMatrix::of(&stored, width), [width, 1]),
         (DenseMatrix::of_transposed(&stored, depth), [1, depth]),
@@ -77,6 +79,7 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
             assert!(bits(&found) == expected, "way {way}");
         }
     }
+
     let column = |column| {
         stored
             .chunks(width)

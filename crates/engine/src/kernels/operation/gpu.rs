@@ -8,8 +8,8 @@ use burn::tensor::Tensor;
 
 use super::{context, primitive, record};
 
-/// Like [`super::operation`]. Both passes compute with tensors without autodiff, which [`plain`] makes from the inputs. Each gradient
-/// must have the shape and the format of its input.
+/// Like [`super::operation`]. Both passes compute with tensors without autodiff, which [`plain`]
+/// makes from the inputs. Each gradient must have the shape and the format of its input.
 pub(in crate::kernels) fn operation<const N: usize, const D: usize, B>(
     inputs: [DispatchTensor; N],
     forward: impl FnOnce([FloatTensor<Cube>; N]) -> (Tensor<D>, B),

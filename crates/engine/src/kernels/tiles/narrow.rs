@@ -1,4 +1,5 @@
-//! Tiles that read their left side in place, for products with few columns, such as convolutions with few channels.
+//! Tiles that read their left side in place, for products with few columns, such as convolutions
+//! with few channels.
 
 use std::array::from_fn;
 
@@ -11,7 +12,8 @@ use super::{Operands, Step, Tiles};
 
 /// With more panels, a copy of the left side is faster.
 const PANELS_MAX: usize = 4;
-/// Terms that are spread over more values push each other out of the cache, as those of a wide transposed matrix do.
+/// Terms that are spread over more values push each other out of the cache, as those of a wide
+/// transposed matrix do.
 const SPREAD_MAX: usize = 1 << 14;
 /// The rows of a tile. The address of each row needs a register.
 const ROWS: usize = 6;

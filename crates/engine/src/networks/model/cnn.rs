@@ -1,4 +1,5 @@
-//! A convolutional network for images: blocks that each halve the height and width, a dense layer, and an output layer.
+//! A convolutional network for images: blocks that each halve the height and width, a dense layer,
+//! and an output layer.
 
 use bonfire_spec::spec::{Activation, Norm as NormSpec};
 use burn::module::Module;
@@ -39,7 +40,8 @@ pub(crate) struct Cnn {
     image: [usize; 3],
 }
 
-/// Convolution that keeps the image size, normalisation, activation, and 2x2 max pooling if both sides are at least 2.
+/// Convolution that keeps the image size, normalisation, activation, and 2x2 max pooling if both
+/// sides are at least 2.
 #[derive(Module, Debug)]
 struct ConvBlock {
     conv: Conv2d,
@@ -91,7 +93,8 @@ impl Net for Cnn {
         let mut x = x.reshape([rows, channels, height, width]);
         for block in &self.blocks {
             x = block.norm.forward(conv2d(&block.conv, x), pass);
-            // If the activation is monotonic, pooling first gives the same values with a quarter of the work.
+            // If the activation is monotonic, pooling first gives the same values with a quarter of
+            // the work.
             x = match &block.pool {
                 Some(pool) if block.activation.is_monotonic() => {
                     block.activation.forward(max_pool2d(pool, x))

@@ -1,4 +1,5 @@
-//! The built-in models. Field names are paths in saved weights, so renaming a field changes the format.
+//! The built-in models. Field names are paths in saved weights, so renaming a field changes the
+//! format.
 
 mod cnn;
 mod mlp;
@@ -16,7 +17,8 @@ use burn::tensor::activation::{silu, tanh};
 use crate::device::half::in_f32;
 use crate::kernels::{gelu, relu_of_sum};
 
-/// An activation function as a field of a module. It has no parameters, so it does not appear in saved weights.
+/// An activation function as a field of a module. It has no parameters, so it does not appear in
+/// saved weights.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ActivationLayer(pub Activation);
 

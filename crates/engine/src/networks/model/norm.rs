@@ -1,7 +1,7 @@
 //! Normalisation layers whose running statistics are updated by the trainer.
 //!
-//! burn's batch normalisation updates its running statistics inside the forward pass. Here a pass returns the batch statistics, so that
-//! they can first be summed over virtual shards.
+//! burn's batch normalisation updates its running statistics inside the forward pass. Here a pass
+//! returns the batch statistics, so that they can first be summed over virtual shards.
 
 use bonfire_spec::spec::Norm as NormSpec;
 use burn::module::{Initializer, Module, Param};
@@ -23,7 +23,8 @@ pub(crate) fn layer_norm<const D: usize>(layer: &LayerNorm, x: Tensor<D>) -> Ten
 
 /// Normalises each channel over the batch (and over positions).
 ///
-/// Source: Ioffe and Szegedy 2015, <https://arxiv.org/abs/1502.03167>. Variances are biased (divided by n), also in the running statistics.
+/// Source: Ioffe and Szegedy 2015, <https://arxiv.org/abs/1502.03167>. Variances are biased
+/// (divided by n), also in the running statistics.
 #[derive(Module, Debug)]
 pub(crate) struct BatchNorm {
     gamma: Param<Tensor<1>>,

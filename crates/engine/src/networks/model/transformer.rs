@@ -1,4 +1,5 @@
-//! A pre-norm transformer over bytes with learned positions: either a causal decoder, or an encoder with mean pooling.
+//! A pre-norm transformer over bytes with learned positions: either a causal decoder, or an encoder
+//! with mean pooling.
 
 use bonfire_spec::dataset::{PAD, VOCABULARY};
 use burn::module::{Initializer, Module};
@@ -31,14 +32,17 @@ pub(crate) struct TransformerConfig {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransformerRole {
-    /// One output per position, computed from the positions up to it: shape `[rows * context, outputs]`.
+    /// One output per position, computed from the positions up to it: shape
+    /// `[rows * context, outputs]`.
     Decoder,
-    /// One output per row, from the mean over all positions except padding: shape `[rows, outputs]`.
+    /// One output per row, from the mean over all positions except padding: shape
+    /// `[rows, outputs]`.
     Encoder,
 }
 
-/// Source: Vaswani et al. 2017, <https://arxiv.org/abs/1706.03762>, with the normalisation first (Xiong et al. 2020,
-/// <https://arxiv.org/abs/2002.04745>) and initial embeddings of standard deviation 0.02 as in GPT-2.
+/// Source: Vaswani et al. 2017, <https://arxiv.org/abs/1706.03762>, with the normalisation first
+/// (Xiong et al. 2020, <https://arxiv.org/abs/2002.04745>) and initial embeddings of standard
+/// deviation 0.02 as in GPT-2.
 #[derive(Module, Debug)]
 pub(crate) struct Transformer {
     tokens: Embedding,

@@ -63,7 +63,8 @@ fn check(spec: OptimizerSpec, length: usize) {
     check_steps(spec, length, 12);
 }
 
-/// Compares steps of this optimiser with the same steps of burn's. Snapshots of values and states must not change the bits.
+/// Compares steps of this optimiser with the same steps of burn's. Snapshots of values and states
+/// must not change the bits.
 /// From the 20th step on, every second unit is idle.
 #[track_caller]
 fn check_steps(spec: OptimizerSpec, length: usize, steps: usize) -> Optimizer {
@@ -77,6 +78,7 @@ fn check_steps(spec: OptimizerSpec, length: usize, steps: usize) -> Optimizer {
     };
     let mut burn = burn_optimizer(&spec);
     let mut optimizer = Optimizer::new(&spec, [length].into_iter());
+
     for step in 1..=steps {
         let gradient: Vec<f32> = (0..length)
             .map(|i| {
@@ -98,6 +100,7 @@ fn check_steps(spec: OptimizerSpec, length: usize, steps: usize) -> Optimizer {
         let _states = (step & 2 == 2).then(|| optimizer.share());
         optimizer.step([(block.values_mut(), &gradient[..], lr)].into_iter(), 1.0);
     }
+
     let expected = module.values.val().into_data();
     let expected = expected.as_slice::<f32>().unwrap();
     let values = block.share();
@@ -138,6 +141,7 @@ fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn(
     };
     let length = 40;
     let device = Device::flex().autodiff();
+
     // Small weights, whose second moment is soon below eps.
     let values: Vec<f32> = (0..length).map(|i| 1e-5 * (i as f32 + 0.5).sin()).collect();
     let mut block = Block::new(values.clone());
@@ -147,6 +151,7 @@ fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn(
     let mut burn = burn_optimizer(&spec);
     let mut optimizer = Optimizer::new(&spec, [length].into_iter());
     let mut subnormal_count = 0;
+
     for step in 1..=2_000 {
         // Every second unit is idle.
         let gradient: Vec<f32> = (0..length)
@@ -160,6 +165,7 @@ fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn(
         );
         module = burn.step(1e-3, module, grads);
         optimizer.step([(block.values_mut(), &gradient[..], 1e-3)].into_iter(), 1.0);
+
         let expected = module.values.val().into_data();
         for (found, expected) in block
             .share()
@@ -174,6 +180,7 @@ fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn(
             subnormal_count += usize::from(expected.is_subnormal());
         }
     }
+
     assert!(subnormal_count > 0, "burn's weights must get that small");
     assert!(block.share().iter().step_by(2).all(|weight| *weight == 0.0));
 }

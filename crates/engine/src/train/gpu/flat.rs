@@ -6,8 +6,8 @@ use burn::tensor::{Device, Tensor, TensorData};
 
 use super::end_fusion;
 
-/// Vectors of parameters are padded with zeros to a multiple of this length. A GPU can then use a part of a vector without a copy, if the
-/// part begins and ends at a multiple of 128.
+/// Vectors of parameters are padded with zeros to a multiple of this length. A GPU can then use a
+/// part of a vector without a copy, if the part begins and ends at a multiple of 128.
 pub(super) const ROW: usize = 1_024;
 
 /// Copies values to the device.

@@ -5,7 +5,8 @@ use burn::tensor::Tensor;
 use crate::optimise::optimizer::Rule;
 
 impl Rule {
-    /// Returns the new parameters, computed with the same formula as on the CPU. The bits may differ.
+    /// Returns the new parameters, computed with the same formula as on the CPU. The bits may
+    /// differ.
     ///
     /// - `p`, `g`: parameters and gradient.
     /// - `states`: first and second state of the optimiser, which are updated.
@@ -22,9 +23,12 @@ impl Rule {
                 p.clone().mul_scalar(decay) + g
             }
         };
+
         let mut moments = |g: &Tensor<1>, betas: [f32; 2]| {
-            let new = [g.clone(), g.clone().square()];
-            let mut new = new.into_iter().zip(betas).zip(states.iter_mut());
+            let mut new = [g.clone(), g.clone().square()]
+                .into_iter()
+                .zip(betas)
+                .zip(states.iter_mut());
             let mut next = || {
                 let ((new, beta), state) = new.next()?;
                 let old = state.take()?.mul_scalar(beta);
@@ -34,6 +38,7 @@ impl Rule {
             };
             (next(), next())
         };
+
         match self {
             Rule::Sgd {
                 lr,

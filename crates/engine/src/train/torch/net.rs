@@ -27,7 +27,8 @@ pub(super) struct TorchNet {
     parameter_tensors: usize,
 }
 
-/// In training, receives the batch statistics of the normalisation layers: mean, then variance of each. `None` for inference.
+/// In training, receives the batch statistics of the normalisation layers: mean, then variance of
+/// each. `None` for inference.
 type BatchStatistics<'a> = Option<&'a mut Vec<Tensor>>;
 
 impl TorchNet {
@@ -69,7 +70,8 @@ impl TorchNet {
         });
     }
 
-    /// Adds the gradients to `sum`, which has the shape `[parameters]` or is empty, and clears them.
+    /// Adds the gradients to `sum`, which has the shape `[parameters]` or is empty, and clears
+    /// them.
     pub fn take_gradients(&mut self, sum: &mut Vec<f32>) {
         let parameters = &mut self.tensors[..self.parameter_tensors];
         sum.resize(parameters.iter().map(Tensor::numel).sum(), 0.0);
@@ -167,9 +169,11 @@ impl TorchNet {
             statistics.extend([mean.detach(), variance]);
             return out;
         }
+
         if let Some((gamma, beta)) = of_kind("layer_norm") {
             return x.layer_norm(gamma.size(), Some(gamma), Some(beta), EPSILON, false);
         }
+
         match of_kind("group_norm") {
             Some((gamma, beta)) => x.group_norm(1, Some(gamma), Some(beta), EPSILON, false),
             None => x,
@@ -233,6 +237,7 @@ impl TorchNet {
         else {
             return Tensor::new();
         };
+
         let [rows, context] = [tokens.size()[0], tokens.size()[1]];
         let heads = i64::from(*heads);
         let width = i64::from(*width);
@@ -243,12 +248,15 @@ impl TorchNet {
             let beta = Some(self.tensor(&beta));
             x.layer_norm(width, gamma, beta, EPSILON, false)
         };
+
         let is_pad = tokens.eq(i64::from(PAD));
-        // Attention ignores padding. If a row consists of padding, all positions have the same weight.
+        // Attention ignores padding. If a row consists of padding, all positions have the same
+        // weight.
         let mask = (!self.is_causal).then(|| {
             let mask = is_pad.to_kind(Kind::Float) * -1e30;
             mask.view([rows, 1, 1, context])
         });
+
         let embed =
             |path, ids: &Tensor| Tensor::embedding(self.tensor(path), ids, -1, false, false);
         let positions = Tensor::arange(context, (Kind::Int64, tch::Device::Cpu));
@@ -272,19 +280,23 @@ impl TorchNet {
                 self.is_causal,
                 None,
                 false,
-            );
-            let attended = attended.transpose(1, 2).reshape([rows * context, width]);
+            )
+            .transpose(1, 2)
+            .reshape([rows * context, width]);
             // Not `+=`, which would overwrite values that the backward pass needs.
             x = drop(self.linear(&attended, &format!("{path}.mha.output"))) + x;
+
             let normed = layer_norm(&x, &format!("{path}.norm_1"));
             let inner = self.linear(&normed, &format!("{path}.pwff.linear_inner"));
             let inner = drop(inner.gelu("none"));
             x = drop(self.linear(&inner, &format!("{path}.pwff.linear_outer"))) + x;
         }
+
         let x = layer_norm(&x, "norm");
         if self.is_causal {
             return self.linear(&x, "output");
         }
+
         let keep = is_pad.logical_not().to_kind(Kind::Float);
         let keep = keep.view([rows, context, 1]);
         let sum = (x.view([rows, context, width]) * &keep).sum_dim_intlist(1, false, Kind::Float);

@@ -31,32 +31,38 @@ pub fn format(path: &Path) -> io::Result<&'static str> {
     Ok("oci-archive")
 }
 
-/// Copies an archive without its tags. Otherwise, loading it would move the tags of images that the engine already has.
+/// Copies an archive without its tags. Otherwise, loading it would move the tags of images that the
+/// engine already has.
 pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
     let mut to = tar::Builder::new(io::BufWriter::with_capacity(1 << 20, to));
     for entry in tar::Archive::new(from).entries()? {
         let entry = entry?;
         let path = entry.path()?.into_owned();
-        // The old header cannot be copied: for a layer of 8 GiB or more, it has the size 0, and a PAX record has the real one.
+        // The old header cannot be copied: for a layer of 8 GiB or more, it has the size 0, and a
+        // PAX record has the real one.
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(entry.header().entry_type());
         header.set_mode(0o755);
         header.set_size(entry.size());
+
         if let Some(target) = entry.link_name()? {
             to.append_link(&mut header, path, target)?;
             continue;
         }
+
         let name = path.strip_prefix(".").unwrap_or(&path);
         if !LISTS.iter().any(|list| name == Path::new(list)) {
             to.append_data(&mut header, path, entry)?;
             continue;
         }
+
         let mut list: Value = serde_json::from_reader(BufReader::new(entry.take(LIST_BYTES_MAX)))?;
         let (images, key) = if list.is_array() {
             (Some(&mut list), "RepoTags")
         } else {
             (list.get_mut("manifests"), "annotations")
         };
+
         match images.and_then(Value::as_array_mut) {
             Some(images) => {
                 for image in images.iter_mut().filter_map(Value::as_object_mut) {
@@ -66,10 +72,12 @@ pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
             // `repositories` only has names.
             None => list = Value::Object(serde_json::Map::new()),
         }
+
         let text = list.to_string();
         header.set_size(text.len() as u64);
         to.append_data(&mut header, path, text.as_bytes())?;
     }
+
     to.into_inner()?.flush()
 }
 
@@ -94,6 +102,7 @@ mod tests {
             ),
             ("repositories", r#"{"a":{"1":"c"}}"#, "{}"),
         ];
+
         let mut archive = tar::Builder::new(Vec::new());
         for (name, content, _) in files {
             let mut header = tar::Header::new_gnu();
@@ -102,6 +111,7 @@ mod tests {
                 .append_data(&mut header, name, content.as_bytes())
                 .unwrap();
         }
+
         let mut copy = Vec::new();
         copy_without_tags(&archive.into_inner().unwrap()[..], &mut copy).unwrap();
         let mut copy = tar::Archive::new(&copy[..]);

@@ -5,14 +5,16 @@ use std::path::PathBuf;
 use super::{Image, Images, cannot};
 use crate::container::runtime::{Runtime, run};
 
-/// Prints each argument that is a file, or a folder with something in it. The patterns stay as they are if nothing matches.
+/// Prints each argument that is a file, or a folder with something in it. The patterns stay as they
+/// are if nothing matches.
 const PROBE: &str = r#"for path; do
 for entry in "$path"/* "$path"/.[!.]*; do [ ! -e "$entry" ] || break; done
 if [ -f "$path" ] || [ -e "$entry" ]; then printf '%s\n' "$path"; fi
 done"#;
 
 impl Images<'_> {
-    /// Those of `paths` at which the image has files. A container without mounts looks there, and the last answer is kept.
+    /// Those of `paths` at which the image has files. A container without mounts looks there, and
+    /// the last answer is kept.
     ///
     /// - `options`: further ones for that container.
     pub fn paths_with_files(

@@ -1,4 +1,5 @@
-//! Gets images into the store of Docker or Podman. Users keep their own images there, so the tags stay as they are.
+//! Gets images into the store of Docker or Podman. Users keep their own images there, so the tags
+//! stay as they are.
 
 use std::fs;
 use std::io;
@@ -30,10 +31,12 @@ impl Images<'_> {
         (self.run)(pull).map_err(|error| format!("{engine} pull: {error}"))
     }
 
-    /// Pulls a tag, and returns the digest of its image. If the pull fails, a local image with that tag is used.
+    /// Pulls a tag, and returns the digest of its image. If the pull fails, a local image with that
+    /// tag is used.
     pub(super) fn pull_tag(&self, name: &str) -> Result<String, String> {
         let _claim = self.claim(name)?;
-        // A tag from an earlier pull of this worker may move. Any other was set by a user, and is restored after the pull.
+        // A tag from an earlier pull of this worker may move. Any other was set by a user, and is
+        // restored after the pull.
         let noted = self.path(name, "tag");
         let downloaded = fs::read_to_string(&noted).unwrap_or_default();
         let of_user = self.inspect(name)?.filter(|image| id(image) != downloaded);
@@ -41,6 +44,7 @@ impl Images<'_> {
         let Some(found) = self.inspect(name)? else {
             return Err(pulled.err().unwrap_or("it does not exist".to_owned()));
         };
+
         let digest = digest_of(name, &found);
         match of_user {
             Some(own) if id(&own) != id(&found) => {
@@ -56,6 +60,7 @@ impl Images<'_> {
             // If this fails, the next pull treats the tag as a user's.
             None => drop(fs::write(noted, id(&found))),
         }
+
         if let Err(error) = pulled {
             if !(self.wait)() {
                 return Err(error);
@@ -67,11 +72,12 @@ impl Images<'_> {
                 describe(&found)
             ));
         }
+
         Ok(digest)
     }
 
-    /// Locks a tag for all workers of this machine. Otherwise one could restore the user's image just after another has pulled the tag,
-    /// and that one would mistake it for the registry's.
+    /// Locks a tag for all workers of this machine. Otherwise one could restore the user's image
+    /// just after another has pulled the tag, and that one would mistake it for the registry's.
     fn claim(&self, name: &str) -> Result<Option<UnixDatagram>, String> {
         let name = format!("bonfire-tag/{}", Digest::of(name.as_bytes()).hex());
         loop {
@@ -107,8 +113,9 @@ impl Images<'_> {
         let (content, _) = archive::open(path).map_err(cannot("read it"))?;
         let (reader, writer) = io::pipe().map_err(cannot("load it"))?;
         let copy = std::thread::Builder::new().name("image".into());
-        let copy = copy.spawn(move || archive::copy_without_tags(content, writer));
-        let copy = copy.map_err(cannot("load it"))?;
+        let copy = copy
+            .spawn(move || archive::copy_without_tags(content, writer))
+            .map_err(cannot("load it"))?;
         let mut load = self.runtime.command();
         load.arg("load").stdin(reader);
         let answer = run(load, self.wait).map_err(cannot("load it"))?;

@@ -1,5 +1,5 @@
-//! A worker in a container that has the socket of its engine. The containers of its trials run beside it, and the engine knows its files
-//! by other paths.
+//! A worker in a container that has the socket of its engine. The containers of its trials run
+//! beside it, and the engine knows its files by other paths.
 
 use std::path::{Path, PathBuf};
 
@@ -33,12 +33,15 @@ impl OwnContainer {
     }
 
     fn read(id: &str, inspected: &Value) -> OwnContainer {
-        let mounts = inspected["Mounts"].as_array().into_iter().flatten();
-        let mounts = mounts.filter_map(|mount| {
-            let source = mount["Source"].as_str().filter(|path| !path.is_empty());
-            let inside = PathBuf::from(mount["Destination"].as_str()?);
-            Some((inside, source.map(PathBuf::from)))
-        });
+        let mounts = inspected["Mounts"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|mount| {
+                let source = mount["Source"].as_str().filter(|path| !path.is_empty());
+                let inside = PathBuf::from(mount["Destination"].as_str()?);
+                Some((inside, source.map(PathBuf::from)))
+            });
         OwnContainer {
             id: id.to_owned(),
             shares_ipc: inspected["HostConfig"]["IpcMode"] == "shareable",
@@ -55,7 +58,8 @@ impl OwnContainer {
     }
 }
 
-/// Docker and Podman mount `/etc/hostname` from a folder that has the id of the container in its path.
+/// Docker and Podman mount `/etc/hostname` from a folder that has the id of the container in its
+/// path.
 fn own_id(mountinfo: &str) -> Option<&str> {
     let is_id = |part: &&str| part.len() == 64 && part.bytes().all(|b| b.is_ascii_hexdigit());
     mountinfo.lines().find_map(|line| {
@@ -87,8 +91,8 @@ mod tests {
             ("/volumes/a", "/data"),
             ("/nfs", "/data/b"),
             ("", "/data/c"),
-        ];
-        let mounts = mounts.map(|(source, at)| json!({ "Source": source, "Destination": at }));
+        ]
+        .map(|(source, at)| json!({ "Source": source, "Destination": at }));
         let own = OwnContainer::read("1f", &json!({ "Mounts": mounts }));
         for (path, expected) in [
             ("/data/spool", Some("/volumes/a/spool")),

@@ -1,7 +1,8 @@
-//! Notices parameters that reach no program: no argument names them, and nothing opens the file with all parameters.
+//! Notices parameters that reach no program: no argument names them, and nothing opens the file
+//! with all parameters.
 //!
-//! The module `bonfire` needs other parts of that file. The module reads a copy, and opens the original file
-//! when `bonfire.params` is first used.
+//! The module `bonfire` needs other parts of that file. The module reads a copy, and opens the
+//! original file when `bonfire.params` is first used.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -17,7 +18,8 @@ use bonfire_launch::parameter_file::ParameterFile;
 /// Size of an event of inotify without a name. An event begins with the watch descriptor.
 const EVENT_BYTES: usize = 16;
 
-/// Watches with inotify whether a program opens the parameter file, to warn about parameters that the program never gets.
+/// Watches with inotify whether a program opens the parameter file, to warn about parameters that
+/// the program never gets.
 pub struct UnreadParameters {
     /// The parameters that no argument names.
     names: Vec<String>,
@@ -29,7 +31,8 @@ pub struct UnreadParameters {
 }
 
 impl UnreadParameters {
-    /// Must be called before the program starts. `None` if the program needs nothing from `path`, or the file cannot be watched.
+    /// Must be called before the program starts. `None` if the program needs nothing from `path`,
+    /// or the file cannot be watched.
     pub fn watch(names: Vec<String>, path: &Path) -> Option<UnreadParameters> {
         if names.is_empty() {
             return None;
@@ -47,7 +50,8 @@ impl UnreadParameters {
         })
     }
 
-    /// The warning about unread parameters, if any. Call this after the program's first value, or after the program has ended.
+    /// The warning about unread parameters, if any. Call this after the program's first value, or
+    /// after the program has ended.
     pub fn warning(&mut self, has_ended: bool) -> Option<String> {
         let mut bytes = [0; 8 * EVENT_BYTES];
         let count = self.events.read(&mut bytes).unwrap_or(0);
@@ -70,7 +74,8 @@ impl UnreadParameters {
     }
 }
 
-/// The parameters of a trial that the program can only get from the file `BONFIRE_PARAMS`. `work`: the working directory.
+/// The parameters of a trial that the program can only get from the file `BONFIRE_PARAMS`. `work`:
+/// the working directory.
 pub fn only_in_plan(
     program: &Program,
     sweep: &Spec,
@@ -94,7 +99,8 @@ pub fn only_in_plan(
             }
         }
     }
-    // The seed is also in a variable, and a parameter in `when` may only be there to choose among other parameters.
+    // The seed is also in a variable, and a parameter in `when` may only be there to choose among
+    // other parameters.
     let all = sweep
         .search
         .iter()

@@ -1,7 +1,8 @@
 //! Notices that a program trains from the beginning although a checkpoint was restored. No I/O.
 //!
-//! One early epoch proves nothing: a program may evaluate once before training, or repeat the epoch of the checkpoint. Neither do early
-//! epochs that come all at once, since a program may report a loaded history.
+//! One early epoch proves nothing: a program may evaluate once before training, or repeat the epoch
+//! of the checkpoint. Neither do early epochs that come all at once, since a program may report a
+//! loaded history.
 
 use crate::report::metrics::MetricsLine;
 
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn only_a_program_that_trains_passed_epochs_begins_anew() {
-        // Numbers are epochs, `@` is before a step, and `;` is a pause. The checkpoint has epoch 4 and step 400.
+        // Numbers are epochs, `@` is before a step, and `;` is a pause. The checkpoint has epoch 4
+        // and step 400.
         for (script, expected) in [
             ("1 ; 2", true),
             ("2 ; 4", true),

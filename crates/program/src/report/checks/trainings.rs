@@ -1,4 +1,5 @@
-//! Notices that a program begins a further training, such as the next fold of a cross-validation. No I/O.
+//! Notices that a program begins a further training, such as the next fold of a cross-validation.
+//! No I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,8 @@ use crate::report::metrics::MetricsLine;
 
 const METRICS_MAX: usize = 1_000;
 
-/// Follows the epoch of each metric, or else its step. The metrics of one program may count in different ways.
+/// Follows the epoch of each metric, or else its step. The metrics of one program may count in
+/// different ways.
 #[derive(Default)]
 pub struct TrainingDetector {
     /// The epoch of the restored checkpoint.
@@ -36,6 +38,7 @@ impl TrainingDetector {
         let Some(at) = epoch.or(line.step.map(|step| step as f64)) else {
             return false;
         };
+
         // A restart may come between two trainings.
         let mut is_new = self.counts.is_empty()
             && self.from_epoch > 1
@@ -64,6 +67,7 @@ impl TrainingDetector {
                 );
             }
         }
+
         is_new
     }
 

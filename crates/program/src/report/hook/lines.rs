@@ -1,5 +1,6 @@
-//! Matches the lines of the output with the lines that the hook has reported. Only the output decides which values exist, since a
-//! command may filter the output. The hook knows when each line was printed. No I/O.
+//! Matches the lines of the output with the lines that the hook has reported. Only the output
+//! decides which values exist, since a command may filter the output. The hook knows when each line
+//! was printed. No I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -99,10 +100,12 @@ impl PrintedLineMatcher {
             .partition_point(|line| line.time < self.shown_line_time);
         let has_value = |index: &usize| self.waiting[*index].value == value;
         let later = (next..self.waiting.len()).filter(has_value);
-        // Launchers add a prefix, lines of several processes overtake each other, and a filter may leave only the value unchanged.
+        // Launchers add a prefix, lines of several processes overtake each other, and a filter may
+        // leave only the value unchanged.
         let mut all = later.clone().chain((0..next).rev().filter(has_value));
-        let index = all.find(|index| text.contains(&self.waiting[*index].text));
-        let index = index.or_else(|| later.clone().next().filter(|_| value.is_some()))?;
+        let index = all
+            .find(|index| text.contains(&self.waiting[*index].text))
+            .or_else(|| later.clone().next().filter(|_| value.is_some()))?;
         let line = self.waiting.remove(index)?;
         // If the bar's value has counted before, this is a further evaluation with the same result.
         let time = if line.since > self.shown_value_time {

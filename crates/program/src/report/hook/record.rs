@@ -21,7 +21,8 @@ pub struct HookRecord {
 pub struct RecordAuthor {
     /// The rank of the worker, and the process id on that worker.
     pub process: (usize, u32),
-    /// The number of a thread, or of a task in a thread pool. 0 for the main thread, and for a thread that trains.
+    /// The number of a thread, or of a task in a thread pool. 0 for the main thread, and for a
+    /// thread that trains.
     pub job: u64,
     /// How many optimiser steps the process has begun. For a job: the count when the job started.
     pub steps: u64,
@@ -63,7 +64,8 @@ pub struct AnnouncedWrite {
     pub change: FileChangeKind,
     /// Identifies the line of code and its callers.
     pub site: i64,
-    /// In the working directory: the path, and for a rename the old path. `None` if no pattern can match the path.
+    /// In the working directory: the path, and for a rename the old path. `None` if no pattern can
+    /// match the path.
     pub path: Option<PathBuf>,
     pub source: Option<PathBuf>,
     /// The absolute path without symbolic links.
@@ -106,6 +108,7 @@ impl HookEvent {
             "failed" => FileChangeKind::Failed,
             _ => return None,
         };
+
         let mut fields = text.split('\0');
         let answer = Some(folder.join(Path::new(fields.next()?).file_name()?));
         let site = fields.next()?.parse().ok()?;
@@ -118,6 +121,7 @@ impl HookEvent {
         let path = next();
         let source = next();
         let real = next().unwrap_or_default();
+
         Some(HookEvent::Write(AnnouncedWrite {
             change,
             site,

@@ -1,7 +1,9 @@
-//! Decides which lines of a program are logged, so that even a week's log has the newest lines and a limited size. No I/O.
+//! Decides which lines of a program are logged, so that even a week's log has the newest lines and
+//! a limited size. No I/O.
 //!
-//! The beginning is logged whole. After that, the program earns bytes with time. If the output exceeds this budget, the newest lines are
-//! logged every few seconds, after a line that counts the dropped lines. The end is logged whole again.
+//! The beginning is logged whole. After that, the program earns bytes with time. If the output
+//! exceeds this budget, the newest lines are logged every few seconds, after a line that counts the
+//! dropped lines. The end is logged whole again.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,13 +13,15 @@ const BEGINNING_BYTES: i64 = 16 << 20;
 const BYTES_PER_SECOND: i64 = 256;
 const END_LINES: usize = 1_000;
 const NEWEST_INTERVAL: Duration = Duration::from_secs(5);
-/// A line that does not end, such as a progress bar, is first logged after this delay, and then every `UNFINISHED_INTERVAL`.
+/// A line that does not end, such as a progress bar, is first logged after this delay, and then
+/// every `UNFINISHED_INTERVAL`.
 const UNFINISHED_DELAY: Duration = Duration::from_secs(10);
 const UNFINISHED_INTERVAL: Duration = Duration::from_secs(30);
 /// The agent cuts longer lines.
 const COUNTED_BYTES_MAX: usize = 4_000;
 
-/// Limits the size of a log. Takes all lines of the output, and passes the lines that fit to `print`.
+/// Limits the size of a log. Takes all lines of the output, and passes the lines that fit to
+/// `print`.
 pub(super) struct LogBudget<P> {
     print: P,
     /// What may still be logged, as of the last interval.
@@ -91,6 +95,7 @@ impl<P: FnMut(&str)> LogBudget<P> {
                 .count();
             self.log_newest(newest);
         }
+
         if now >= self.unfinished_due {
             let text = unfinished();
             let is_new = !text.is_empty() && text != self.unfinished_text;
@@ -177,6 +182,7 @@ mod tests {
                 log.borrow_mut().push(text.trim().to_owned())
             });
             budget.available_bytes = 20_000;
+
             for number in 0..600 * per_second {
                 let now = start + Duration::from_secs(number / per_second);
                 budget.tick(now, String::new);
@@ -184,6 +190,7 @@ mod tests {
                 let newest: u64 = log.borrow().last().unwrap().parse().unwrap();
                 assert!(number - newest <= 5 * per_second);
             }
+
             let mut next = 0;
             for line in log.borrow().iter() {
                 let dropped = line
@@ -195,6 +202,7 @@ mod tests {
                 );
                 next += dropped.map_or(1, |count| count.parse().unwrap());
             }
+
             assert!(log.borrow().len() < 1_200);
             let end = budget.finish();
             assert_eq!(end.len(), END_LINES.min(600 * per_second as usize));

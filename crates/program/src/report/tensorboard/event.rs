@@ -1,4 +1,5 @@
-//! The format of event files: TFRecord, with a message `tensorflow.Event` in each record. Only the fields for scalars are declared.
+//! The format of event files: TFRecord, with a message `tensorflow.Event` in each record. Only the
+//! fields for scalars are declared.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek};
@@ -95,7 +96,8 @@ struct TensorProto {
     longs: Vec<i64>,
 }
 
-/// The data of the next record, and the record's size in the file. `None` if the `available` bytes do not hold the whole record yet.
+/// The data of the next record, and the record's size in the file. `None` if the `available` bytes
+/// do not hold the whole record yet.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] for a wrong checksum.
@@ -185,7 +187,8 @@ fn single_element<T: Copy + Default, const N: usize>(
     }
 }
 
-/// Converts through the shortest decimal form. Otherwise 0.9 would become 0.899999976, and miss a `stop_at` of 0.9.
+/// Converts through the shortest decimal form. Otherwise 0.9 would become 0.899999976, and miss a
+/// `stop_at` of 0.9.
 fn widen(number: f32) -> f64 {
     number.to_string().parse().unwrap_or(f64::NAN)
 }

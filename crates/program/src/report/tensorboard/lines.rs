@@ -1,15 +1,16 @@
-//! Assigns names and epochs to the scalars of event files, and joins the scalars of a step into a line. No I/O.
+//! Assigns names and epochs to the scalars of event files, and joins the scalars of a step into a
+//! line. No I/O.
 //!
-//! Each tag has steps of its own: often batches for the training, and epochs for the validation. So only lines with the objective move the
-//! program's position.
+//! Each tag has steps of its own: often batches for the training, and epochs for the validation. So
+//! only lines with the objective move the program's position.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint::Checkpoint;
-use bonfire_domain::metric::METRIC_NAME_BYTES_MAX;
-use bonfire_domain::order::FirstEpoch;
+use bonfire_domain::messages::order::FirstEpoch;
+use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::model::metric::METRIC_NAME_BYTES_MAX;
 
 use crate::report::counting::{EpochNumbering, TRAINER_METRIC};
 use crate::report::metrics::{MetricsLine, ProgramNote};
@@ -91,8 +92,8 @@ impl ScalarGrouper {
     ) -> ScalarGrouper {
         let mut wanted = judged.clone();
         wanted.insert(objective.to_owned());
-        // A program may evaluate the checkpoint again. But if steps are epochs from 0, a step that equals the checkpoint's epoch
-        // belongs to the next epoch.
+        // A program may evaluate the checkpoint again. But if steps are epochs from 0, a step that
+        // equals the checkpoint's epoch belongs to the next epoch.
         let evaluated = |from: &Checkpoint| {
             let is_next = first_epoch == FirstEpoch::Zero && from.step == from.epoch;
             (from.value.is_some() && !is_next).then_some(from.step)
@@ -166,10 +167,12 @@ impl ScalarGrouper {
     /// The first of a scalar's possible names that no other folder has taken.
     fn name(&mut self, EventScalar { folder, tag, .. }: &EventScalar) -> Option<String> {
         let last = folder.file_name().unwrap_or_default().to_string_lossy();
-        // `add_scalars(tag, {key: value})` writes to the folder TAG_KEY in PyTorch, and to TAG/KEY in tensorboardX.
+        // `add_scalars(tag, {key: value})` writes to the folder TAG_KEY in PyTorch, and to TAG/KEY
+        // in tensorboardX.
         let is_below_tag = folder.parent().is_some_and(|parent| parent.ends_with(tag));
-        let key = last.strip_prefix(&format!("{}_", tag.replace('/', "_")));
-        let key = key.or(is_below_tag.then_some(&*last));
+        let key = last
+            .strip_prefix(&format!("{}_", tag.replace('/', "_")))
+            .or(is_below_tag.then_some(&*last));
         let with_folder = match key {
             Some(key) => format!("{tag}/{key}"),
             None => Path::new(&*last).join(tag).display().to_string(),
@@ -180,6 +183,7 @@ impl ScalarGrouper {
         if (key.is_some() || SPLITS.contains(&&*last)) && !self.wanted.contains(tag) {
             names.remove(0);
         }
+
         names.retain(|name| (1..=METRIC_NAME_BYTES_MAX).contains(&name.len()));
         names.sort_by_key(|name| !self.wanted.contains(name));
         let source = (folder.clone(), tag.clone());
@@ -189,6 +193,7 @@ impl ScalarGrouper {
         if self.metrics.contains_key(&name) {
             return Some(name);
         }
+
         if self.wanted.contains(&names[0])
             && let Some((first, _)) = owner(&names[0])
         {
@@ -199,15 +204,18 @@ impl ScalarGrouper {
             let topic = "ambiguous-scalar".to_owned();
             self.notes.push(ProgramNote::Warning(topic, text));
         }
+
         if self.metrics.len() >= NAMES_MAX && !self.wanted.contains(&name) {
             return None;
         }
+
         let metric = ScalarSeries { source, last: None };
         self.metrics.insert(name.clone(), metric);
         Some(name)
     }
 
-    /// Whether another process has already written this step, to a separate file in the same folder.
+    /// Whether another process has already written this step, to a separate file in the same
+    /// folder.
     fn is_repeated(&mut self, name: &str, scalar: &EventScalar) -> bool {
         let Some(ScalarSeries { last, .. }) = self.metrics.get_mut(name) else {
             return false;
@@ -230,10 +238,12 @@ impl ScalarGrouper {
         now: Instant,
         is_free: impl Fn(&PendingStep) -> bool,
     ) -> &mut PendingStep {
-        // A scalar never moves ahead of a value of the objective, so that the objective's values stay in order.
+        // A scalar never moves ahead of a value of the objective, so that the objective's values
+        // stay in order.
         let mut latest = self.steps.iter().enumerate().rev().take(OPEN_STEPS);
-        let found = latest.find(|(_, step)| step.step == scalar.step || step.has_objective);
-        let found = found.filter(|(_, step)| step.step == scalar.step && is_free(step));
+        let found = latest
+            .find(|(_, step)| step.step == scalar.step || step.has_objective)
+            .filter(|(_, step)| step.step == scalar.step && is_free(step));
         let index = found.map_or(self.steps.len(), |(index, _)| index);
         if index == self.steps.len() {
             self.steps.push_back(PendingStep {
@@ -258,6 +268,7 @@ impl ScalarGrouper {
         {
             self.counting.count_from_one();
         }
+
         let written = step.epoch.map(|epoch| self.counting.count(epoch));
         self.written_epoch = written.or(self.written_epoch);
         let mut line = MetricsLine {
@@ -267,9 +278,11 @@ impl ScalarGrouper {
             is_beside: !step.has_objective && !self.objective.is_empty(),
             ..MetricsLine::default()
         };
+
         if step.has_objective {
             self.expects_epoch = written.is_some();
-            // If the first value came before any epoch, the program writes each epoch after its value.
+            // If the first value came before any epoch, the program writes each epoch after its
+            // value.
             let earlier = self.written_epoch.filter(|_| !self.counts_values);
             let epoch = line.epoch.or(earlier);
             line.is_epoch_counted = epoch.is_none();
@@ -278,6 +291,7 @@ impl ScalarGrouper {
             self.last_value = Some((line.step, epoch));
             line.epoch = Some(epoch);
         }
+
         for (name, value) in step.values {
             if value.is_finite() {
                 line.metrics.push((name, value));
@@ -285,10 +299,12 @@ impl ScalarGrouper {
                 line.not_finite.push(name);
             }
         }
+
         line
     }
 
-    /// Each value of the objective is one epoch. That is right whether the steps are epochs or batches.
+    /// Each value of the objective is one epoch. That is right whether the steps are epochs or
+    /// batches.
     fn count_value(&mut self, step: u64) -> f64 {
         match self.last_value {
             // A program that gives no step has 0 each time.

@@ -1,5 +1,6 @@
-//! A manual run may have left the parts of all processes in the project. Each worker then saves its own new part, and the old parts of the
-//! other workers. So a file that is unchanged since the project's upload is dropped if another worker has written the same path.
+//! A manual run may have left the parts of all processes in the project. Each worker then saves its
+//! own new part, and the old parts of the other workers. So a file that is unchanged since the
+//! project's upload is dropped if another worker has written the same path.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +15,8 @@ use super::{delete, group_error};
 /// The number of message tags that [`remove`] uses.
 pub(super) const TAGS: u64 = 2;
 
-/// Deletes the outdated parts from `folder`, which has this worker's copies for a checkpoint. All workers must call this function.
+/// Deletes the outdated parts from `folder`, which has this worker's copies for a checkpoint. All
+/// workers must call this function.
 ///
 /// - `tag`: the last tag that was used for this checkpoint.
 ///

@@ -1,8 +1,9 @@
-//! How the workers of a program agree on how to transfer a shared checkpoint. Each worker announces an offer, and all workers draw
-//! the same conclusion.
+//! How the workers of a program agree on how to transfer a shared checkpoint. Each worker announces
+//! an offer, and all workers draw the same conclusion.
 //!
-//! The leader tells each worker whether all workers can upload files. That alone is not enough: a leader of version 0.2.0 never says so,
-//! and if such a leader is replaced while the workers connect, only some workers are told.
+//! The leader tells each worker whether all workers can upload files. That alone is not enough: a
+//! leader of version 0.2.0 never says so, and if such a leader is replaced while the workers
+//! connect, only some workers are told.
 
 /// How a worker proposes to transfer its part of a shared checkpoint.
 #[derive(Clone, Copy)]
@@ -11,7 +12,8 @@ pub(super) enum TransferOffer {
     Archive(u64),
     /// A process of the worker could not save its files.
     Incomplete,
-    /// The worker knows that all workers can upload their files. So no earlier version ever gets this offer.
+    /// The worker knows that all workers can upload their files. So no earlier version ever gets
+    /// this offer.
     Upload,
 }
 

@@ -1,5 +1,5 @@
-//! Each worker uploads its own files of a shared checkpoint, and tells the first worker only the digests. The chunks of all workers, one
-//! after the other, are a single archive.
+//! Each worker uploads its own files of a shared checkpoint, and tells the first worker only the
+//! digests. The chunks of all workers, one after the other, are a single archive.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,7 +41,8 @@ pub(super) struct UploadedShards {
 /// - `tag`: the last tag that was used for this checkpoint.
 ///
 /// # Errors
-/// The outer error means that the other workers cannot be reached. The inner error means that only this checkpoint is lost.
+/// The outer error means that the other workers cannot be reached. The inner error means that only
+/// this checkpoint is lost.
 pub(super) fn upload(
     group: &mut Group,
     socket: &BlobSocket,
@@ -62,12 +63,12 @@ pub(super) fn upload(
             .outbox
             .send(&ExecutorMessage::Uploading { left_bytes })
     };
+
     let rounds = std::thread::scope(|scope| {
         let (sender, result) = channel();
         let thread = std::thread::Builder::new().name("upload".to_owned());
         thread.spawn_scoped(scope, move || {
-            let own = is_complete.then(|| upload.folder(folder));
-            let own = own.unwrap_or_else(|| Err(not_saved()));
+            let own = if is_complete { upload.folder(folder) } else { Err(not_saved()) };
             // Fails only if the other workers are gone.
             let _ = sender.send(own.and_then(|own| Ok(serde_json::to_vec(&own)?)));
         })?;
@@ -86,9 +87,8 @@ pub(super) fn upload(
                 Some(Err(_)) => FAILED,
             };
             tag += 1;
-            let states = exchange_states(group, tag, state, waiting);
-            let states =
-                states.inspect_err(|_| progress.is_cancelled.store(true, Ordering::Relaxed))?;
+            let states = exchange_states(group, tag, state, waiting)
+                .inspect_err(|_| progress.is_cancelled.store(true, Ordering::Relaxed))?;
             if states.contains(&FAILED) {
                 progress.is_cancelled.store(true, Ordering::Relaxed);
             }
@@ -97,6 +97,7 @@ pub(super) fn upload(
             }
         }
     });
+
     report(0);
     let (own, states) = rounds?;
     let json = match own {
@@ -115,8 +116,8 @@ pub(super) fn upload(
         .chain(others.into_iter().map(|byte| byte as u8))
         .collect();
     let joined = join(&all);
-    // No worker may disconnect before the first worker has received everything. If the parts do not fit, each worker keeps
-    // its own part as files.
+    // No worker may disconnect before the first worker has received everything. If the parts do not
+    // fit, each worker keeps its own part as files.
     let state = if joined.is_ok() { 0.0 } else { FAILED };
     let states = group.all_gather(tag + 2, &[state]).map_err(group_error)?;
     let is_refused = joined.is_ok() && states.concat().contains(&FAILED);
@@ -127,8 +128,9 @@ pub(super) fn upload(
     })
 }
 
-/// Sends the state of this worker, and returns the states of all workers. The message also has the number of this worker's newest
-/// checkpoint and, from the first worker, the numbers of the checkpoints that all workers must drop.
+/// Sends the state of this worker, and returns the states of all workers. The message also has the
+/// number of this worker's newest checkpoint and, from the first worker, the numbers of the
+/// checkpoints that all workers must drop.
 fn exchange_states(
     group: &mut Group,
     tag: u64,
@@ -143,8 +145,14 @@ fn exchange_states(
     message.resize(2 + DROPPED_MAX, -1.0);
     let all = group.all_gather(tag, &message).map_err(group_error)?;
     let column = |index: usize| all.iter().filter_map(move |row| row.get(index).copied());
-    let dropped = all.iter().take(1).flatten().skip(2).filter(|n| **n >= 0.0);
-    let dropped: Vec<u64> = dropped.map(|number| *number as u64).collect();
+    let dropped: Vec<u64> = all
+        .iter()
+        .take(1)
+        .flatten()
+        .skip(2)
+        .filter(|n| **n >= 0.0)
+        .map(|number| *number as u64)
+        .collect();
     waiting.agree(column(1).map(|n| n as u64).min().unwrap_or(0), &dropped);
     Ok(column(0).collect())
 }
@@ -196,6 +204,7 @@ impl ShardUploader<'_> {
             .map(|(_, version)| version.1)
             .sum();
         self.progress.left_bytes.store(bytes, Ordering::Relaxed);
+
         // The files beside the checkpoint are a separate archive.
         let beside = folder.join(BESIDE);
         let moved = folder.with_extension("beside");
@@ -208,6 +217,7 @@ impl ShardUploader<'_> {
             .then(|| fs::rename(&moved, &beside))
             .transpose()?;
         let mut saved = saved?;
+
         let beside = has_beside
             .then(|| self.send(&beside))
             .transpose()?

@@ -1,16 +1,17 @@
-//! The checkpoints that wait to be written. A checkpoint is dropped if retention would delete it as soon as the newer checkpoints are
-//! stored, so the disk holds only a few. Nothing is kept after the checkpoint of a rung, so that checkpoint is always the newest.
+//! The checkpoints that wait to be written. A checkpoint is dropped if retention would delete it as
+//! soon as the newer checkpoints are stored, so the disk holds only a few. Nothing is kept after
+//! the checkpoint of a rung, so that checkpoint is always the newest.
 //!
-//! All workers must drop the same shared checkpoints, and only the first worker knows the values. So the first worker decides, and
-//! tells the other workers during an upload.
+//! All workers must drop the same shared checkpoints, and only the first worker knows the values.
+//! So the first worker decides, and tells the other workers during an upload.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::checkpoint_uploads::lost_checkpoint;
+use bonfire_domain::session::checkpoint_queue::QueueRetention;
+use bonfire_domain::session::checkpoint_uploads::lost_checkpoint;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
@@ -47,12 +48,14 @@ struct QueuedCheckpoint {
 struct WriteQueueState {
     entries: Vec<QueuedCheckpoint>,
     own_count: u64,
-    /// The number of the newest shared checkpoint that is complete on this worker, and on all workers.
+    /// The number of the newest shared checkpoint that is complete on this worker, and on all
+    /// workers.
     newest: u64,
     newest_of_all: u64,
 }
 
-/// The queue of checkpoints that wait to be written. Drops superseded checkpoints. Cheap to clone; clones share the queue.
+/// The queue of checkpoints that wait to be written. Drops superseded checkpoints. Cheap to clone;
+/// clones share the queue.
 #[derive(Clone)]
 pub(super) struct CheckpointWriteQueue {
     queue: Arc<Mutex<WriteQueueState>>,
@@ -95,8 +98,11 @@ impl CheckpointWriteQueue {
     }
 
     pub fn add_shared(&self, files: &LocalShardFiles) {
-        let paths = fs::read_dir(&files.folder).into_iter().flatten().flatten();
-        let paths = paths.map(|entry| entry.path());
+        let paths = fs::read_dir(&files.folder)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
         let entry = QueuedCheckpoint {
             key: QueuedCheckpointKey::Shared(files.checkpoint_number),
             position: files.pending.as_ref().map(PendingCheckpoint::position),
@@ -128,7 +134,8 @@ impl CheckpointWriteQueue {
         let Some(entry) = self.take(|other| other == key).pop() else {
             return;
         };
-        // The program may change a file that is not a copy, so the version is noted first. The agent knows whether the file gets stored.
+        // The program may change a file that is not a copy, so the version is noted first. The
+        // agent knows whether the file gets stored.
         if entry.position.is_some() {
             self.note_saved_paths(&entry);
         }
@@ -147,8 +154,8 @@ impl CheckpointWriteQueue {
         self.lock().newest
     }
 
-    /// On the first worker: drops shared checkpoints that are replaced by a checkpoint which all workers have, and returns the dropped
-    /// numbers.
+    /// On the first worker: drops shared checkpoints that are replaced by a checkpoint which all
+    /// workers have, and returns the dropped numbers.
     pub fn drop_shared(&self, count_max: usize) -> Vec<u64> {
         let newest = self.lock().newest_of_all;
         let is_everywhere =
@@ -173,8 +180,10 @@ impl CheckpointWriteQueue {
         is_candidate: impl Fn(QueuedCheckpointKey) -> bool,
     ) -> Vec<QueuedCheckpointKey> {
         let queue = self.lock();
-        let entries = queue.entries.iter();
-        let entries = entries.filter(|entry| entry.is_complete && is_candidate(entry.key));
+        let entries = queue
+            .entries
+            .iter()
+            .filter(|entry| entry.is_complete && is_candidate(entry.key));
         let positions = entries.clone().filter_map(|entry| entry.position);
         let values: Vec<_> = positions.map(|at| (at.step, at.value)).collect();
         let retention = self.retention.lock();

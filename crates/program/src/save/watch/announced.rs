@@ -1,4 +1,5 @@
-//! Handles the records of the hook. While a write is handled, the script waits, so the files are as the records describe them.
+//! Handles the records of the hook. While a write is handled, the script waits, so the files are as
+//! the records describe them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,7 +31,8 @@ impl AnnouncedFileVersions {
         self.versions.contains_key(path)
     }
 
-    /// Gives files the time of their announcement. The file system's time may have only whole seconds, and changes with each hard link.
+    /// Gives files the time of their announcement. The file system's time may have only whole
+    /// seconds, and changes with each hard link.
     pub fn set_times(&mut self, listing: &mut CheckpointListing) {
         let earlier = std::mem::take(&mut self.versions);
         let seen = std::mem::replace(&mut self.seen, listing.files.clone());
@@ -71,7 +73,8 @@ impl WatcherThread {
                     self.add_write(write, record);
                 }
                 match self.copies.release(write) {
-                    // The script's new file is the same version, until the script really changes it.
+                    // The script's new file is the same version, until the script really changes
+                    // it.
                     Ok(Some(inode)) => {
                         let seen = write
                             .path
@@ -89,7 +92,8 @@ impl WatcherThread {
     }
 
     fn add_write(&mut self, write: &AnnouncedWrite, record: &HookRecord) {
-        // A scan of a large folder before each write would be slow, and sizes only matter if a save may end here.
+        // A scan of a large folder before each write would be slow, and sizes only matter if a save
+        // may end here.
         if self
             .writes
             .may_end_before(write, record, &self.progress.timeline)
@@ -102,16 +106,19 @@ impl WatcherThread {
                 self.progress.may_be_whole(),
             );
         }
+
         self.complete_ended_saves(true);
         while self.writes.spoils_oldest(write, &record.author) {
             self.skip_save();
         }
+
         self.writes.add_write(
             write,
             record,
             self.progress.timeline.step_count(),
             now().max(record.time),
         );
+
         if let Some(path) = write
             .path
             .clone()
@@ -119,6 +126,7 @@ impl WatcherThread {
         {
             self.announced.times.insert(path, record.time);
         }
+
         self.show_activity(true);
     }
 

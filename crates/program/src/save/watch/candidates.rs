@@ -1,4 +1,5 @@
-//! Keeps the checkpoints that have the best weights if an assumed value is wrong: the neighbours of the best value. No I/O.
+//! Keeps the checkpoints that have the best weights if an assumed value is wrong: the neighbours of
+//! the best value. No I/O.
 
 use std::time::Duration;
 
@@ -7,16 +8,19 @@ use bonfire_domain::search::Goal;
 use super::pairing::{CheckpointPairing, PairedPosition};
 use super::timeline::ReportedEvaluation;
 
-/// Number of checkpoints that are kept from before a value whose line may have been delayed. That covers delays of fewer saves.
+/// Number of checkpoints that are kept from before a value whose line may have been delayed. That
+/// covers delays of fewer saves.
 const BEFORE_LATE_VALUE: usize = 2;
 
-/// The checkpoints around the best value, which are kept in case a value was paired with the wrong save. `T` is a copy of a checkpoint.
+/// The checkpoints around the best value, which are kept in case a value was paired with the wrong
+/// save. `T` is a copy of a checkpoint.
 pub(super) struct CheckpointCandidates<T> {
     goal: Goal,
     /// The best evaluation, and the latest evaluation, which a running mean may still replace.
     best: Option<ReportedEvaluation>,
     latest: Option<ReportedEvaluation>,
-    /// The best value that the hook has seen, and its time. A pipe may hold its line back until the end.
+    /// The best value that the hook has seen, and its time. A pipe may hold its line back until the
+    /// end.
     best_printed: Option<(f64, Duration)>,
     saves: Vec<CandidateSave<T>>,
     evaluation_count: u64,
@@ -88,8 +92,11 @@ impl<T> CheckpointCandidates<T> {
             value_time,
             copy: pair.is_assumed.then(keep).flatten(),
         });
-        let times = self.best.iter().chain(&self.latest).map(|value| value.time);
-        let times = times
+        let times = self
+            .best
+            .iter()
+            .chain(&self.latest)
+            .map(|value| value.time)
             .chain(self.best_printed.map(|best| best.1))
             .chain([Duration::MAX]);
         let needed: Vec<_> = times.flat_map(|time| self.saves_around(time)).collect();
@@ -98,7 +105,8 @@ impl<T> CheckpointCandidates<T> {
             .retain(|_| indexes.next().is_some_and(|index| needed.contains(&index)));
     }
 
-    /// The candidates, each with its distance in saves before the best value: 0 for the save after that value. `None` if there is no doubt.
+    /// The candidates, each with its distance in saves before the best value: 0 for the save after
+    /// that value. `None` if there is no doubt.
     ///
     /// - `is_done`: whether the program has ended by itself.
     pub fn finish(&mut self, is_done: bool) -> Option<Vec<(usize, T)>> {
@@ -118,14 +126,16 @@ impl<T> CheckpointCandidates<T> {
             .any(|save| save.value_time == Some(best.time) && save.copy.is_none());
         let saves_around = self.saves_around(best.time);
         let after = saves_around.end - 1;
-        let candidates = saves_around.filter(|_| !is_known).filter_map(|index| {
-            let save = self
-                .saves
-                .get_mut(index)
-                .filter(|save| save.value_time != Some(best.time))?;
-            Some((after - index, save.copy.take()?))
-        });
-        let candidates: Vec<_> = candidates.into_iter().collect();
+        let candidates: Vec<_> = saves_around
+            .filter(|_| !is_known)
+            .filter_map(|index| {
+                let save = self
+                    .saves
+                    .get_mut(index)
+                    .filter(|save| save.value_time != Some(best.time))?;
+                Some((after - index, save.copy.take()?))
+            })
+            .collect();
         (self.has_assumed || !candidates.is_empty()).then_some(candidates)
     }
 

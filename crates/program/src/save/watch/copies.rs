@@ -1,6 +1,8 @@
-//! Keeps copies of a program's checkpoint files, which the program may overwrite at any time. Each version of a file is copied once.
+//! Keeps copies of a program's checkpoint files, which the program may overwrite at any time. Each
+//! version of a file is copied once.
 //!
-//! If the hook announces the writes of a file, a hard link takes the place of the copy. The program gets a new file before its next write.
+//! If the hook announces the writes of a file, a hard link takes the place of the copy. The program
+//! gets a new file before its next write.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,14 +19,16 @@ use super::ranks;
 use crate::folder::{BESIDE, CheckpointOrigin, link_file};
 use crate::report::hook::{AnnouncedWrite, FileChangeKind};
 
-/// How many matches with other names are saved with a checkpoint, as `best.pt` is with `last.pt` if the pattern is `*.pt`.
+/// How many matches with other names are saved with a checkpoint, as `best.pt` is with `last.pt` if
+/// the pattern is `*.pt`.
 const OTHER_NAMES_MAX: usize = 2;
 /// Number of bytes at the end of a copy that are compared with its file.
 const COMPARED_BYTES: u64 = 4096;
 /// Name of a checkpoint that has a file or folder for each process.
 const PARTS: &str = "ranks";
 
-/// A folder with copies of, or hard links to, the files of the newest checkpoint and the files that are saved with that checkpoint.
+/// A folder with copies of, or hard links to, the files of the newest checkpoint and the files that
+/// are saved with that checkpoint.
 pub(super) struct CheckpointFileCopies {
     work: PathBuf,
     folder: PathBuf,
@@ -60,7 +64,8 @@ impl CheckpointFileCopies {
         may_link: impl Fn(&Path) -> bool,
     ) -> io::Result<()> {
         let mut chosen = listing.by_age();
-        // Matches that differ only in their numbers are earlier versions, for which a restart should not wait.
+        // Matches that differ only in their numbers are earlier versions, for which a restart
+        // should not wait.
         let mut names = BTreeSet::from([ranks::without_numbers(checkpoint)]);
         chosen.retain(|path| names.insert(ranks::without_numbers(path)));
         chosen.truncate(OTHER_NAMES_MAX);
@@ -72,6 +77,7 @@ impl CheckpointFileCopies {
         let all = listing.checkpoints.iter().map(PathBuf::as_path);
         let of_ranks: Vec<&Path> = all.filter(is_of_rank).collect();
         chosen.extend(of_ranks);
+
         chosen.extend(listing.others.iter().map(PathBuf::as_path));
         let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
         for (path, fingerprint) in self.files.clone() {
@@ -84,6 +90,7 @@ impl CheckpointFileCopies {
                 self.files.remove(&path);
             }
         }
+
         for (path, fingerprint) in &listing.files {
             if is_chosen(path) && !self.files.contains_key(path) {
                 let copy = with_parent(self.folder.join(path))?;
@@ -98,11 +105,12 @@ impl CheckpointFileCopies {
                 self.files.insert(path.clone(), *fingerprint);
             }
         }
+
         Ok(())
     }
 
-    /// Links a file if only this trial can write the file, and returns whether the link was made. Other programs may write to a file
-    /// that is behind a symbolic link or has a second name.
+    /// Links a file if only this trial can write the file, and returns whether the link was made.
+    /// Other programs may write to a file that is behind a symbolic link or has a second name.
     fn link(&mut self, path: &Path, to: &Path) -> io::Result<bool> {
         let from = self.work.canonicalize()?.join(path);
         let file = fs::metadata(&from)?;
@@ -118,8 +126,8 @@ impl CheckpointFileCopies {
         Ok(true)
     }
 
-    /// Must be called before the program writes. The checkpoints keep the bytes of a linked file. If the program gets a copy in its place,
-    /// returns the inode of that copy.
+    /// Must be called before the program writes. The checkpoints keep the bytes of a linked file.
+    /// If the program gets a copy in its place, returns the inode of that copy.
     ///
     /// # Errors
     /// The disk is full.
@@ -165,9 +173,11 @@ impl CheckpointFileCopies {
         read(&self.folder) == others.read(&self.work, path, start, end - start).ok()
     }
 
-    /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the checkpoint in that folder.
+    /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the
+    /// checkpoint in that folder.
     ///
-    /// - `parts`: the checkpoint, and the files or folders of the other processes that belong to the checkpoint.
+    /// - `parts`: the checkpoint, and the files or folders of the other processes that belong to
+    ///   the checkpoint.
     ///
     /// # Errors
     /// The disk is full.

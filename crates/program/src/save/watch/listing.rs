@@ -26,7 +26,8 @@ pub(super) struct FileFingerprint {
     pub modified: Duration,
     /// The last change of the inode, for example by a rename. Programs cannot set this time.
     pub changed: Duration,
-    /// From the creation of the inode to that change. Zero if the file system does not know the creation time.
+    /// From the creation of the inode to that change. Zero if the file system does not know the
+    /// creation time.
     pub age: Duration,
 }
 
@@ -72,8 +73,10 @@ impl FileFingerprint {
             Duration::new(seconds.max(0) as u64, nanoseconds as u32)
         };
         let changed = time(file.ctime(), file.ctime_nsec());
-        let created = file.created().ok();
-        let created = created.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        let created = file
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         FileFingerprint {
             inode: file.ino(),
             bytes: file.len(),
@@ -91,7 +94,8 @@ impl CheckpointListing {
         CheckpointListing::read_beside(work, patterns, &BTreeSet::new())
     }
 
-    /// Like [`CheckpointListing::read`], but does not slow down the writes of the processes in `writers`.
+    /// Like [`CheckpointListing::read`], but does not slow down the writes of the processes in
+    /// `writers`.
     pub fn read_beside(
         work: &Path,
         patterns: &[String],
@@ -102,7 +106,8 @@ impl CheckpointListing {
             .filter(|_| machine::is_on(work, &[machine::NFS]));
         let open: BTreeSet<FileId> = writers.flat_map(|pid| written::by_process(*pid)).collect();
         let mut listing = CheckpointListing::default();
-        // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without its checkpoint.
+        // The program may save meanwhile. With the checkpoints last, a file such as `latest` is
+        // never listed without its checkpoint.
         for (i, pattern) in patterns.iter().enumerate().rev() {
             let mut found = BTreeSet::new();
             find(work, PathBuf::new(), &parts_of(pattern), &mut found);
@@ -129,10 +134,10 @@ impl CheckpointListing {
         let changed = self
             .files
             .iter()
-            .filter(|(path, fingerprint)| earlier.get(*path) != Some(*fingerprint));
-        let changed = changed.filter_map(|(path, fingerprint)| {
-            Some((fingerprint.changed, self.checkpoint_of(path)?))
-        });
+            .filter(|(path, fingerprint)| earlier.get(*path) != Some(*fingerprint))
+            .filter_map(|(path, fingerprint)| {
+                Some((fingerprint.changed, self.checkpoint_of(path)?))
+            });
         changed.max().map(|(_, checkpoint)| checkpoint)
     }
 
@@ -153,15 +158,17 @@ impl CheckpointListing {
 
     /// The checkpoints, from the newest to the oldest.
     pub fn by_age(&self) -> Vec<&Path> {
-        let files = self.files.iter();
-        let files = files.filter_map(|(path, fingerprint)| {
-            Some((
-                fingerprint.modified,
-                fingerprint.changed,
-                self.checkpoint_of(path)?,
-            ))
-        });
-        let mut files: Vec<_> = files.collect();
+        let mut files: Vec<_> = self
+            .files
+            .iter()
+            .filter_map(|(path, fingerprint)| {
+                Some((
+                    fingerprint.modified,
+                    fingerprint.changed,
+                    self.checkpoint_of(path)?,
+                ))
+            })
+            .collect();
         files.sort_unstable();
         let mut seen = BTreeSet::new();
         files
@@ -227,9 +234,11 @@ fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf
         }
         return;
     };
+
     if !glob::is_pattern(part) {
         return find(work, path.join(part), rest, found);
     }
+
     for entry in fs::read_dir(work.join(&path))
         .into_iter()
         .flatten()
@@ -248,12 +257,14 @@ fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf
             find(work, path.join(&name), parts, found);
         }
     }
+
     if *part == "**" {
         find(work, path, rest, found);
     }
 }
 
-/// Adds a file, or the files in a folder. Links are followed. What is deleted meanwhile is left out.
+/// Adds a file, or the files in a folder. Links are followed. What is deleted meanwhile is left
+/// out.
 ///
 /// - `open`: the files that must get no plain `stat`.
 fn add_files(
@@ -294,6 +305,7 @@ fn add_files(
             )));
         }
     }
+
     Ok(())
 }
 

@@ -1,6 +1,8 @@
-//! Shows the first member what the other members write for `checkpoint.files`, as if all had one working directory.
+//! Shows the first member what the other members write for `checkpoint.files`, as if all had one
+//! working directory.
 //!
-//! The first member lists and copies the remote files like local files, so the same rules decide when a checkpoint is complete.
+//! The first member lists and copies the remote files like local files, so the same rules decide
+//! when a checkpoint is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -25,13 +27,16 @@ use crate::team::{QuestionHandler, TeamHandle};
 /// Maximum number of bytes of a file in one answer.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// A request of the first member to the other members. Each answer is a `Result` with the text of an error.
+/// A request of the first member to the other members. Each answer is a `Result` with the text of
+/// an error.
 #[derive(Serialize, Deserialize)]
 enum MemberFileRequest {
-    /// Which files has the member written? `None` if nothing has changed since the last answer, else the listing and the member's time.
+    /// Which files has the member written? `None` if nothing has changed since the last answer,
+    /// else the listing and the member's time.
     ///
-    /// A flag follows the question. If the flag is set, the hook's earlier records have been handled, and new records follow the answer.
-    /// Workers of earlier releases neither send nor read the flag and the records.
+    /// A flag follows the question. If the flag is set, the hook's earlier records have been
+    /// handled, and new records follow the answer. Workers of earlier releases neither send nor
+    /// read the flag and the records.
     List,
     /// Does a process of the member have a matching file open for writing?
     Writers,
@@ -46,7 +51,8 @@ enum MemberFileRequest {
     },
 }
 
-/// Runs on the other members, instead of a [`Watcher`](super::CheckpointWatcher). Must be called before the program starts.
+/// Runs on the other members, instead of a [`Watcher`](super::CheckpointWatcher). Must be called
+/// before the program starts.
 ///
 /// - `owns_folder`: whether this is the first member that has its working directory.
 ///
@@ -84,7 +90,8 @@ pub fn serve(
     Ok(member.serve())
 }
 
-/// Runs on each member but the first, and answers the first member's questions about checkpoint files and hook records.
+/// Runs on each member but the first, and answers the first member's questions about checkpoint
+/// files and hook records.
 struct MemberFileServer {
     hook: Option<(PythonHook, Receiver<HookRecord>)>,
     /// The records that the first member is handling.
@@ -198,16 +205,19 @@ impl MemberFileServer {
     }
 }
 
-/// The first member's view of the other members: lists and reads the checkpoint files that they write.
+/// The first member's view of the other members: lists and reads the checkpoint files that they
+/// write.
 #[derive(Default)]
 pub(super) struct OtherMembers {
     /// `None` if there are no other members.
     team: Option<TeamHandle>,
     /// The files of the first member before the program started.
     restored: FingerprintsByPath,
-    /// By rank: what each member has written, and for each file the time of its change by this machine's clock.
+    /// By rank: what each member has written, and for each file the time of its change by this
+    /// machine's clock.
     written: BTreeMap<usize, (CheckpointListing, BTreeMap<PathBuf, Duration>)>,
-    /// For each path the lowest rank that has ever written the path. Only that rank's version counts, even after the rank deletes the file.
+    /// For each path the lowest rank that has ever written the path. Only that rank's version
+    /// counts, even after the rank deletes the file.
     owners: BTreeMap<PathBuf, usize>,
 }
 
@@ -220,17 +230,21 @@ impl OtherMembers {
         }
     }
 
-    /// Adds the other members' files to the first member's listing. Returns whether a file now comes from a lower rank than before.
+    /// Adds the other members' files to the first member's listing. Returns whether a file now
+    /// comes from a lower rank than before.
     pub fn add_files(&mut self, all: &mut CheckpointListing) -> io::Result<bool> {
         if self.team.is_none() {
             return Ok(false);
         }
+
         self.refresh(None)?;
-        let local = all.files.iter();
-        let local =
-            local.filter(|(path, fingerprint)| self.restored.get(*path) != Some(*fingerprint));
-        let remote = self.written.iter();
-        let remote = remote
+        let local = all
+            .files
+            .iter()
+            .filter(|(path, fingerprint)| self.restored.get(*path) != Some(*fingerprint));
+        let remote = self
+            .written
+            .iter()
             .flat_map(|(rank, (listing, _))| listing.files.keys().map(move |path| (path, *rank)));
         let mut is_replaced = false;
         for (path, rank) in local.map(|(path, _)| (path, 0)).chain(remote) {
@@ -238,6 +252,7 @@ impl OtherMembers {
             is_replaced |= rank < *owner;
             *owner = rank.min(*owner);
         }
+
         all.files.retain(|path, _| self.owner(path).is_none());
         for (rank, (listing, times)) in &self.written {
             let files = listing.files.iter();
@@ -258,17 +273,22 @@ impl OtherMembers {
                 all.others.extend(above(&listing.others));
             }
         }
+
         Ok(is_replaced)
     }
 
-    /// Fetches the listings. After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
+    /// Fetches the listings. After a member has left, its last answer stays, so that a checkpoint
+    /// that is already copied can still count.
     ///
-    /// - `records`: gets the new records of the members' hooks. The scripts that wait for earlier records go on.
+    /// - `records`: gets the new records of the members' hooks. The scripts that wait for earlier
+    ///   records go on.
     pub fn refresh(&mut self, mut records: Option<&mut Vec<HookRecord>>) -> io::Result<()> {
         let Some(answers) = self.ask(&(MemberFileRequest::List, records.is_some()))? else {
             return Ok(());
         };
-        // An answer is not repeated, so the error of one member must not hide the answers of the other members.
+
+        // An answer is not repeated, so the error of one member must not hide the answers of the
+        // other members.
         let mut result = Ok(());
         for (rank, answer) in (1..).zip(answers) {
             let rest = decode::<Result<Option<(CheckpointListing, Duration)>, String>>(&answer)?.1;
@@ -284,11 +304,13 @@ impl OtherMembers {
                     record
                 }));
             }
+
             match read_answer::<Option<(CheckpointListing, Duration)>>(rank, &answer) {
                 Ok((Some((listing, remote_time)), _)) => {
                     let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
                     let time = |(path, fingerprint): (&PathBuf, &FileFingerprint)| {
-                        // Not the whole fingerprint: a file that is being emptied has its old time, which must not look like a new time.
+                        // Not the whole fingerprint: a file that is being emptied has its old time,
+                        // which must not look like a new time.
                         let is_same =
                             old.files.get(path).map(|old| old.changed) == Some(fingerprint.changed);
                         let known = old_times.get(path).copied().filter(|_| is_same);
@@ -302,6 +324,7 @@ impl OtherMembers {
                 Err(error) => result = Err(error),
             }
         }
+
         result
     }
 
@@ -310,7 +333,8 @@ impl OtherMembers {
         self.team.as_ref().is_some_and(TeamHandle::misses_member)
     }
 
-    /// Whether the program of the first member has ended with exit code 0, while other members may still run.
+    /// Whether the program of the first member has ended with exit code 0, while other members may
+    /// still run.
     pub fn has_first_ended_well(&self) -> bool {
         self.team.as_ref().is_some_and(TeamHandle::has_ended_well)
     }
@@ -333,7 +357,8 @@ impl OtherMembers {
         })
     }
 
-    /// Must be called with the files of each complete checkpoint. Only the files in `parts` can be exported from the checkpoint.
+    /// Must be called with the files of each complete checkpoint. Only the files in `parts` can be
+    /// exported from the checkpoint.
     pub fn report_saved(&self, files: &FingerprintsByPath, parts: &[PathBuf]) {
         let mut remote = files.clone();
         let is_exported = |path: &Path| parts.iter().any(|part| path.starts_with(part));
@@ -349,7 +374,8 @@ impl OtherMembers {
         self.owners.get(path).copied().filter(|rank| *rank > 0)
     }
 
-    /// Up to `bytes` bytes of a file of any member. `work`: the working directory of the first member.
+    /// Up to `bytes` bytes of a file of any member. `work`: the working directory of the first
+    /// member.
     pub fn read(&self, work: &Path, path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
         let Some(rank) = self.owner(path) else {
             return read(&work.join(path), offset, bytes);

@@ -1,20 +1,23 @@
 //! Decides which value a checkpoint has. No I/O.
 //!
-//! A value and a save with no optimiser step between them belong to the same weights. Where no steps are seen, the value is assumed, and
-//! `candidates.rs` keeps what would be the best checkpoint otherwise. Do not refine that assumption with further rules about times:
+//! A value and a save with no optimiser step between them belong to the same weights. Where no
+//! steps are seen, the value is assumed, and `candidates.rs` keeps what would be the best
+//! checkpoint otherwise. Do not refine that assumption with further rules about times:
 //! a script for which the assumption is wrong should call `bonfire.save`.
 
 use std::time::Duration;
 
 use super::timeline::{DELAY_MAX, ReportedEvaluation, SaveTiming, TrainingTimeline};
 
-/// A program that has saved before it reported is taken to keep that order, unless a validation would last this many epochs.
+/// A program that has saved before it reported is taken to keep that order, unless a validation
+/// would last this many epochs.
 const VALIDATION_FACTOR: u32 = 5;
-/// A program that has reported first is taken to keep that order, unless a value follows a save at once: within this time, or within this
-/// fraction of the time before the save.
+/// A program that has reported first is taken to keep that order, unless a value follows a save at
+/// once: within this time, or within this fraction of the time before the save.
 const AT_ONCE: Duration = Duration::from_millis(50);
 const AT_ONCE_FACTOR: u32 = 50;
-/// A running mean with as many values as the previous mean is taken as final if no further value has come for this long.
+/// A running mean with as many values as the previous mean is taken as final if no further value
+/// has come for this long.
 const MEAN_PAUSE: Duration = Duration::from_secs(5);
 /// Without an objective: how long the first checkpoint waits for a line that may never come.
 const LINE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +32,8 @@ pub enum PairedPosition {
     Start,
 }
 
-/// The result of pairing a save with the evaluations: the checkpoint's position, and whether that position is certain.
+/// The result of pairing a save with the evaluations: the checkpoint's position, and whether that
+/// position is certain.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct CheckpointPairing {
     pub position: PairedPosition,
@@ -37,7 +41,8 @@ pub(super) struct CheckpointPairing {
     pub is_assumed: bool,
 }
 
-/// The position of the oldest unpaired save. `None` while the position depends on what the program does next.
+/// The position of the oldest unpaired save. `None` while the position depends on what the program
+/// does next.
 ///
 /// - `next`: the following save, if it has begun.
 /// - `now`: `Duration::MAX` after the program's end.
@@ -57,7 +62,8 @@ pub(super) fn pair(
             .iter()
             .rfind(|value| value.time <= save.start),
     };
-    // If the same code saves twice without a step, the steps are hidden, as in the replay of a CUDA graph.
+    // If the same code saves twice without a step, the steps are hidden, as in the replay of a CUDA
+    // graph.
     let has_twin = timeline
         .previous
         .iter()
@@ -106,7 +112,8 @@ impl<'a> PairingContext<'a> {
             .is_some_and(|(_, paired)| paired.time >= value.time)
     }
 
-    /// Without an objective: whether the program names each epoch during that epoch, by a heading or by many lines.
+    /// Without an objective: whether the program names each epoch during that epoch, by a heading
+    /// or by many lines.
     fn is_within_epoch(&self) -> bool {
         let lines = &self.timeline.values;
         let epoch = self.before.map(|line| line.position.epoch);
@@ -133,25 +140,31 @@ impl<'a> PairingContext<'a> {
         {
             return None;
         }
+
         let mut values = timeline.values_after(steps);
         values.retain(|value| timeline.has_objective || value.value.is_some());
         let span = |value: &ReportedEvaluation| (value.time.min(start), value.time.max(start));
-        // New code after the last step may save other weights than were evaluated, such as the best ones.
+        // New code after the last step may save other weights than were evaluated, such as the best
+        // ones.
         if next_step.is_none()
             && !timeline.loop_sites.contains(&site)
             && timeline.previous.is_some()
         {
             values.retain(|value| !timeline.loads.has_any(span(value).0, span(value).1));
         }
-        // A new optimiser separates a save from a value, unless no value would be left: then the optimiser has trained a probe.
+
+        // A new optimiser separates a save from a value, unless no value would be left: then the
+        // optimiser has trained a probe.
         let is_near =
             |value: &&ReportedEvaluation| !timeline.asides.has_any(span(value).0, span(value).1);
         let is_assumed = !values.is_empty() && !values.iter().any(is_near);
         values.retain(|value| is_assumed || is_near(value));
+
         // Of two saves without a step between them, the first has the weights as they were trained.
         if values.iter().any(|value| self.is_taken(value)) {
             return Some(self.pair_with(None, false));
         }
+
         let count_before = |time| {
             Some(values.partition_point(|value| value.time <= time)).filter(|count| *count > 0)
         };
@@ -159,6 +172,7 @@ impl<'a> PairingContext<'a> {
             .next
             .and_then(|next| count_before(next.start))
             .unwrap_or(values.len());
+
         if next_step.is_none() {
             // After the last step, further values are summaries, or tests on other data.
             let usual = timeline.usual_values.or(count_before(start));
@@ -173,13 +187,15 @@ impl<'a> PairingContext<'a> {
             }
             count = count.min(usual.unwrap_or(count));
         }
+
         Some(match values[..count].last() {
             Some(paired) => self.pair_with(Some(paired), is_assumed),
             None if steps == 0 => CheckpointPairing {
                 position: PairedPosition::Start,
                 is_assumed: false,
             },
-            // Until a pair is known, steps may always separate this program's saves from its values.
+            // Until a pair is known, steps may always separate this program's saves from its
+            // values.
             None => self.pair_with(
                 None,
                 timeline.usual_values.is_none() || timeline.lacks_line(next_step.unwrap_or(start)),
@@ -211,7 +227,8 @@ impl<'a> PairingContext<'a> {
             .iter()
             .find(|value| value.time > start && value.time <= limit && !self.is_taken(value));
         let until = following.map_or(self.horizon.min(limit), |value| value.time);
-        // A heading right before a value only names the epoch of that value, unless the save has a heading of its own.
+        // A heading right before a value only names the epoch of that value, unless the save has a
+        // heading of its own.
         let trains_on = is_split(
             start,
             if has_trained {
@@ -226,7 +243,8 @@ impl<'a> PairingContext<'a> {
             timeline.has_objective || timeline.saves_first() == Some(true) || wait < LINE_WAIT_MAX;
         let may_come = following.is_none() && !trains_on && self.horizon < limit && expects_line;
 
-        // Whether a value belongs to the save that ended `wait` earlier, if another save or value is `other` away.
+        // Whether a value belongs to the save that ended `wait` earlier, if another save or value
+        // is `other` away.
         let is_later = |other: Duration, saves_first: bool| {
             if saves_first {
                 wait <= AT_ONCE.max(other.saturating_mul(VALIDATION_FACTOR))
@@ -252,7 +270,8 @@ impl<'a> PairingContext<'a> {
             let is_own = match rest {
                 Duration::MAX => saves_first || has_trained || is_later(gap, false),
                 _ if is_split(last.time, rest) => true,
-                // The checkpoint is untrained, unless the time since the start was enough for an epoch like the next epoch.
+                // The checkpoint is untrained, unless the time since the start was enough for an
+                // epoch like the next epoch.
                 _ if is_near_start && !has_trained => {
                     rest == limit && to_next <= gap * 3 / 2 && is_later(to_next, true)
                 }
@@ -267,7 +286,8 @@ impl<'a> PairingContext<'a> {
         let distance = if paired == before { gap } else { wait };
         let has_time_to_train =
             start > timeline.previous.map_or(timeline.started, |save| save.end) + DELAY_MAX;
-        // A value amid the writes proves nothing: a file such as `best.pt` after the value may begin the next save.
+        // A value amid the writes proves nothing: a file such as `best.pt` after the value may
+        // begin the next save.
         let is_adjacent = paired.is_some_and(|paired| paired.time <= start || paired.time >= end)
             && distance <= DELAY_MAX
             && has_time_to_train;
@@ -275,7 +295,8 @@ impl<'a> PairingContext<'a> {
         let has_headings = is_split(Duration::ZERO, until) && !timeline.has_untrained_save;
         let may_be_late = timeline.values.back().is_none_or(|last| last.may_be_late)
             || timeline.lacks_line(until);
-        // Another thread or process has written the save while the training went on, so the weights may be of any age.
+        // Another thread or process has written the save while the training went on, so the weights
+        // may be of any age.
         let is_undated = self.save.steps_and_site.is_none() && timeline.step_count() > 0;
         let mut pair = self.pair_with(
             paired,
@@ -292,7 +313,8 @@ impl<'a> PairingContext<'a> {
         Some(pair)
     }
 
-    /// The last value of a running mean that begins with `first`. `None` while a further value may come before `limit`.
+    /// The last value of a running mean that begins with `first`. `None` while a further value may
+    /// come before `limit`.
     fn last_of_mean(
         &self,
         first: &'a ReportedEvaluation,

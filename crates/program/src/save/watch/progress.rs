@@ -1,7 +1,8 @@
 //! Decides when a checkpoint that a program writes by itself is complete. No I/O.
 //!
-//! Closed files prove nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
-//! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
+//! Closed files prove nothing: a folder is written file by file, and an exception closes a file,
+//! too. So a copy only counts once the program has gone on. See
+//! docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
 mod boundaries;
 mod delays;
@@ -28,8 +29,9 @@ use super::writes::AnnouncedSaveStatus;
 
 /// A checkpoint that looks finished is complete if nothing has changed for this long.
 const QUIET: Duration = Duration::from_secs(5);
-/// If the program must stop, half of the time between two saves is enough, but no less than this. Otherwise, with short epochs, only the
-/// next value would make a checkpoint count, and SIGTERM would always hit the save after that value.
+/// If the program must stop, half of the time between two saves is enough, but no less than this.
+/// Otherwise, with short epochs, only the next value would make a checkpoint count, and SIGTERM
+/// would always hit the save after that value.
 const HURRIED_QUIET_MIN: Duration = Duration::from_millis(250);
 /// If a file of a folder is written again within this time, that may be a part of the same save.
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -41,7 +43,8 @@ pub(super) struct CompletedSave {
     pub timing: SaveTiming,
 }
 
-/// Follows the saves of a program from scan to scan, and decides when each save is complete. All times are counted from 1970.
+/// Follows the saves of a program from scan to scan, and decides when each save is complete. All
+/// times are counted from 1970.
 #[derive(Default)]
 pub(super) struct SaveTracker {
     /// The files after the last save.
@@ -54,14 +57,16 @@ pub(super) struct SaveTracker {
     last_times: Option<Range<Duration>>,
     is_hurried: bool,
     pub timeline: TrainingTimeline,
-    /// Set while the hook announces the writes of the pending save. No change of the files ends that save.
+    /// Set while the hook announces the writes of the pending save. No change of the files ends
+    /// that save.
     pub announced_save: Option<AnnouncedSaveStatus>,
     /// The ended saves whose position in the training is not known yet.
     ended: VecDeque<EndedSave>,
     extra_files: ExtraFileDelays,
     /// Whether a pattern of extra files matches nothing.
     lacks_further: bool,
-    /// For the last checkpoint with a value: the time from the save to the value. `None` if the value came first.
+    /// For the last checkpoint with a value: the time from the save to the value. `None` if the
+    /// value came first.
     validation: Option<Duration>,
     /// Whether there has been a checkpoint from after the training began.
     has_trained: bool,
@@ -101,7 +106,8 @@ impl SaveTracker {
         self.is_hurried = true;
     }
 
-    /// The files, such as `best.pt`, that have changed since the last checkpoint and are no part of the pending save.
+    /// The files, such as `best.pt`, that have changed since the last checkpoint and are no part of
+    /// the pending save.
     pub fn changed_extra_files(&self) -> impl Iterator<Item = &PathBuf> {
         let is_extra = |path: &&PathBuf| {
             self.before.get(*path) != self.current.get(*path)
@@ -152,7 +158,8 @@ impl SaveTracker {
             .filter(move |path| is_own(path) && self.before.get(*path) != self.current.get(*path))
     }
 
-    /// Whether the pending save is like the previous save. Only a signal casts doubt on the first save.
+    /// Whether the pending save is like the previous save. Only a signal casts doubt on the first
+    /// save.
     pub fn may_be_whole(&self) -> bool {
         self.save.as_ref().is_some_and(|save| {
             if self.knows_size() {
@@ -186,7 +193,8 @@ impl SaveTracker {
     /// Handles the listing of a scan at `now`.
     ///
     /// - `is_prefix`: whether a file that has grown still begins with its copy.
-    /// - `trusts_quiet_time`: whether a time without changes suggests a complete save. False if a process that was writing has ended.
+    /// - `trusts_quiet_time`: whether a time without changes suggests a complete save. False if a
+    ///   process that was writing has ended.
     pub fn scan(
         &mut self,
         listing: &CheckpointListing,
@@ -225,7 +233,8 @@ impl SaveTracker {
         self.last_sizes.is_some()
     }
 
-    /// Must be called after the last scan. `may_count`: whether the program has ended in a way that suggests a complete checkpoint.
+    /// Must be called after the last scan. `may_count`: whether the program has ended in a way that
+    /// suggests a complete checkpoint.
     pub fn finish(&mut self, may_count: bool) -> Option<CompletedSave> {
         let save = self
             .save
@@ -233,6 +242,7 @@ impl SaveTracker {
             .filter(|save| save.copy == SaveCopyState::Checked)?;
         // The handler of a signal may end the program at any point, also with exit code 0.
         let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
+
         // A thread that is a daemon ends with the program.
         if self
             .announced_save
@@ -241,15 +251,19 @@ impl SaveTracker {
         {
             return None;
         }
+
         let may_be_cut = !may_count || save.is_interrupted || (self.is_signalled && is_smaller);
-        // An error of the program may be what has closed the file. An order to end, as at a limit, has come later.
-        // But a trial that continued from this checkpoint would never report a value that is still to come.
+        // An error of the program may be what has closed the file. An order to end, as at a limit,
+        // has come later.
+        // But a trial that continued from this checkpoint would never report a value that is still
+        // to come.
         let may_use = self.is_hurried && !self.timeline.awaits_value(save.start);
         let is_whole =
             (save.is_settled && !self.is_validating(save)) || (save.was_whole && may_use);
         if may_be_cut && !is_whole {
             return None;
         }
+
         let earlier_parts = self.last_parts.clone();
         let mut complete = self.complete(None)?;
         // One process may have written its last part long after the others.
@@ -264,6 +278,7 @@ impl SaveTracker {
             self.last_parts.sort();
             complete.path.clone_from(&self.last_parts[0]);
         }
+
         Some(complete)
     }
 
@@ -280,6 +295,7 @@ impl SaveTracker {
             None => QUIET,
         };
         let needed = needed.max(self.late_file_wait(save));
+
         let looks_whole = trusts_quiet_time && !self.is_signalled && self.looks_finished(save);
         let save = self.save.as_mut()?;
         save.is_settled |= looks_whole && quiet >= needed;
@@ -287,6 +303,7 @@ impl SaveTracker {
         let save = self.save.as_ref()?;
         let timing = self.timing()?;
         let mut is_settled = save.is_settled;
+
         if let Some(status) = self.announced_save {
             let lacks_part = save.parts.len() < self.last_parts.len();
             let may_grow = status.may_grow && !status.has_next_save && !self.looks_finished(save);
@@ -302,6 +319,7 @@ impl SaveTracker {
                 || self.is_hurried
                 || quiet >= LATE_FILE_MAX;
         }
+
         // Extra files may follow the validation, so the value is awaited first.
         let pairing = pair(&self.timeline, timing, None, now).filter(|_| self.ended.is_empty())?;
         // With steps, a further value may still belong to the same weights.
@@ -311,6 +329,7 @@ impl SaveTracker {
         {
             return self.complete(None);
         }
+
         None
     }
 

@@ -1,4 +1,5 @@
-//! Keeps each complete checkpoint until its value is known, and hands it over. At the program's end, says what has stayed uncertain.
+//! Keeps each complete checkpoint until its value is known, and hands it over. At the program's
+//! end, says what has stayed uncertain.
 
 use std::fs;
 use std::io;
@@ -93,14 +94,16 @@ impl WatcherThread {
             .map(PathBuf::as_path)
             .collect();
         let is_announced = self.announced_save().is_some();
-        // A linked file is replaced before the next write, which must not happen to a file of the user.
+        // A linked file is replaced before the next write, which must not happen to a file of the
+        // user.
         let may_link =
             |path: &Path| is_announced && self.work == self.private && self.announced.has(path);
         self.copies
             .update(&self.listing, checkpoint, &best, &self.others, may_link)
     }
 
-    /// Hands over the checkpoints whose position is known. `now`: `Duration::MAX` after the program's end.
+    /// Hands over the checkpoints whose position is known. `now`: `Duration::MAX` after the
+    /// program's end.
     pub(super) fn publish(&mut self, now: Duration) {
         self.progress.announced_save = self.announced_save();
         while let Some((timing, pair)) = self.progress.take_pair(now) {
@@ -109,6 +112,7 @@ impl WatcherThread {
                 .front()
                 .is_some_and(|snapshot| snapshot.timing == timing);
             let snapshot = has_snapshot.then(|| self.snapshots.pop_front()).flatten();
+
             let Some((
                 UnpairedCheckpoint {
                     mut copy,
@@ -122,11 +126,13 @@ impl WatcherThread {
             else {
                 continue;
             };
+
             let pair = self.without_doubtful_value(timing, pair);
             let begins_training =
                 self.trainings
                     .add_save(&origin.path, timing, pair, &self.progress.timeline);
             let folder = copy.0.parent().unwrap_or(&copy.0).to_owned();
+
             if self.progress.timeline.has_objective {
                 if let PairedPosition::At(ReportedEvaluation {
                     value: Some(value), ..
@@ -147,10 +153,12 @@ impl WatcherThread {
                     Some(candidate)
                 });
             }
+
             match self.trainings.add_missing(&self.work, &folder) {
                 Ok(added) => versions.extend(added),
                 Err(error) => self.log(&error),
             }
+
             origin.finals.clone_from(&self.trainings.finals);
             let timeline = &self.progress.timeline;
             origin.best = self.best.clone();
@@ -159,15 +167,18 @@ impl WatcherThread {
             origin.usual_values = timeline.usual_values;
             origin.folders = self.folders.clone();
             origin.has_assumed = self.candidates.has_assumed;
+
             if let Err(error) = origin.write(&folder.join(BESIDE)) {
                 self.log(&error);
                 continue;
             }
+
             for later in &mut self.snapshots {
                 if without_numbers(&later.origin.path) == without_numbers(&origin.path) {
                     later.earlier.push(Path::new(BESIDE).join(&origin.path));
                 }
             }
+
             let is_last = now == Duration::MAX && self.snapshots.is_empty();
             let copy = std::mem::take(&mut copy.0);
             // Fails only if the attempt has ended.
@@ -190,7 +201,9 @@ impl WatcherThread {
         // The first scan may copy, and the second scan checks the copy.
         self.scan(false);
         self.scan(false);
-        // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
+
+        // After an unclear end, only the size of an earlier checkpoint shows that this one is
+        // complete.
         let may_count = exit == ProgramExitKind::Clean
             || (exit == ProgramExitKind::AfterSignal && self.progress.knows_size());
         let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
@@ -201,6 +214,7 @@ impl WatcherThread {
             }
             self.take_snapshot(complete);
         }
+
         self.progress.timeline.read_until = Duration::MAX;
         self.publish(Duration::MAX);
         let candidates = self
@@ -211,6 +225,7 @@ impl WatcherThread {
         {
             self.outbox.warn("checkpoint-order", ASSUMED);
         }
+
         for (distance, copy) in candidates.unwrap_or_default() {
             // From the working directory, the candidate becomes an artifact.
             let mut folder = self.private.join(RIVAL);
@@ -220,6 +235,7 @@ impl WatcherThread {
                 self.log(&error);
             }
         }
+
         for path in self
             .progress
             .changed_extra_files()
@@ -227,12 +243,14 @@ impl WatcherThread {
         {
             eprintln!("the last version of {} may be incomplete", path.display());
         }
+
         match (self.progress.pending(), &self.last_seen) {
             (Some(path), _) => eprintln!(
                 "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
                 path.display()
             ),
-            // A program that was stopped early, or had nothing left to train, may have the right pattern.
+            // A program that was stopped early, or had nothing left to train, may have the right
+            // pattern.
             (None, None)
                 if exit == ProgramExitKind::Clean
                     && !self.progress.is_signalled()

@@ -1,4 +1,5 @@
-//! Recognises by their names the files that several processes write side by side for one checkpoint, such as `rank0.pt` and `rank1.pt`.
+//! Recognises by their names the files that several processes write side by side for one
+//! checkpoint, such as `rank0.pt` and `rank1.pt`.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! The steps, values and saves of a program in order, as input for `pairing.rs`. No I/O. All times are counted from 1970.
+//! The steps, values and saves of a program in order, as input for `pairing.rs`. No I/O. All times
+//! are counted from 1970.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,19 +14,22 @@ const VALUES_MAX: usize = 10_000;
 const EVENTS_MAX: usize = 100_000;
 /// How late a line may be read if no pipe or buffer holds it back. No epoch is taken to be shorter.
 pub(super) const DELAY_MAX: Duration = Duration::from_millis(250);
-/// How long a checkpoint waits for a printed value to appear in the output. A filter may have removed the line.
+/// How long a checkpoint waits for a printed value to appear in the output. A filter may have
+/// removed the line.
 pub(super) const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A report of the objective. Without an objective, any line with a metric or a position.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ReportedEvaluation {
     pub time: Duration,
-    /// Whether `time` only says when the line was read, or when a validation in the background has ended.
+    /// Whether `time` only says when the line was read, or when a validation in the background has
+    /// ended.
     pub may_be_late: bool,
     pub position: Position,
     /// `None` if the value is not finite.
     pub value: Option<f64>,
-    /// Whether this evaluation replaces the previous evaluation, as the next value of a running mean does.
+    /// Whether this evaluation replaces the previous evaluation, as the next value of a running
+    /// mean does.
     pub is_repeat: bool,
     pub is_at_rung: bool,
     pub is_after_rung: bool,
@@ -36,11 +40,13 @@ pub struct ReportedEvaluation {
 pub(super) struct SaveTiming {
     pub start: Duration,
     pub end: Duration,
-    /// The number of steps before the save, and the call site that has begun the save, if the hook knows both.
+    /// The number of steps before the save, and the call site that has begun the save, if the hook
+    /// knows both.
     pub steps_and_site: Option<(u64, i64)>,
 }
 
-/// The recent steps, values and other events of a program, from which the value of each checkpoint is decided.
+/// The recent steps, values and other events of a program, from which the value of each checkpoint
+/// is decided.
 #[derive(Default)]
 pub(super) struct TrainingTimeline {
     pub has_objective: bool,
@@ -58,7 +64,8 @@ pub(super) struct TrainingTimeline {
     pub reports: EventTimes,
     /// Printed values that the output has not shown yet, and whether each is in a bar.
     awaited: VecDeque<(Duration, bool)>,
-    /// For the times of values that a job has printed: the step count of the job's weights. The training may be far ahead.
+    /// For the times of values that a job has printed: the step count of the job's weights. The
+    /// training may be far ahead.
     job_steps_by_time: BTreeMap<Duration, u64>,
     validates_in_background: bool,
     /// All that the program had delivered at this time has been added.
@@ -103,8 +110,9 @@ impl TrainingTimeline {
                 let time = self.steps.back().map_or(*time, |last| last.0.max(*time));
                 push(&mut self.steps, (time, author.steps), EVENTS_MAX);
             }
-            // The record of another worker may have come first, with a time that is too late by the transit time. That time can be after
-            // the value of the step, which would then pass for a value of the weights before.
+            // The record of another worker may have come first, with a time that is too late by the
+            // transit time. That time can be after the value of the step, which would then pass for
+            // a value of the weights before.
             HookEvent::Step if author.process.0 == 0 => {
                 let count = self.steps.partition_point(|step| step.1 <= author.steps);
                 let late = self
@@ -118,8 +126,9 @@ impl TrainingTimeline {
             _ if author.process.0 > 0 => {}
             HookEvent::Aside => self.asides.add(*time),
             HookEvent::Load => self.loads.add(*time),
-            // The first condition is for a job that got its weights from the training. The second is for a process that runs beside
-            // the training. Neither holds before the first step, or for a command that the training waits for.
+            // The first condition is for a job that got its weights from the training. The second
+            // is for a process that runs beside the training. Neither holds before the first step,
+            // or for a command that the training waits for.
             HookEvent::Validation => {
                 self.validates_in_background |=
                     (author.job > 0 && author.steps > 0) || author.steps < self.step_count();
@@ -218,7 +227,8 @@ impl TrainingTimeline {
             .any(|(_, job_steps)| *job_steps == steps)
     }
 
-    /// Whether the values come from jobs, and have not reached these weights. `None` before the first value.
+    /// Whether the values come from jobs, and have not reached these weights. `None` before the
+    /// first value.
     pub fn validates_behind(&self, steps: u64) -> Option<bool> {
         let job_steps = self.job_steps_by_time.get(&self.values.back()?.time);
         Some(job_steps.is_some_and(|job_steps| *job_steps < steps))
@@ -226,8 +236,11 @@ impl TrainingTimeline {
 
     /// The time up to which no value is missing. `Duration::MAX` after the program's end.
     pub fn horizon(&self, now: Duration) -> Duration {
-        let mut awaited = self.awaited.iter().map(|(time, _)| *time);
-        let awaited = awaited.find(|time| now < *time + OUTPUT_WAIT_MAX);
+        let awaited = self
+            .awaited
+            .iter()
+            .map(|(time, _)| *time)
+            .find(|time| now < *time + OUTPUT_WAIT_MAX);
         let is_prompt =
             now == Duration::MAX || self.values.back().is_some_and(|last| !last.may_be_late);
         let read = self.read_until.min(now).saturating_sub(if is_prompt {
@@ -265,7 +278,8 @@ impl TrainingTimeline {
             && !self.has_any_after(start)
     }
 
-    /// Whether the first value of the training may still follow a save that ended at this time. A heading rules that out.
+    /// Whether the first value of the training may still follow a save that ended at this time. A
+    /// heading rules that out.
     pub fn may_report_first(&self, end: Duration) -> bool {
         let is_initial = |value: &ReportedEvaluation| value.position.epoch == 0 && value.time < end;
         self.has_objective
@@ -273,7 +287,8 @@ impl TrainingTimeline {
             && !self.headings.has_any(end + DELAY_MAX, Duration::MAX)
     }
 
-    /// Whether there is an evaluation after the end of a checkpoint, other than the paired evaluation. Without a pair, a heading counts.
+    /// Whether there is an evaluation after the end of a checkpoint, other than the paired
+    /// evaluation. Without a pair, a heading counts.
     pub fn has_gone_on(&self, position: &PairedPosition, end: Duration) -> bool {
         match position {
             PairedPosition::At(paired) if self.has_objective => {

@@ -1,5 +1,6 @@
-//! The final checkpoints of a program's earlier trainings, such as the models of finished folds. Each later checkpoint has them too, so
-//! a lost worker does not take them along, and a restart finds them in their places.
+//! The final checkpoints of a program's earlier trainings, such as the models of finished folds.
+//! Each later checkpoint has them too, so a lost worker does not take them along, and a restart
+//! finds them in their places.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -37,9 +38,11 @@ impl EarlierTrainings {
         }
     }
 
-    /// Returns whether the epochs have begun again, or a new optimiser has trained, since the save before.
+    /// Returns whether the epochs have begun again, or a new optimiser has trained, since the save
+    /// before.
     ///
-    /// A script may save before it reports the first epoch, so the save's value counts too. In doubt, two saves begin the training.
+    /// A script may save before it reports the first epoch, so the save's value counts too. In
+    /// doubt, two saves begin the training.
     pub fn add_save(
         &mut self,
         path: &Path,
@@ -65,7 +68,8 @@ impl EarlierTrainings {
         let has_new_optimizer = timeline
             .asides
             .has_any(old_step.unwrap_or(since), save.start);
-        // A probe within each validation has a new optimiser too. Each checkpoint would then grow by the one before.
+        // A probe within each validation has a new optimiser too. Each checkpoint would then grow
+        // by the one before.
         let has_both = has_new_optimizer && old_step.is_some();
         let may_be_probe = std::mem::replace(&mut self.had_both_optimizers, has_both) && has_both;
         let before = self.last.replace(path.to_owned());
@@ -75,7 +79,8 @@ impl EarlierTrainings {
         has_new_epochs || has_new_optimizer
     }
 
-    /// Completes the copy of a checkpoint that was made before the new training was noticed. Returns the added files.
+    /// Completes the copy of a checkpoint that was made before the new training was noticed.
+    /// Returns the added files.
     pub fn add_missing(&self, work: &Path, copy: &Path) -> io::Result<Vec<(String, Version)>> {
         let mut added = Vec::new();
         for path in &self.finals {

@@ -61,7 +61,8 @@ impl WatcherThread {
         }
     }
 
-    /// A file that has stayed open may have later weights than those of the time when it was opened.
+    /// A file that has stayed open may have later weights than those of the time when it was
+    /// opened.
     pub(super) fn without_doubtful_value(
         &self,
         save: SaveTiming,

@@ -33,7 +33,8 @@ pub(super) struct AnnouncedSaveStatus {
     pub timing: SaveTiming,
     /// A job that has written to the save still runs, or a write has failed.
     pub is_unfinished: bool,
-    /// Other threads or processes may add to the save, so only the size can show that the save is whole.
+    /// Other threads or processes may add to the save, so only the size can show that the save is
+    /// whole.
     pub may_grow: bool,
     /// Whether the writers have begun the next step.
     pub has_stepped: bool,
@@ -120,7 +121,8 @@ impl AnnouncedSaveQueue {
         })
     }
 
-    /// How far a script that saves in the background has got: the start of its oldest open save, or of its last save.
+    /// How far a script that saves in the background has got: the start of its oldest open save, or
+    /// of its last save.
     pub fn background_start(&self) -> Option<Duration> {
         let oldest = self.oldest();
         (self.is_last_in_background || oldest.is_some_and(|status| status.is_unfinished))
@@ -164,8 +166,8 @@ impl AnnouncedSaveQueue {
             .is_some_and(|save| self.is_next(save, write, record, timeline, true))
     }
 
-    /// Marks the newest save as over if this write belongs to the next save. `looks_whole`: whether the newest save is like the save
-    /// before.
+    /// Marks the newest save as over if this write belongs to the next save. `looks_whole`: whether
+    /// the newest save is like the save before.
     pub fn end_before(
         &mut self,
         write: &AnnouncedWrite,
@@ -199,12 +201,14 @@ impl AnnouncedSaveQueue {
         timeline: &TrainingTimeline,
         looks_whole: bool,
     ) -> bool {
-        // A new process, such as one for each epoch, takes the place of the last. Any other process is a further rank.
+        // A new process, such as one for each epoch, takes the place of the last. Any other process
+        // is a further rank.
         let successor = save
             .writers
             .values()
             .next()
             .filter(|_| author.began > save.timing.start);
+
         let Some(FirstWrite {
             steps,
             site: first_site,
@@ -213,11 +217,13 @@ impl AnnouncedSaveQueue {
         else {
             return false;
         };
+
         let checkpoint = self.checkpoint_of(write);
         let mut paths = write.path.iter().chain(&write.source);
         if author.steps > *steps {
             return checkpoint.is_some() || paths.any(|path| overlaps(&save.checkpoints, path));
         }
+
         // From here on, no step has been seen since the save began.
         let is_new_job = author.job > 0 && author.began > save.timing.end;
         let has_reported = (author.job == 0 || is_new_job)
@@ -233,24 +239,29 @@ impl AnnouncedSaveQueue {
         if is_finishing || write.change == FileChangeKind::Failed {
             return false;
         }
+
         let is_part = |path: &Path| {
             save.checkpoints.iter().any(|saved| {
                 saved == path
                     || ranks::compare(saved, path, self.processes) == Some(RankEvidence::Named)
             })
         };
+
         let overwrites = write.change != FileChangeKind::Edit
             && paths.clone().any(|path| overlaps(&save.paths, path));
         if !overwrites && checkpoint.is_none_or(is_part) {
             let is_leading =
                 self.leading_sites.contains(&write.site) && author.job == 0 && checkpoint.is_none();
-            // A file that is only ever edited is saved again when the same code returns to it after a report.
+            // A file that is only ever edited is saved again when the same code returns to it after
+            // a report.
             return is_leading
                 || (has_reported
                     && write.site == *first_site
                     && write.path.as_ref() == Some(first_path));
         }
-        // The script writes a file of the save again, or begins another checkpoint. Some saves do that, too.
+
+        // The script writes a file of the save again, or begins another checkpoint. Some saves do
+        // that, too.
         let is_first_again = checkpoint.is_some()
             && write
                 .path
@@ -261,6 +272,7 @@ impl AnnouncedSaveQueue {
                 .iter()
                 .any(|saved| saved.starts_with(path) || save.paths.contains(saved))
         };
+
         let is_known = |first: &Duration| *first < save.timing.start;
         let is_new_code = checkpoint.is_some()
             && self.sites.values().any(is_known)
@@ -287,6 +299,7 @@ impl AnnouncedSaveQueue {
         if checkpoint.is_none() && self.sites.is_empty() && write.change != FileChangeKind::Remove {
             self.leading_sites.insert(write.site);
         }
+
         let is_background =
             author.job > 0 || (step_count > 0 && !self.steps.contains_key(&author.process));
         let save_of_job = self.open.iter().position(|save| save.jobs.contains(&job));
@@ -294,7 +307,8 @@ impl AnnouncedSaveQueue {
             && save_of_job.is_none()
             && self.open.back().is_none_or(|save| save.has_next_save)
         {
-            // A thread or process from before the last save, or from before the training, gets its weights at an unknown time.
+            // A thread or process from before the last save, or from before the training, gets its
+            // weights at an unknown time.
             let is_time_known =
                 author.began > self.last_start && (author.steps > 0 || step_count == 0);
             let (start, steps) = match (is_background, is_time_known) {
@@ -314,12 +328,14 @@ impl AnnouncedSaveQueue {
             self.last_start = start;
             self.is_last_in_background = is_background;
         }
+
         let Some(save) = save_of_job
             .or(self.open.len().checked_sub(1))
             .and_then(|index| self.open.get_mut(index))
         else {
             return;
         };
+
         match write.change {
             FileChangeKind::Failed if overlaps(&save.paths, path) => {
                 _ = save.failed.insert(path.clone())
@@ -329,6 +345,7 @@ impl AnnouncedSaveQueue {
                 _ = save.failed.remove(path)
             }
         }
+
         if !is_background
             && !save.has_next_save
             && save
@@ -338,6 +355,7 @@ impl AnnouncedSaveQueue {
         {
             save.timing.end = answered;
         }
+
         let Some(checkpoint) = checkpoint else { return };
         if self.jobs.contains_key(&job)
             && save
@@ -349,6 +367,7 @@ impl AnnouncedSaveQueue {
         } else {
             save.may_grow |= is_background;
         }
+
         self.sites.entry(write.site).or_insert(save.timing.start);
         let current = FirstWrite {
             steps: author.steps,
@@ -371,6 +390,7 @@ impl AnnouncedSaveQueue {
                 save.timing.start = *time;
             }
         }
+
         save.checkpoints.insert(checkpoint.to_owned());
         save.paths.insert(path.clone());
     }

@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Folders of the system and its packages, at the root or below `/usr` or `/usr/local`. Hidden folders are left out, too.
+/// Folders of the system and its packages, at the root or below `/usr` or `/usr/local`. Hidden
+/// folders are left out, too.
 const SYSTEM_FOLDERS: [&str; 12] = [
     "bin", "dev", "etc", "include", "lib", "lib64", "libexec", "proc", "run", "sbin", "share",
     "sys",
@@ -25,11 +26,13 @@ const SCRATCH_PREFIXES: [&str; 9] = [
     "wandb-",
 ];
 const SKIPPED_NAMES: [&str; 2] = ["site-packages", "__pycache__"];
-/// An image may have millions of files, so the scan stops after this many entries. Changed folders come first, then the topmost folders.
+/// An image may have millions of files, so the scan stops after this many entries. Changed folders
+/// come first, then the topmost folders.
 const ENTRIES_MAX: usize = 5_000;
 const FILES_IN_WARNING_MAX: usize = 3;
 
-/// Returns the text of a warning if the program has written files that are deleted with the container.
+/// Returns the text of a warning if the program has written files that are deleted with the
+/// container.
 ///
 /// - `root`: the root folder of a container that still runs.
 /// - `since`: when the container was started.
@@ -39,11 +42,11 @@ pub fn warn_of_lost_files((root, since): (PathBuf, SystemTime)) -> Option<String
     let names = new_files(&root, since, |path| {
         is_system_or_scratch(path) || is_mounted(path)
     });
-    let names = names
+    let names: Vec<String> = names
         .iter()
         .take(FILES_IN_WARNING_MAX)
-        .map(|name| format!("/{}", name.display()));
-    let names: Vec<String> = names.collect();
+        .map(|name| format!("/{}", name.display()))
+        .collect();
     (!names.is_empty()).then(|| {
         format!(
             "the program has written files that are deleted with its container, such as {}. To keep them, write them to the working \
@@ -101,5 +104,6 @@ fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> boo
             }
         }
     }
+
     found
 }

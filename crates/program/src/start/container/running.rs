@@ -1,4 +1,5 @@
-//! The executor's side of a container of Docker or Podman. The executor talks to `launcher.sh` through files in the attempt's folder.
+//! The executor's side of a container of Docker or Podman. The executor talks to `launcher.sh`
+//! through files in the attempt's folder.
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader, PipeWriter, Write};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant, SystemTime};
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_launch::container::runtime::Runtime;
 use bonfire_launch::container::{Owner, launcher_folder};
 use bonfire_runtime::executor::outbox::Outbox;
@@ -20,9 +21,11 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
-/// How long the engine may take to start a container. Some storage drivers copy the whole image first.
+/// How long the engine may take to start a container. Some storage drivers copy the whole image
+/// first.
 const START_MAX: Duration = Duration::from_secs(900);
-/// How long to wait for killed processes to end, and for the engine to remove the container by itself.
+/// How long to wait for killed processes to end, and for the engine to remove the container by
+/// itself.
 const END_MAX: Duration = Duration::from_secs(10);
 /// The file with the output of the engine's command.
 const ENGINE_OUTPUT_FILE: &str = "engine";
@@ -31,25 +34,30 @@ const PIPE_BYTES: usize = 4_096;
 /// The start of the line with which `start.sh` reports an unreadable home folder.
 const UNREADABLE_HOME: &str = "the worker's user may not read the home folder";
 
-/// Controls and monitors a trial's Docker or Podman container, from before the start until the removal.
+/// Controls and monitors a trial's Docker or Podman container, from before the start until the
+/// removal.
 pub struct RunningContainer {
     runtime: Runtime,
     spool: PathBuf,
     /// Set if the kernel enforces `resources.memory`.
     memory_bytes_max: Option<u64>,
-    /// The pipe that carries secrets and signals to the launcher. The container ends when this pipe is closed.
+    /// The pipe that carries secrets and signals to the launcher. The container ends when this pipe
+    /// is closed.
     orders: Option<File>,
-    /// A write end of the output pipe. Without this handle, the reader would see the end of the output before the launcher opens the pipe.
+    /// A write end of the output pipe. Without this handle, the reader would see the end of the
+    /// output before the launcher opens the pipe.
     output: Option<File>,
     notes: Notes,
     began: Instant,
-    /// Whether the program counts as ended without an exit status: the program must be killed, or the container has not started in time.
+    /// Whether the program counts as ended without an exit status: the program must be killed, or
+    /// the container has not started in time.
     is_given_up: bool,
 }
 
 impl RunningContainer {
-    /// Creates the launcher's pipes. Also returns a reader for the program's output, and a file for the output of `docker run`. If both
-    /// wrote to one pipe, the last lines and the last checkpoint would have to wait until the engine has removed the container.
+    /// Creates the launcher's pipes. Also returns a reader for the program's output, and a file for
+    /// the output of `docker run`. If both wrote to one pipe, the last lines and the last
+    /// checkpoint would have to wait until the engine has removed the container.
     ///
     /// - `secrets`: variables that only the launcher gets. The names must be valid in a shell.
     pub fn prepare(
@@ -75,6 +83,7 @@ impl RunningContainer {
             let bytes = i32::try_from(line.len() + PIPE_BYTES).unwrap_or(i32::MAX);
             let _ = fcntl(&orders, FcntlArg::F_SETPIPE_SZ(bytes));
         }
+
         let written = orders.write_all(line.as_bytes());
         written.map_err(|_| io::Error::other("the secrets are too long for a pipe"))?;
         let reader = File::open(folder.join("output"))?;
@@ -89,6 +98,7 @@ impl RunningContainer {
             began: Instant::now(),
             is_given_up: false,
         };
+
         let reader = OwnedFd::from(reader);
         let writer = OwnedFd::from(writer);
         Ok((running, (reader.into(), writer.into())))
@@ -131,7 +141,8 @@ impl RunningContainer {
         self.notes.program
     }
 
-    /// The path at which this process sees the files of the running container, and the container's start time.
+    /// The path at which this process sees the files of the running container, and the container's
+    /// start time.
     pub fn root(&self) -> Option<(PathBuf, SystemTime)> {
         let launcher = self
             .notes
@@ -149,12 +160,15 @@ impl RunningContainer {
         self.notes.is_signalled
     }
 
-    /// The exit status of the program, and whether the kernel has killed a process of the program for lack of memory, if known.
+    /// The exit status of the program, and whether the kernel has killed a process of the program
+    /// for lack of memory, if known.
     pub fn status(&self) -> (ExitStatus, Option<bool>) {
-        // At the memory limit, the kernel may kill only the training, and the shell may still exit with 0. That would make a half-written
-        // checkpoint count as complete.
-        let status = self.notes.status;
-        let status = status.filter(|_| self.exceeded_limit().is_none());
+        // At the memory limit, the kernel may kill only the training, and the shell may still exit
+        // with 0. That would make a half-written checkpoint count as complete.
+        let status = self
+            .notes
+            .status
+            .filter(|_| self.exceeded_limit().is_none());
         // A program without a status was killed with its container.
         let killed = ExitStatus::from_raw(libc::SIGKILL);
         (status.unwrap_or(killed), self.notes.has_oom_kill)
@@ -166,7 +180,8 @@ impl RunningContainer {
         self.memory_bytes_max.filter(|_| has_oom_kill)
     }
 
-    /// Signals the program. After SIGKILL the program counts as ended, and [`RunningContainer::kill`] does the rest.
+    /// Signals the program. After SIGKILL the program counts as ended, and
+    /// [`RunningContainer::kill`] does the rest.
     pub fn signal(&mut self, signal: Signal) {
         let can_be_asked = signal != Signal::SIGKILL && self.notes.program.is_some();
         let orders = self.orders.as_mut().filter(|_| can_be_asked);
@@ -178,7 +193,8 @@ impl RunningContainer {
         processes(&self.spool)
     }
 
-    /// Kills the program's processes, and closes the pipes, which ends the launcher. The engine is only needed if the container is paused.
+    /// Kills the program's processes, and closes the pipes, which ends the launcher. The engine is
+    /// only needed if the container is paused.
     pub fn kill(&mut self) {
         wait_for(|| {
             let remaining = self.processes();
@@ -191,13 +207,15 @@ impl RunningContainer {
         self.output = None;
         let launcher = self.notes.launcher;
         self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
-        // If all processes of the container get SIGTERM, the program may end before the launcher has noted the signal.
+        // If all processes of the container get SIGTERM, the program may end before the launcher
+        // has noted the signal.
         let final_notes = Notes::read(&self.spool);
         self.notes.is_stopped |= final_notes.is_stopped;
         self.notes.is_signalled |= final_notes.is_signalled;
     }
 
-    /// Waits for the engine to remove the container, and logs the engine's messages. `is_gone`: whether the engine's command has ended.
+    /// Waits for the engine to remove the container, and logs the engine's messages. `is_gone`:
+    /// whether the engine's command has ended.
     pub fn finish(&self, is_gone: impl Fn() -> bool) {
         self.remove_unless(is_gone);
         for line in self.messages().lines() {
@@ -221,7 +239,8 @@ impl RunningContainer {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Replaces or extends the reason of an end with what is known about the container. `output`: the program's last lines.
+    /// Replaces or extends the reason of an end with what is known about the container. `output`:
+    /// the program's last lines.
     pub fn explain(&self, mut end: AttemptEnd, output: &[String]) -> AttemptEnd {
         let runtime = self.runtime.program();
         if self.notes.launcher.is_none() {
@@ -239,19 +258,23 @@ impl RunningContainer {
                 )
             };
         }
+
         if let Some(bytes) = self.exceeded_limit() {
             let detail = format!("killed by the kernel, resources.memory is {bytes}");
             return failed(Failure::OutOfMemory, detail);
         }
+
         if self.notes.status.is_none() {
             eprintln!("its container was killed, or {runtime} has ended");
         }
+
         if let AttemptEnd::Failed { detail, .. } = &mut end
             && let Some(line) = output.iter().find(|line| line.starts_with(UNREADABLE_HOME))
             && !detail.contains(line.as_str())
         {
             *detail += &format!("\n({line})");
         }
+
         end
     }
 }
@@ -287,7 +310,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs the launcher without a container. `act` is called after the first line of the program. Returns that line, and the status.
+    /// Runs the launcher without a container. `act` is called after the first line of the program.
+    /// Returns that line, and the status.
     fn run(script: &str, act: impl Fn(&mut RunningContainer)) -> (String, ExitStatus) {
         let spool = tempfile::tempdir().unwrap();
         let name = "KEY".to_owned();

@@ -1,4 +1,5 @@
-//! Prepares the container of a trial: gets the image, chooses the mounts and variables, and builds the command.
+//! Prepares the container of a trial: gets the image, chooses the mounts and variables, and builds
+//! the command.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_launch::container::Owner;
 use bonfire_launch::container::image::{Image, ImageSource, Images};
 use bonfire_launch::container::paths::{named_paths, warn_of_unmounted};
@@ -26,8 +27,8 @@ use crate::affinity::ClaimedCores;
 use crate::error::io_failed;
 use crate::poll::READ_INTERVAL;
 
-/// A Docker or Podman container that is ready to start, with the reader of the program's output and the writer for the engine's output.
-/// See [`RunningContainer::prepare`].
+/// A Docker or Podman container that is ready to start, with the reader of the program's output and
+/// the writer for the engine's output. See [`RunningContainer::prepare`].
 pub type ContainerLauncher = (RunningContainer, (PipeReader, PipeWriter));
 
 impl ProgramLaunch<'_> {
@@ -83,7 +84,8 @@ impl ProgramLaunch<'_> {
         Ok(image)
     }
 
-    /// The command that runs `program` in a container, and for Docker and Podman the container's launcher.
+    /// The command that runs `program` in a container, and for Docker and Podman the container's
+    /// launcher.
     pub fn in_container(
         &self,
         image: &Image,
@@ -93,8 +95,9 @@ impl ProgramLaunch<'_> {
         let engine = self.engine()?;
         let folder = &self.folder;
         let spool = &self.trial.begin.spool;
-        let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
-        let owner = owner.map_err(io_failed("make a home folder"))?;
+        let owner = fs::create_dir(&folder.home)
+            .and_then(|()| fs::metadata(&folder.home))
+            .map_err(io_failed("make a home folder"))?;
         let mounts = self.mounts(engine);
         let variables = &self.variables.0;
         let text = warn_of_unmounted(self.program, program, variables, &mounts, Path::exists);
@@ -106,19 +109,24 @@ impl ProgramLaunch<'_> {
                 format!("{text}. Ignore this if the worker's container options mount it")
             }
         });
+
         if let Some(text) = text.filter(|_| self.trial.is_reporter()) {
             self.trial.outbox.warn("mounts", &text);
         }
+
         self.warn_of_hidden_image_files(image, owner.uid())?;
         let is_detached = engine.runtime.is_detached();
         let is_hidden = |(name, value): &(&String, &String)| {
             let is_secret = self.program.secrets.contains(name) || has_secret(value, &self.secrets);
-            // The worker finds and kills a program's processes by `METRICS`, so `docker run` and the launcher must not have that variable.
+            // The worker finds and kills a program's processes by `METRICS`, so `docker run` and
+            // the launcher must not have that variable.
             is_detached && is_shell_name(name) && (is_secret || *name == METRICS)
         };
         let (hidden, shown): (Vec<_>, Vec<_>) = variables.iter().partition(is_hidden);
-        let shown = shown.into_iter();
-        let shown = shown.map(|(name, value)| (name.clone(), value.clone()));
+        let shown = shown
+            .into_iter()
+            .map(|(name, value)| (name.clone(), value.clone()));
+
         let memory = self.trial.spec.resources.memory;
         let container = Container {
             engine,
@@ -135,21 +143,24 @@ impl ProgramLaunch<'_> {
             user: (owner.uid(), owner.gid()),
             options: options_for_nccl(engine, !self.local.gpus.is_empty()),
         };
+
         let limit = memory.filter(|_| engine.has_daemon);
-        let launcher =
-            is_detached.then(|| RunningContainer::prepare(engine.runtime, spool, &hidden, limit));
-        let launcher = launcher.transpose();
-        let launcher = launcher.map_err(io_failed("prepare the container"))?;
+        let launcher = is_detached
+            .then(|| RunningContainer::prepare(engine.runtime, spool, &hidden, limit))
+            .transpose()
+            .map_err(io_failed("prepare the container"))?;
         Ok((container.command(program, Some(spool)), launcher))
     }
 
-    /// A path in `env` may be meant for the image. If this machine has the same path, the program gets the machine's files instead.
+    /// A path in `env` may be meant for the image. If this machine has the same path, the program
+    /// gets the machine's files instead.
     fn warn_of_hidden_image_files(&self, image: &Image, user: u32) -> Result<(), AttemptEnd> {
         let engine = self.engine()?;
         let spool = &self.trial.begin.spool;
         let owner = Owner::of(spool.parent().unwrap_or(spool));
         let options = if engine.runtime.is_detached() {
-            // With the name and the label of the trial's container, the check's container is also removed after a kill.
+            // With the name and the label of the trial's container, the check's container is also
+            // removed after a kill.
             vec![
                 format!("--name={}", owner.name(spool)),
                 format!("--label={}", owner.label()),
@@ -160,6 +171,7 @@ impl ProgramLaunch<'_> {
                 .into_iter()
                 .collect::<Vec<_>>()
         };
+
         let mut paths = self.named_paths();
         paths.retain(|path| engine.source_of(path).is_some());
         match self.with_images(|images| images.paths_with_files(image, &paths, &options))? {
@@ -172,12 +184,14 @@ impl ProgramLaunch<'_> {
                 );
                 self.trial.outbox.warn("hidden", &text);
             }
-            // The attempt must end, and the check's container may still hold the name of the trial's container.
+            // The attempt must end, and the check's container may still hold the name of the
+            // trial's container.
             Err(error) if self.trial.inbox.wait_end(Duration::ZERO).is_some() => {
                 return Err(self.failed_step("image", &error));
             }
             Err(error) => eprintln!("cannot check whether mounts hide files of the image: {error}"),
         }
+
         Ok(())
     }
 
@@ -219,8 +233,9 @@ impl ProgramLaunch<'_> {
     }
 }
 
-/// The folder `own`, and the folders of the trial's other members on this worker: `trial-NAME-0`, `trial-NAME-1` and so on. Without
-/// containers, a process can open a path that another process has recorded, such as the path of the latest checkpoint.
+/// The folder `own`, and the folders of the trial's other members on this worker: `trial-NAME-0`,
+/// `trial-NAME-1` and so on. Without containers, a process can open a path that another process has
+/// recorded, such as the path of the latest checkpoint.
 fn folders_of_members(own: &Path) -> Vec<PathBuf> {
     let name = own.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());

@@ -1,4 +1,5 @@
-//! What `setup` has installed into virtual environments: editable packages, and the packages of a uv project.
+//! What `setup` has installed into virtual environments: editable packages, and the packages of a
+//! uv project.
 
 use std::fs;
 use std::io;
@@ -6,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_launch::python::EDITABLE;
 
-/// Python reads `.pth` files in name order. This prefix sorts bonfire's files after the files of the packages.
+/// Python reads `.pth` files in name order. This prefix sorts bonfire's files after the files of
+/// the packages.
 const LAST_PTH: &str = "zzz_bonfire";
 
 /// The virtual environments that `setup` has made among the files, such as `.venv`.
@@ -24,8 +26,8 @@ pub fn uv_environment(files: &Path) -> Option<PathBuf> {
     (is_made_by_uv && files.join("uv.lock").exists()).then_some(venv)
 }
 
-/// Lets `venv` also find the packages installed into `fallback`, if both have the same version of Python. This excludes the worker's
-/// packages, which may not fit the versions in a lock file.
+/// Lets `venv` also find the packages installed into `fallback`, if both have the same version of
+/// Python. This excludes the worker's packages, which may not fit the versions in a lock file.
 pub fn add_fallback(venv: &Path, fallback: &Path) -> io::Result<()> {
     for folder in site_folders(venv) {
         let fallback_folder = fallback.join(folder.strip_prefix(venv).unwrap_or(&folder));
@@ -35,7 +37,8 @@ pub fn add_fallback(venv: &Path, fallback: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// If an environment imports packages from `files`, makes each trial import these packages from its own copy.
+/// If an environment imports packages from `files`, makes each trial import these packages from its
+/// own copy.
 pub fn redirect_editable(venv: &Path, files: &Path) -> io::Result<()> {
     let files = files.canonicalize()?.display().to_string();
     let mentions_files = |path: &PathBuf| {

@@ -39,7 +39,9 @@ pub fn is_python(pid: u32) -> bool {
 
 /// The link in `/proc` to each open file, and its target.
 pub fn open_files(pid: u32) -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    let links = fs::read_dir(format!("/proc/{pid}/fd"));
-    let links = links.into_iter().flatten().flatten();
+    let links = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     links.filter_map(|link| Some((link.path(), fs::read_link(link.path()).ok()?)))
 }

@@ -1,6 +1,8 @@
-//! The duties of a container's first process: it inherits every process whose parent has ended, and must reap it.
+//! The duties of a container's first process: it inherits every process whose parent has ended, and
+//! must reap it.
 //!
-//! A thread cannot do that, because it would also take the exit statuses that other threads wait for. So the real work runs in a child.
+//! A thread cannot do that, because it would also take the exit statuses that other threads wait
+//! for. So the real work runs in a child.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -23,7 +25,8 @@ const PASSED_ON: [Signal; 6] = [
     Signal::SIGUSR2,
 ];
 
-/// If this is process 1, runs the same command as a child, and returns its exit code. With `None`, the caller does the work itself.
+/// If this is process 1, runs the same command as a child, and returns its exit code. With `None`,
+/// the caller does the work itself.
 ///
 /// Must be called before any thread is started.
 pub fn run_as_first_process() -> Option<ExitCode> {
@@ -71,7 +74,8 @@ fn pass_on_next(child: u32, signals: &SignalFd) -> io::Result<()> {
         Err(Errno::EINTR) => None,
         received => received?,
     };
-    // Ctrl-C on a terminal has reached the child, too. A second one would end it before it has saved.
+    // Ctrl-C on a terminal has reached the child, too. A second one would end it before it has
+    // saved.
     let sent = received.filter(|info| info.ssi_code != libc::SI_KERNEL);
     let is_it = |signal: &Signal| sent.is_some_and(|info| info.ssi_signo == *signal as u32);
     if let Some(signal) = PASSED_ON.into_iter().find(is_it) {

@@ -26,8 +26,8 @@ fn kib(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Memory of several processes in bytes. Shared memory is counted for each process, unless the sum is above `limit`: then it is
-/// counted once, which takes longer.
+/// Memory of several processes in bytes. Shared memory is counted for each process, unless the sum
+/// is above `limit`: then it is counted once, which takes longer.
 pub fn used_together(processes: &[u32], limit: u64) -> u64 {
     let sum: u64 = processes.iter().filter_map(|pid| used(*pid)).sum();
     if sum <= limit {
@@ -36,8 +36,8 @@ pub fn used_together(processes: &[u32], limit: u64) -> u64 {
     processes.iter().filter_map(|pid| share(*pid)).sum()
 }
 
-/// Like [`used`], but a shared page is divided among its processes. The kernel visits all pages for that. `None` also before Linux 5.3,
-/// and for a process of another account.
+/// Like [`used`], but a shared page is divided among its processes. The kernel visits all pages for
+/// that. `None` also before Linux 5.3, and for a process of another account.
 pub fn share(pid: u32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     let bytes = |name| kib(&text, name).map(|kib| kib * 1_024);
@@ -47,17 +47,20 @@ pub fn share(pid: u32) -> Option<u64> {
 /// Added to the score by which the kernel chooses a process to kill when memory runs out.
 const OOM_SCORE_INCREASE: i32 = 300;
 
-/// Makes the kernel kill this process rather than its agent or a coordinator when memory runs out, because a trial can be repeated.
+/// Makes the kernel kill this process rather than its agent or a coordinator when memory runs out,
+/// because a trial can be repeated.
 pub fn raise_oom_score() {
     let path = "/proc/self/oom_score_adj";
-    let score = std::fs::read_to_string(path).ok();
-    let score: i32 = score.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let score: i32 = std::fs::read_to_string(path)
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(0);
     // If this is not allowed, the kernel chooses by memory use.
     let _ = std::fs::write(path, (score + OOM_SCORE_INCREASE).min(1_000).to_string());
 }
 
-/// Returns freed memory to the system if this process keeps more than [`IDLE_BYTES_MAX`]. Otherwise it would count towards
-/// `resources.memory` of the next trial.
+/// Returns freed memory to the system if this process keeps more than [`IDLE_BYTES_MAX`]. Otherwise
+/// it would count towards `resources.memory` of the next trial.
 pub fn return_freed() {
     if used(std::process::id()).is_some_and(|bytes| bytes > IDLE_BYTES_MAX) {
         trim();
@@ -76,9 +79,11 @@ pub fn trim() {
 #[cfg(not(target_env = "gnu"))]
 pub fn trim() {}
 
-/// Lets all threads use one heap, unless the user has set `MALLOC_ARENA_MAX`. Must be called before threads start.
+/// Lets all threads use one heap, unless the user has set `MALLOC_ARENA_MAX`. Must be called before
+/// threads start.
 ///
-/// With a heap for each thread, the gaps between one thread's lasting blocks are of no use to the other threads.
+/// With a heap for each thread, the gaps between one thread's lasting blocks are of no use to the
+/// other threads.
 pub fn use_one_heap() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code)]
@@ -88,13 +93,15 @@ pub fn use_one_heap() {
     }
 }
 
-/// Number of processes that the kernel has killed for lack of memory: in this control group, or on the whole machine if only that is known.
+/// Number of processes that the kernel has killed for lack of memory: in this control group, or on
+/// the whole machine if only that is known.
 pub fn kernel_oom_kills() -> Option<u64> {
     cgroup::oom_kills()
         .or_else(|| cgroup::parse_oom_kills(&std::fs::read_to_string("/proc/vmstat").ok()?))
 }
 
-/// Whether the kernel has killed a process for lack of memory since [`kernel_oom_kills`] returned `earlier_kills`.
+/// Whether the kernel has killed a process for lack of memory since [`kernel_oom_kills`] returned
+/// `earlier_kills`.
 pub fn has_new_oom_kill(earlier_kills: Option<u64>) -> bool {
     let kills = earlier_kills.zip(kernel_oom_kills());
     kills.is_some_and(|(earlier, current)| current > earlier)
@@ -107,7 +114,8 @@ mod tests {
     #[test]
     fn freed_memory_is_returned() {
         let used = || used(std::process::id()).unwrap_or_default();
-        // The allocator keeps them when they are freed: they are too small for separate mappings, and `above` is still in use.
+        // The allocator keeps them when they are freed: they are too small for separate mappings,
+        // and `above` is still in use.
         let blocks: Vec<Vec<u8>> = (0..6_000).map(|_| vec![1; 64 << 10]).collect();
         let above = vec![1u8; 64 << 10];
         drop(blocks);

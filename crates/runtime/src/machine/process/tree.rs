@@ -1,4 +1,5 @@
-//! Finds and kills the descendants of this process. It is a subreaper, so orphaned descendants become its children.
+//! Finds and kills the descendants of this process. It is a subreaper, so orphaned descendants
+//! become its children.
 
 use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -70,7 +71,8 @@ pub fn signal_topmost(pids: &[u32], signal: Signal) {
     }
 }
 
-/// Kills all descendants, including those in other sessions, and waits until they have ended. No other thread may wait for the children.
+/// Kills all descendants, including those in other sessions, and waits until they have ended. No
+/// other thread may wait for the children.
 pub fn kill_descendants() {
     loop {
         let running = descendants(std::process::id());

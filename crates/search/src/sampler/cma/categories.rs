@@ -1,10 +1,13 @@
-//! The distributions of parameters without an order: a probability for each value, independent of the other parameters.
+//! The distributions of parameters without an order: a probability for each value, independent of
+//! the other parameters.
 //!
-//! An order would be arbitrary, and one-hot encoding would add a dimension to the covariance for each value. So the probabilities are
-//! learned separately from the Gaussian, from the same ranking of trials. No probability falls below a minimum.
+//! An order would be arbitrary, and one-hot encoding would add a dimension to the covariance for
+//! each value. So the probabilities are learned separately from the Gaussian, from the same ranking
+//! of trials. No probability falls below a minimum.
 //!
-//! Source: Hamano et al. 2024, CatCMA, sections 4.1 and 4.4, <https://arxiv.org/abs/2405.09962>, with a fixed learning rate. It depends on
-//! the number of values as the rate of the covariance depends on the number of dimensions.
+//! Source: Hamano et al. 2024, CatCMA, sections 4.1 and 4.4, <https://arxiv.org/abs/2405.09962>,
+//! with a fixed learning rate. It depends on the number of values as the rate of the covariance
+//! depends on the number of dimensions.
 
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +67,8 @@ impl Categories {
     }
 }
 
-/// Raises each probability to its minimum, which is `alpha` divided by the number of other values, at the expense of the larger ones.
+/// Raises each probability to its minimum, which is `alpha` divided by the number of other values,
+/// at the expense of the larger ones.
 fn keep_min(probabilities: &mut [f64], alpha: f64) {
     let other_values = probabilities.len().saturating_sub(1).max(1) as f64;
     let min = (alpha / other_values).min(1.0 / probabilities.len().max(1) as f64);
@@ -88,7 +92,8 @@ fn keep_min(probabilities: &mut [f64], alpha: f64) {
 mod tests {
     use super::*;
 
-    /// Checks the probabilities of a parameter with three values after 200 generations with the same ranking.
+    /// Checks the probabilities of a parameter with three values after 200 generations with the
+    /// same ranking.
     #[track_caller]
     fn check(ranked: &[usize], expected: [f64; 3]) {
         let mut categories = Categories::uniform([3].into_iter());

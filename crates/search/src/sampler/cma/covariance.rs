@@ -1,12 +1,14 @@
 //! The covariance matrix C of a distribution, and its decomposition C = B D^2 B^T.
 //!
-//! With more than [`FULL_MAX`] dimensions only its diagonal is used (Ros and Hansen 2008, sep-CMA-ES).
+//! With more than [`FULL_MAX`] dimensions only its diagonal is used (Ros and Hansen 2008,
+//! sep-CMA-ES).
 
 use serde::{Deserialize, Serialize};
 
 use super::eigen::decompose;
 
-/// Maximum number of dimensions with correlations. With more, a sweep ends before the correlations are learned.
+/// Maximum number of dimensions with correlations. With more, a sweep ends before the correlations
+/// are learned.
 pub(super) const FULL_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -129,8 +131,8 @@ impl Covariance {
         matrix
     }
 
-    /// Sets the covariance and computes the other values from it. If it is not positive definite, `roots` becomes invalid, which
-    /// `Gaussian::is_degenerate` detects.
+    /// Sets the covariance and computes the other values from it. If it is not positive definite,
+    /// `roots` becomes invalid, which `Gaussian::is_degenerate` detects.
     pub(super) fn set(&mut self, matrix: Vec<f64>) {
         match self {
             Covariance::Diagonal { roots } => {
@@ -177,7 +179,8 @@ impl Covariance {
         }
     }
 
-    /// Scales the covariance so that its determinant is 1, and returns the factor for each dimension.
+    /// Scales the covariance so that its determinant is 1, and returns the factor for each
+    /// dimension.
     pub(super) fn normalize(&mut self) -> f64 {
         let n = self.roots().len() as f64;
         let logs: f64 = self.roots().iter().map(|root| libm::log(*root)).sum();

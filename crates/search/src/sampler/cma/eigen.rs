@@ -1,13 +1,14 @@
 //! Eigenvalues and eigenvectors of a symmetric matrix, with a fixed order of operations.
 //!
-//! Source: the procedures tred2 and tql2 of Bowdler, Martin, Reinsch and Wilkinson 1968 (Numerische Mathematik 11), in the form of JAMA
-//! (public domain, <https://math.nist.gov/javanumerics/jama/>).
+//! Source: the procedures tred2 and tql2 of Bowdler, Martin, Reinsch and Wilkinson 1968 (Numerische
+//! Mathematik 11), in the form of JAMA (public domain, <https://math.nist.gov/javanumerics/jama/>).
 
 /// Maximum number of steps for an eigenvalue. Usually two or three are enough.
 const STEPS_MAX: u32 = 60;
 
-/// The eigenvalues of a symmetric matrix with `n` rows, and its eigenvectors as the columns of a matrix of the same size. The order is
-/// arbitrary. `None` if an entry is not finite, or if there is no convergence.
+/// The eigenvalues of a symmetric matrix with `n` rows, and its eigenvectors as the columns of a
+/// matrix of the same size. The order is arbitrary. `None` if an entry is not finite, or if there
+/// is no convergence.
 pub(in crate::sampler) fn decompose(matrix: &[f64], n: usize) -> Option<(Vec<f64>, Vec<f64>)> {
     if n == 0 || matrix.iter().any(|entry| !entry.is_finite()) {
         return None;
@@ -74,12 +75,14 @@ impl Solver {
             *value /= scale;
             h += *value * *value;
         }
+
         let f = self.values[i - 1];
         let g = if f > 0.0 { -h.sqrt() } else { h.sqrt() };
         self.off_diagonal[i] = scale * g;
         h -= f * g;
         self.values[i - 1] = f - g;
         self.off_diagonal[..i].fill(0.0);
+
         for j in 0..i {
             let f = self.values[j];
             self.set(j, i, f);
@@ -90,15 +93,18 @@ impl Solver {
             }
             self.off_diagonal[j] = g;
         }
+
         let mut f = 0.0;
         for j in 0..i {
             self.off_diagonal[j] /= h;
             f += self.off_diagonal[j] * self.values[j];
         }
+
         let half = f / (h + h);
         for j in 0..i {
             self.off_diagonal[j] -= half * self.values[j];
         }
+
         for j in 0..i {
             let f = self.values[j];
             let g = self.off_diagonal[j];
@@ -109,11 +115,12 @@ impl Solver {
             self.values[j] = self.at(i - 1, j);
             self.set(i, j, 0.0);
         }
+
         h
     }
 
-    /// Multiplies the reflections, which gives the matrix that converts eigenvectors of the tridiagonal matrix to those of the original
-    /// one.
+    /// Multiplies the reflections, which gives the matrix that converts eigenvectors of the
+    /// tridiagonal matrix to those of the original one.
     fn accumulate(&mut self) {
         let n = self.n;
         for i in 0..n - 1 {
@@ -185,6 +192,7 @@ impl Solver {
         for value in &mut self.values[l + 2..] {
             *value -= shift;
         }
+
         let mut p = self.values[m];
         let mut c = 1.0;
         let mut c2 = 1.0;
@@ -192,6 +200,7 @@ impl Solver {
         let mut s = 0.0;
         let mut s2 = 0.0;
         let second = self.off_diagonal[l + 1];
+
         for i in (l..m).rev() {
             c3 = c2;
             c2 = c;
@@ -211,6 +220,7 @@ impl Solver {
                 row[i] = c * left - s * right;
             }
         }
+
         p = -s * s2 * c3 * second * self.off_diagonal[l] / next;
         self.off_diagonal[l] = s * p;
         self.values[l] = c * p;
@@ -223,7 +233,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// Checks the eigenvalues, that `matrix` is the product V D V^T of its decomposition, and that the eigenvectors V are orthonormal.
+    /// Checks the eigenvalues, that `matrix` is the product V D V^T of its decomposition, and that
+    /// the eigenvectors V are orthonormal.
     #[track_caller]
     fn check(matrix: &[f64], n: usize, mut expected: Vec<f64>) {
         let (values, vectors) = decompose(matrix, n).unwrap();

@@ -1,10 +1,12 @@
 //! The normal distribution of the ordered parameters, and its update by a generation.
 //!
-//! A position is `mean + sigma * scale * B D z` with a standard normal vector z. B D is a square root of the covariance (see
-//! `covariance.rs`). `scale` is changed by the margin (see `margin.rs`) and is 1 for continuous parameters.
+//! A position is `mean + sigma * scale * B D z` with a standard normal vector z. B D is a square
+//! root of the covariance (see `covariance.rs`). `scale` is changed by the margin (see `margin.rs`)
+//! and is 1 for continuous parameters.
 //!
-//! Sources: Hansen 2016 (<https://arxiv.org/abs/1604.00772>), with negative weights. Positions that were drawn from an earlier distribution
-//! are treated as injected ones, whose steps are limited in length (Hansen 2011, <https://arxiv.org/abs/1110.4181>, equation 4).
+//! Sources: Hansen 2016 (<https://arxiv.org/abs/1604.00772>), with negative weights. Positions that
+//! were drawn from an earlier distribution are treated as injected ones, whose steps are limited in
+//! length (Hansen 2011, <https://arxiv.org/abs/1110.4181>, equation 4).
 
 use serde::{Deserialize, Serialize};
 
@@ -12,10 +14,12 @@ use super::covariance::Covariance;
 use super::learning_rate::AdaptiveRates;
 use super::weights::Weights;
 
-/// If the ratio of the largest to the smallest eigenvalue is larger, the distribution is degenerate.
+/// If the ratio of the largest to the smallest eigenvalue is larger, the distribution is
+/// degenerate.
 const CONDITION_MAX: f64 = 1e14;
 
-/// How far, in standard deviations, the mean may leave a continuous range, so that points at the edge of the range are sampled often.
+/// How far, in standard deviations, the mean may leave a continuous range, so that points at the
+/// edge of the range are sampled often.
 const MEAN_OVERSHOOT_DEVIATIONS: f64 = 1.0;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,7 +97,8 @@ impl Gaussian {
         AdaptiveRates::new(self.len(), self.covariance.matrix().len())
     }
 
-    /// How widely a coordinate is still searched: its standard deviation, or its component of the evolution path if that is larger.
+    /// How widely a coordinate is still searched: its standard deviation, or its component of the
+    /// evolution path if that is larger.
     pub(super) fn search_width(&self, j: usize) -> f64 {
         let path = self.sigma * self.scale[j] * self.path_c[j].abs();
         self.deviation(j).max(path)
@@ -171,7 +176,7 @@ impl Gaussian {
 
         let stall_correction = (1.0 - h_sigma) * w.c_1 * w.c_c * (2.0 - w.c_c);
         let total: f64 = w.weights.iter().sum();
-        let parts = steps
+        let mut parts: Vec<(f64, &[f64])> = steps
             .iter()
             .zip(&w.weights)
             .map(|((step, length), weight)| {
@@ -181,8 +186,8 @@ impl Gaussian {
                     n as f64 / (length * length).max(1e-12)
                 };
                 (w.c_mu * weight * factor, &step[..])
-            });
-        let mut parts: Vec<(f64, &[f64])> = parts.collect();
+            })
+            .collect();
         parts.push((w.c_1, &self.path_c));
         let kept = 1.0 + stall_correction - w.c_1 - w.c_mu * total;
         let covariance = self.covariance.updated(kept, &parts);
@@ -196,8 +201,8 @@ impl Gaussian {
         }
     }
 
-    /// The step from the mean in units of sigma and scale, and its Mahalanobis length. Steps to points of earlier distributions are
-    /// shortened to `bound`.
+    /// The step from the mean in units of sigma and scale, and its Mahalanobis length. Steps to
+    /// points of earlier distributions are shortened to `bound`.
     fn step(&self, tried: &TriedPosition<'_>, bound: f64) -> (Vec<f64>, f64) {
         let unit = |j: usize| (tried.position[j] - self.mean[j]) / (self.sigma * self.scale[j]);
         let mut step: Vec<f64> = (0..self.len()).map(unit).collect();
@@ -251,8 +256,8 @@ mod tests {
     use super::super::covariance::FULL_MAX;
     use super::*;
 
-    /// Ten updates that minimise the sum of the coordinates, with deterministic points. Every second point counts as drawn from an earlier
-    /// distribution.
+    /// Ten updates that minimise the sum of the coordinates, with deterministic points. Every
+    /// second point counts as drawn from an earlier distribution.
     fn updated_covariance(n: usize, rates: bool) -> Gaussian {
         let mut gaussian = Gaussian::new(vec![0.5; n], 0.2);
         let mut adaptive = rates.then(|| gaussian.rates());
@@ -264,12 +269,14 @@ mod tests {
             let mut positions: Vec<Vec<f64>> = (0..8).map(position).collect();
             let sum = |position: &[f64]| position.iter().sum::<f64>();
             positions.sort_by(|a, b| sum(a).total_cmp(&sum(b)));
-            let tried = positions.iter().enumerate();
-            let tried = tried.map(|(i, position)| TriedPosition {
-                position,
-                is_current: i % 2 == 0,
-            });
-            let tried: Vec<TriedPosition<'_>> = tried.collect();
+            let tried: Vec<TriedPosition<'_>> = positions
+                .iter()
+                .enumerate()
+                .map(|(i, position)| TriedPosition {
+                    position,
+                    is_current: i % 2 == 0,
+                })
+                .collect();
             gaussian.update(&tried, adaptive.as_mut(), |_| true);
         }
         gaussian

@@ -1,8 +1,8 @@
-//! Learning rates that adapt to the signal-to-noise ratio of updates: if the objective is noisy or has many optima, only a part of each
-//! update is applied.
+//! Learning rates that adapt to the signal-to-noise ratio of updates: if the objective is noisy or
+//! has many optima, only a part of each update is applied.
 //!
-//! Source: Nomura, Akimoto and Ono 2023, CMA-ES with learning rate adaptation, algorithm 1 and section 4.3,
-//! <https://arxiv.org/abs/2304.03473>.
+//! Source: Nomura, Akimoto and Ono 2023, CMA-ES with learning rate adaptation, algorithm 1 and
+//! section 4.3, <https://arxiv.org/abs/2304.03473>.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,8 @@ pub(super) struct AdaptiveRates {
     covariance: AdaptiveRate,
 }
 
-/// The parts of the changes of the mean and the covariance to apply, and a factor for the step size.
+/// The parts of the changes of the mean and the covariance to apply, and a factor for the step
+/// size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct LearningRates {
     pub(super) mean: f64,

@@ -1,8 +1,11 @@
-//! The margin: each ordered discrete parameter keeps a minimum probability of another value than the one at the mean.
+//! The margin: each ordered discrete parameter keeps a minimum probability of another value than
+//! the one at the mean.
 //!
-//! Otherwise a distribution that has become narrower than the interval of one value would give only that value for ever.
+//! Otherwise a distribution that has become narrower than the interval of one value would give only
+//! that value for ever.
 //!
-//! Source: Hamano, Saito, Nomura and Shirakawa 2022, CMA-ES with margin, sections 4.2 and 4.3, <https://arxiv.org/abs/2205.13482>.
+//! Source: Hamano, Saito, Nomura and Shirakawa 2022, CMA-ES with margin, sections 4.2 and 4.3,
+//! <https://arxiv.org/abs/2205.13482>.
 
 use crate::sampler::normal::{probability_below, quantile};
 
@@ -15,8 +18,8 @@ pub(super) struct ValueRange {
     pub(super) high: Option<f64>,
 }
 
-/// The mean and standard deviation closest to the given ones with which the probability of another value is at least `alpha`. `deviation`
-/// must be positive.
+/// The mean and standard deviation closest to the given ones with which the probability of another
+/// value is at least `alpha`. `deviation` must be positive.
 pub(super) fn correct(mean: f64, deviation: f64, range: ValueRange, alpha: f64) -> (f64, f64) {
     match (range.low, range.high) {
         (None, None) => (mean, deviation),

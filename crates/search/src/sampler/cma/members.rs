@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct CmaMember {
     /// The drawn values: a position for each ordered axis, and an index for each category.
     pub(super) latent: Vec<f64>,
-    /// Whether the run has drawn these values. Otherwise they are computed from the trial's parameters.
+    /// Whether the run has drawn these values. Otherwise they are computed from the trial's
+    /// parameters.
     pub(super) is_drawn_by_run: bool,
     /// The generation in which the trial was created.
     pub(super) generation: u32,
@@ -87,8 +88,9 @@ impl Members {
         self.trials.clear();
     }
 
-    /// Whether the result of a trial can be used: the trial has ended, or a scheduler has probably paused it. A pause is assumed if the
-    /// trial has a value, and at least `2 + 2 * running` trials have been created since its last report.
+    /// Whether the result of a trial can be used: the trial has ended, or a scheduler has probably
+    /// paused it. A pause is assumed if the trial has a value, and at least `2 + 2 * running`
+    /// trials have been created since its last report.
     fn is_ready(&self, member: &CmaMember, running: usize) -> bool {
         let since_report = self.created.saturating_sub(member.created_at_report);
         member.has_ended || (member.has_value && since_report >= 2 + 2 * running as u64)
@@ -99,8 +101,9 @@ impl Members {
 mod tests {
     use super::*;
 
-    /// Of four trials, trial 0 ends and trial 1 reports a value. After `later` more trials were created, trial 2 reports a value and trial
-    /// 3 reports without a value. Checks which are ready then.
+    /// Of four trials, trial 0 ends and trial 1 reports a value. After `later` more trials were
+    /// created, trial 2 reports a value and trial 3 reports without a value. Checks which are ready
+    /// then.
     #[track_caller]
     fn check(later: u32, running: usize, expected: &[u32]) {
         let mut members = Members::default();

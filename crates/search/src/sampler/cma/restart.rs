@@ -1,8 +1,9 @@
-//! Decides when a run has ended and how the next one starts (BIPOP-CMA-ES). Runs with large and with small generations alternate, so that
-//! both kinds use about as many trials.
+//! Decides when a run has ended and how the next one starts (BIPOP-CMA-ES). Runs with large and
+//! with small generations alternate, so that both kinds use about as many trials.
 //!
-//! Source: Hansen 2009, Benchmarking a BI-population CMA-ES on the BBOB-2009 function testbed, section 2,
-//! <https://doi.org/10.1145/1570256.1570333>; the end of a run as in its section 2 and in Hansen 2016, appendix B.3.
+//! Source: Hansen 2009, Benchmarking a BI-population CMA-ES on the BBOB-2009 function testbed,
+//! section 2, <https://doi.org/10.1145/1570256.1570333>; the end of a run as in its section 2 and
+//! in Hansen 2016, appendix B.3.
 
 use std::collections::VecDeque;
 
@@ -133,7 +134,8 @@ pub(super) enum Trend {
     Improving,
     /// All losses are practically equal.
     Flat,
-    /// Losses differ, but there has been no new best loss for a long time. After it is returned, counting starts again.
+    /// Losses differ, but there has been no new best loss for a long time. After it is returned,
+    /// counting starts again.
     Stagnant,
 }
 
@@ -174,7 +176,8 @@ mod tests {
         );
     }
 
-    /// Checks in which generation a run in 2 dimensions with these losses first stops improving, and how.
+    /// Checks in which generation a run in 2 dimensions with these losses first stops improving,
+    /// and how.
     #[track_caller]
     fn check(best: impl Fn(u32) -> f64, expected: Option<(u32, Trend)>) {
         let mut progress = RecentLosses::default();

@@ -23,8 +23,8 @@ const DEVIATION: f64 = 0.15;
 const DEVIATION_MAX: f64 = 1.0;
 /// A run ends when the search width of all continuous coordinates is below this.
 const DEVIATION_MIN: f64 = 1e-11;
-/// Minimum number of times per generation that a discrete parameter gets another value than the most likely one: on average, and summed
-/// over all discrete parameters.
+/// Minimum number of times per generation that a discrete parameter gets another value than the
+/// most likely one: on average, and summed over all discrete parameters.
 const OTHER_VALUES: f64 = 1.0;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,8 +75,8 @@ impl Run {
         }
     }
 
-    /// The number of results in a generation: the planned number, or the number of running trials if that is larger, because these were
-    /// drawn before the next update.
+    /// The number of results in a generation: the planned number, or the number of running trials
+    /// if that is larger, because these were drawn before the next update.
     pub(super) fn generation_size(&self, context: &Context<'_>) -> usize {
         self.plan.size.max(context.history.pending_count())
     }
@@ -87,13 +87,14 @@ impl Run {
         gaussian.map_or_else(Vec::new, |gaussian| gaussian.position(normal, factor))
     }
 
-    /// The value of the parameter without an order at index `c` of `layout.categories`, for a uniformly random number in [0, 1).
+    /// The value of the parameter without an order at index `c` of `layout.categories`, for a
+    /// uniformly random number in [0, 1).
     pub(super) fn category(&self, c: usize, uniform: f64) -> usize {
         self.categories.value(c, uniform)
     }
 
-    /// Latent values for a point that was not drawn by this run: the middle of each value's interval, or the middle of the distribution for
-    /// inactive parameters.
+    /// Latent values for a point that was not drawn by this run: the middle of each value's
+    /// interval, or the middle of the distribution for inactive parameters.
     pub(super) fn latent_of(
         &self,
         context: &Context<'_>,
@@ -133,6 +134,7 @@ impl Run {
                 ranked.push((sort_key, *number, member));
             }
         }
+
         ranked.sort_by_key(|(sort_key, number, _)| (*sort_key, *number));
         let losses = ranked
             .iter()
@@ -141,6 +143,7 @@ impl Run {
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(best, worst), loss| {
                 (best.min(loss), worst.max(loss))
             });
+
         // At least two results are needed to compare them, and not all may be failures.
         let has_value = ranked.first().is_some_and(|first| !first.0.has_failed());
         if ranked.len() >= 2 && has_value {
@@ -155,6 +158,7 @@ impl Run {
                 .collect();
             self.update(context, layout, &ranked);
         }
+
         let n = layout.ordered.len() + layout.categories.len();
         let trend = if best.is_finite() {
             self.progress.add(best, worst, n, members.len())
@@ -170,6 +174,7 @@ impl Run {
                 self.rates.is_none()
             }
         };
+
         let out_of_trials = self.plan.trials_max.is_some_and(|max| self.spent >= max);
         has_converged || out_of_trials || self.is_exhausted(context, layout)
     }
@@ -185,13 +190,16 @@ impl Run {
                 .iter()
                 .map(|(member, _)| ordered(&member.latent))
                 .collect();
-            let tried = positions.iter().zip(ranked);
-            let tried = tried.map(|(position, (_, is_current))| TriedPosition {
-                position,
-                is_current: *is_current,
-            });
-            let tried: Vec<TriedPosition<'_>> = tried.collect();
+            let tried: Vec<TriedPosition<'_>> = positions
+                .iter()
+                .zip(ranked)
+                .map(|(position, (_, is_current))| TriedPosition {
+                    position,
+                    is_current: *is_current,
+                })
+                .collect();
             gaussian.update(&tried, self.rates.as_mut(), |j| is_continuous(range(j)));
+
             for j in 0..gaussian.len() {
                 if !is_continuous(range(j)) {
                     let axis = &context.axes.all()[layout.ordered[j]];
@@ -201,9 +209,11 @@ impl Run {
                     gaussian.set(j, mean, deviation);
                 }
             }
+
             gaussian.limit_deviation(DEVIATION_MAX);
             weights = Weights::new(gaussian.len(), ranked.len(), false);
         }
+
         let values = |(member, _): &(&CmaMember, bool)| {
             let indices = layout.categories.iter();
             indices.map(|(i, _)| member.latent[*i] as usize).collect()
@@ -213,7 +223,8 @@ impl Run {
             .update(&values, &weights.weights, weights.mu_eff, alpha);
     }
 
-    /// The minimum probability, for each discrete parameter, of a value other than the most likely one.
+    /// The minimum probability, for each discrete parameter, of a value other than the most likely
+    /// one.
     fn alpha(&self, context: &Context<'_>, layout: &Layout, size: usize) -> f64 {
         let parameters = context.space.parameters();
         let is_discrete = |i: &&usize| !is_continuous(&parameters[**i].range);
@@ -222,7 +233,8 @@ impl Run {
         (OTHER_VALUES / (size.max(1) * count.max(1)) as f64).min(0.5)
     }
 
-    /// Whether all continuous coordinates have become too narrow to give new points, or the distribution is degenerate.
+    /// Whether all continuous coordinates have become too narrow to give new points, or the
+    /// distribution is degenerate.
     fn is_exhausted(&self, context: &Context<'_>, layout: &Layout) -> bool {
         let Some(gaussian) = &self.gaussian else {
             return false;

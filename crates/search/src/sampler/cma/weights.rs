@@ -1,7 +1,9 @@
-//! The weight of each trial in a generation, and the learning rates. The names are those of the tutorial.
+//! The weight of each trial in a generation, and the learning rates. The names are those of the
+//! tutorial.
 //!
-//! Source: Hansen 2016, The CMA evolution strategy: a tutorial, table 1 and equations 49 to 58, <https://arxiv.org/abs/1604.00772>. If the
-//! covariance is diagonal: Ros and Hansen 2008 (sep-CMA-ES), whose rates are (n + 2) / 3 times as high.
+//! Source: Hansen 2016, The CMA evolution strategy: a tutorial, table 1 and equations 49 to 58,
+//! <https://arxiv.org/abs/1604.00772>. If the covariance is diagonal: Ros and Hansen 2008
+//! (sep-CMA-ES), whose rates are (n + 2) / 3 times as high.
 
 /// The default size of a generation in `n` dimensions.
 pub(super) fn default_size(n: usize) -> usize {
@@ -81,7 +83,8 @@ impl Weights {
 mod tests {
     use super::*;
 
-    /// Compares the constants with those that a Python script computed from the tutorial's formulas.
+    /// Compares the constants with those that a Python script computed from the tutorial's
+    /// formulas.
     #[track_caller]
     fn check(n: usize, expected_size: usize, expected: [f64; 6]) {
         let size = default_size(n);

@@ -1,8 +1,10 @@
-//! Searches for the point with the highest acquisition value, such as the expected improvement: random points, then hill climbing from the
-//! best of them and from the best trials. Continuous coordinates follow the gradient if there is one. All others are changed one at a time.
+//! Searches for the point with the highest acquisition value, such as the expected improvement:
+//! random points, then hill climbing from the best of them and from the best trials. Continuous
+//! coordinates follow the gradient if there is one. All others are changed one at a time.
 //!
-//! A point is scored at the values that a trial would get, so no point between two integers gets a score (Garrido-Merchan and
-//! Hernandez-Lobato 2020, Dealing with categorical and integer-valued variables in Bayesian optimization with Gaussian processes,
+//! A point is scored at the values that a trial would get, so no point between two integers gets a
+//! score (Garrido-Merchan and Hernandez-Lobato 2020, Dealing with categorical and integer-valued
+//! variables in Bayesian optimization with Gaussian processes,
 //! <https://doi.org/10.1016/j.neucom.2019.11.004>). Gradients are computed without rounding.
 
 use rand_chacha::ChaCha8Rng;
@@ -18,22 +20,25 @@ use crate::sampler::axes::{Axis, INACTIVE, is_inactive};
 use crate::sampler::random::rng;
 use crate::space::unit;
 
-/// Number of random points, and the maximum number of points that are drawn to get that many if requirements refuse some.
+/// Number of random points, and the maximum number of points that are drawn to get that many if
+/// requirements refuse some.
 const DRAWS: usize = 100;
 const DRAWS_CONSTRAINED: usize = 2_000;
 /// Number of climbs that start at random points, and of those that start at trials.
 pub(super) const CLIMBS: usize = 3;
 /// Maximum number of steps of a climb.
 const STEPS: usize = 8;
-/// Maximum number of values of a category that are tried in a step. If there are more, they are chosen at random.
+/// Maximum number of values of a category that are tried in a step. If there are more, they are
+/// chosen at random.
 const CATEGORY_VALUES: usize = 8;
-/// For the gradient ascent: the number of steps, the first step length of a coordinate, and its limits.
+/// For the gradient ascent: the number of steps, the first step length of a coordinate, and its
+/// limits.
 const ASCENT: usize = 24;
 const ASCENT_STEP: f64 = 0.05;
 const ASCENT_STEP_MIN: f64 = 1e-5;
 const ASCENT_STEP_MAX: f64 = 0.25;
-/// Without a gradient, for a continuous axis: the largest first step, the factor by which steps are shortened if none is better, and the
-/// smallest step.
+/// Without a gradient, for a continuous axis: the largest first step, the factor by which steps are
+/// shortened if none is better, and the smallest step.
 const WIDTH: f64 = 0.1;
 const SHRINK: f64 = 0.4;
 const WIDTH_MIN: f64 = 1e-3;
@@ -120,28 +125,32 @@ pub(super) fn search(
         is_new,
         rng: rng(b"bonfire:gp:00001", context.seed, u64::from(number)),
     };
+
     let draws = if context.is_constrained {
         DRAWS_CONSTRAINED
     } else {
         DRAWS
     };
-    let drawn = (0..draws).filter_map(|_| search.draw());
-    let mut drawn: Vec<Candidate> = drawn.take(DRAWS).collect();
+    let mut drawn: Vec<Candidate> = (0..draws)
+        .filter_map(|_| search.draw())
+        .take(DRAWS)
+        .collect();
     drawn.sort_by(|a, b| b.score.total_cmp(&a.score));
     let starts = match area.region {
         Some(region) => vec![&region.centre[..]],
         None => area.starts.to_vec(),
     };
-    let starts = starts
+    let mut starts: Vec<(f64, Vec<f64>)> = starts
         .iter()
-        .map(|point| (f64::NEG_INFINITY, point.to_vec()));
-    let mut starts: Vec<(f64, Vec<f64>)> = starts.collect();
+        .map(|point| (f64::NEG_INFINITY, point.to_vec()))
+        .collect();
     starts.extend(
         drawn
             .iter()
             .take(CLIMBS)
             .map(|c| (c.score, c.coordinates.clone())),
     );
+
     let mut best = drawn.into_iter().next();
     for (score, from) in starts {
         if let Some(found) = search.climb(score, from)
@@ -150,6 +159,7 @@ pub(super) fn search(
             best = Some(found);
         }
     }
+
     best.map(|best| best.point)
 }
 
@@ -164,8 +174,8 @@ impl<S: Acquisition, F: Fn(&Assignment, &[f64]) -> bool> Search<'_, S, F> {
         self.candidate(&no_coordinates, None)
     }
 
-    /// The point `from` with one coordinate changed. Active parameters without a coordinate get a random one. `None` if the point is not
-    /// new.
+    /// The point `from` with one coordinate changed. Active parameters without a coordinate get a
+    /// random one. `None` if the point is not new.
     fn candidate(&mut self, from: &[f64], change: Option<(usize, f64)>) -> Option<Candidate> {
         let axes = self.context.axes;
         let rng = &mut self.rng;
@@ -211,13 +221,15 @@ impl<S: Acquisition, F: Fn(&Assignment, &[f64]) -> bool> Search<'_, S, F> {
         best
     }
 
-    /// Alternates between following the gradient on continuous axes and changing the other axes one at a time.
+    /// Alternates between following the gradient on continuous axes and changing the other axes one
+    /// at a time.
     fn climb_by_gradient(&mut self, mut score: f64, mut from: Vec<f64>) -> Option<Candidate> {
         let mut best = None;
         for _ in 0..STEPS {
             let ascended = self.ascend(&from);
             let Some(ascended) = self.candidate(&ascended, None) else {
-                // The best point along the gradient is not allowed or not new, so a new point near the start is searched.
+                // The best point along the gradient is not allowed or not new, so a new point near
+                // the start is searched.
                 let found = self.climb_by_axis(score, from);
                 return found.or(best);
             };
@@ -283,14 +295,16 @@ impl<S: Acquisition, F: Fn(&Assignment, &[f64]) -> bool> Search<'_, S, F> {
 
     /// The coordinates of an axis that are one step away.
     ///
-    /// - `width`: the longest step on a continuous axis, within the trust region. If the axis has discrete values, the neighbouring ones
-    ///   are always included, because shorter steps would not change the value.
+    /// - `width`: the longest step on a continuous axis, within the trust region. If the axis has
+    ///   discrete values, the neighbouring ones are always included, because shorter steps would
+    ///   not change the value.
     fn neighbours(&mut self, d: usize, at: f64, width: f64) -> Vec<f64> {
         let axes = self.context.axes;
         let space = self.context.space;
         let (low, high) = self.bounds(d);
         let axis = &axes.all()[d];
         let rng = &mut self.rng;
+
         match axis {
             Axis::Category { count, .. } if *count <= CATEGORY_VALUES => (0..*count)
                 .map(|value| value as f64)
@@ -349,7 +363,8 @@ mod tests {
         Sampler::new(SamplerKind::Gp, space, Goal::Minimize, 5).unwrap()
     }
 
-    /// A parabola with its maximum at `top`, which need not be the position of a value. Records the scored points.
+    /// A parabola with its maximum at `top`, which need not be the position of a value. Records the
+    /// scored points.
     struct Parabola {
         top: [f64; 2],
         has_gradient: bool,
@@ -376,8 +391,8 @@ mod tests {
         }
     }
 
-    /// Checks the integer of the best point if the points with the integers `tried` are not new, and the maximum is at the position of
-    /// `top`.
+    /// Checks the integer of the best point if the points with the integers `tried` are not new,
+    /// and the maximum is at the position of `top`.
     #[track_caller]
     fn check(count: i64, top: f64, start: i64, tried: &[i64], has_gradient: bool, expected: i64) {
         let sampler = sampler(count);

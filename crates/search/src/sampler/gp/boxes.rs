@@ -1,13 +1,18 @@
-//! Computes the expected hypervolume improvement of a point whose objectives are independent normal variables: the region that no point of
-//! the front dominates is divided into boxes, and the improvements in all boxes are added.
+//! Computes the expected hypervolume improvement of a point whose objectives are independent normal
+//! variables: the region that no point of the front dominates is divided into boxes, and the
+//! improvements in all boxes are added.
 //!
-//! The volume that a point gains in a box is a product with one factor per objective: how far the value is below the upper limit of the
-//! box, at most the size of the box. The values are independent, so the expected product is the product of the expectations, each of which
-//! is the difference of two expected improvements. All of them are computed as logarithms, so that nothing underflows far from the front.
+//! The volume that a point gains in a box is a product with one factor per objective: how far the
+//! value is below the upper limit of the box, at most the size of the box. The values are
+//! independent, so the expected product is the product of the expectations, each of which is the
+//! difference of two expected improvements. All of them are computed as logarithms, so that nothing
+//! underflows far from the front.
 //!
-//! Sources: Yang et al. 2019, Efficient computation of expected hypervolume improvement using box decomposition algorithms, section 4 (the
-//! boxes, 2n + 1 of them), <https://doi.org/10.1007/s10898-019-00798-7>; Daulton et al. 2020, Differentiable expected hypervolume
-//! improvement, equation 2, <https://arxiv.org/abs/2006.05078>; logarithms as in Ament et al. 2023, <https://arxiv.org/abs/2310.20708>.
+//! Sources: Yang et al. 2019, Efficient computation of expected hypervolume improvement using box
+//! decomposition algorithms, section 4 (the boxes, 2n + 1 of them),
+//! <https://doi.org/10.1007/s10898-019-00798-7>; Daulton et al. 2020, Differentiable expected
+//! hypervolume improvement, equation 2, <https://arxiv.org/abs/2006.05078>; logarithms as in Ament
+//! et al. 2023, <https://arxiv.org/abs/2310.20708>.
 
 use crate::OBJECTIVES_MAX;
 use crate::sampler::normal::log_improvement;
@@ -26,14 +31,16 @@ pub(super) struct Boxes {
     boxes: Vec<BoxBounds>,
 }
 
-/// The upper and the lower limits of a box, as indices into `limits`. The second objective has no lower limit.
+/// The upper and the lower limits of a box, as indices into `limits`. The second objective has no
+/// lower limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct BoxBounds {
     upper: [usize; OBJECTIVES_MAX],
     lower: [usize; OBJECTIVES_MAX],
 }
 
-/// A box whose end in the last objective is not known yet. The strips form the region below a staircase in the first two objectives.
+/// A box whose end in the last objective is not known yet. The strips form the region below a
+/// staircase in the first two objectives.
 #[derive(Clone, Copy, Debug)]
 struct Strip {
     left: f64,
@@ -44,7 +51,8 @@ struct Strip {
 }
 
 impl Boxes {
-    /// All points must be finite and below the reference. With two objectives, the third value is 0 and its reference 1.
+    /// All points must be finite and below the reference. With two objectives, the third value is 0
+    /// and its reference 1.
     pub(super) fn of(front: &[Losses], reference: &Losses, objectives: usize) -> Boxes {
         let mut points = front.to_vec();
         points.sort_unstable_by(by_last);
@@ -93,7 +101,8 @@ impl Boxes {
         }
     }
 
-    /// The logarithm of the expected hypervolume improvement. Minus infinity only if even the logarithm overflows.
+    /// The logarithm of the expected hypervolume improvement. Minus infinity only if even the
+    /// logarithm overflows.
     pub(super) fn log_expected_improvement(&self, normals: &[Normal]) -> f64 {
         let below = |objective: usize| -> Vec<f64> {
             let Some((mean, deviation)) = normals.get(objective) else {
@@ -121,8 +130,8 @@ impl Boxes {
     }
 }
 
-/// Processes a point that dominates a part of the open strips from `z` on: closes these strips, and opens at most two for the parts that
-/// are left.
+/// Processes a point that dominates a part of the open strips from `z` on: closes these strips, and
+/// opens at most two for the parts that are left.
 fn add_point(open: &mut Vec<Strip>, closed: &mut Vec<(Strip, f64)>, x: f64, y: f64, z: f64) {
     let first = open.partition_point(|strip| strip.right <= x);
     let count = open[first..]
@@ -196,8 +205,8 @@ mod tests {
         assert!(error < 1e-12, "{normals:?}: {found:?} {expected:?}");
     }
 
-    /// Computed with mpmath to 60 digits and more, by inclusion and exclusion of what each point dominates, and again by
-    /// quadrature of the distribution functions.
+    /// Computed with mpmath to 60 digits and more, by inclusion and exclusion of what each point
+    /// dominates, and again by quadrature of the distribution functions.
     #[test]
     fn two_objectives_match_high_precision() {
         let front = [[0.0, 3.0, 0.0], [2.5, 0.5, 0.0], [1.0, 1.5, 0.0]];

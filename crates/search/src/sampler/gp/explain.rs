@@ -1,5 +1,5 @@
-//! Predicts the result of a point in the unit of the objective, and finds the trials that are most similar to it under the Gaussian
-//! process.
+//! Predicts the result of a point in the unit of the objective, and finds the trials that are most
+//! similar to it under the Gaussian process.
 
 use super::Model;
 use super::posterior::Posterior;
@@ -16,7 +16,8 @@ const COVERAGE: f64 = 0.95;
 /// Number of similar trials.
 const NEIGHBOURS: usize = 3;
 
-/// Returns `None` if the covariance is degenerate, or if all values are the same, for which the process has no prediction.
+/// Returns `None` if the covariance is degenerate, or if all values are the same, for which the
+/// process has no prediction.
 pub(in crate::sampler) fn explain(
     context: &Context<'_>,
     model: &Model<'_>,
@@ -41,7 +42,8 @@ pub(in crate::sampler) fn explain(
     let failures = model.failures.as_ref();
     let success = failures.map_or(1.0, |failures| libm::exp(failures.log_success(point)));
     let better = gains.iter().filter(|gain| **gain > 0.0).count();
-    // Maps a value of the process to the unit of the objective. `Goal::loss` converts in both directions.
+    // Maps a value of the process to the unit of the objective. `Goal::loss` converts in both
+    // directions.
     let value = |at: f64| context.goal.loss(losses_by_value.loss(at));
     let residuals = (0..trials.len()).filter(|i| trials[*i].loss.is_some());
     let half_width = deviation
@@ -77,13 +79,14 @@ pub(in crate::sampler) fn explain(
     Some((expected, neighbours))
 }
 
-/// Half the width of the interval that contains 90 % of the next results, in standard deviations. It is chosen so that the interval
-/// contains 95 % of the existing results, each predicted from all others. The standard deviation alone is too small: the parameters are
-/// fitted to the same results, and the next point is one for which the process is too optimistic. `tests/prediction_intervals.rs` measures
-/// the share.
+/// Half the width of the interval that contains 90 % of the next results, in standard deviations.
+/// It is chosen so that the interval contains 95 % of the existing results, each predicted from all
+/// others. The standard deviation alone is too small: the parameters are fitted to the same
+/// results, and the next point is one for which the process is too optimistic.
+/// `tests/prediction_intervals.rs` measures the share.
 ///
-/// Based on the jackknife (Barber et al. 2021, Predictive inference with the jackknife+, section 1, <https://doi.org/10.1214/20-AOS1965>),
-/// with residuals divided by their standard deviations.
+/// Based on the jackknife (Barber et al. 2021, Predictive inference with the jackknife+, section 1,
+/// <https://doi.org/10.1214/20-AOS1965>), with residuals divided by their standard deviations.
 fn deviations_of_interval(mut residuals: Vec<f64>) -> f64 {
     residuals.sort_by(f64::total_cmp);
     let count = residuals.len();
@@ -92,7 +95,8 @@ fn deviations_of_interval(mut residuals: Vec<f64>) -> f64 {
     covering.copied().unwrap_or(Z_90).max(Z_90)
 }
 
-/// Converts transformed values of the process back to losses, by linear interpolation between the trials.
+/// Converts transformed values of the process back to losses, by linear interpolation between the
+/// trials.
 struct LossesByValue {
     /// The transformed value and the loss of each trial, ascending.
     pairs: Vec<(f64, f64)>,
@@ -117,7 +121,8 @@ impl LossesByValue {
         losses.any(|loss| Some(loss) != first)
     }
 
-    /// The loss for a transformed value. Beyond the best and the worst trial, the line from the median through that trial is continued.
+    /// The loss for a transformed value. Beyond the best and the worst trial, the line from the
+    /// median through that trial is continued.
     fn loss(&self, value: f64) -> f64 {
         let above = self.pairs.partition_point(|(at, _)| *at <= value);
         let line = |from: (f64, f64), to: (f64, f64)| {

@@ -1,12 +1,16 @@
-//! The probability that a trial does not fail. It is learned from the failures so far, like a constraint that is not known in advance.
+//! The probability that a trial does not fail. It is learned from the failures so far, like a
+//! constraint that is not known in advance.
 //!
-//! A separate Gaussian process is fitted to the newest trials, with the values 1 for success and -1 for failure. The probability of success
-//! is that of a value above 0, and the expected improvement is multiplied by it. For each failed trial, the other trials predict whether it
-//! fails. If they do, its parameters caused the failure, and it also gets the worst value in the model of the losses. Otherwise that model
-//! would be too optimistic near it. If failures do not depend on the parameters, they are not predicted, and do not affect the losses.
+//! A separate Gaussian process is fitted to the newest trials, with the values 1 for success and -1
+//! for failure. The probability of success is that of a value above 0, and the expected improvement
+//! is multiplied by it. For each failed trial, the other trials predict whether it fails. If they
+//! do, its parameters caused the failure, and it also gets the worst value in the model of the
+//! losses. Otherwise that model would be too optimistic near it. If failures do not depend on the
+//! parameters, they are not predicted, and do not affect the losses.
 //!
-//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, section 6.5 (least-squares classification) and equation
-//! 5.12 (leave-one-out); Gelbart, Snoek and Adams 2014, Bayesian optimization with unknown constraints, equation 6 (the product),
+//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, section 6.5
+//! (least-squares classification) and equation 5.12 (leave-one-out); Gelbart, Snoek and Adams 2014,
+//! Bayesian optimization with unknown constraints, equation 6 (the product),
 //! <https://arxiv.org/abs/1403.5607>.
 
 use super::fit;
@@ -47,11 +51,13 @@ impl<'a> FailureModel<'a> {
         if failed.is_empty() || others.is_empty() {
             return None;
         }
+
         let value_of = |trial: &EvaluatedTrial<'_>| if trial.has_failed() { -1.0 } else { 1.0 };
         let mut values: Vec<f64> = trials.iter().map(value_of).collect();
         let (mean, deviation) = standardise(&mut values);
         let zero = -mean / deviation;
         let points: Vec<&[f64]> = trials.iter().map(|trial| trial.point).collect();
+
         // Half of the trials for the fit have failed, if there are enough of both kinds.
         let failed_for_fit = failed.len().min(FIT_MAX / 2);
         let failed_for_fit = evenly(
@@ -71,8 +77,10 @@ impl<'a> FailureModel<'a> {
                 posterior.leave_one_out_mean(i, output.values[i]) < zero.min(0.0)
             })
         };
-        let predicted_failures = failed.into_iter().filter(|i| is_predicted(*i));
-        let predicted_failures = predicted_failures
+
+        let predicted_failures = failed
+            .into_iter()
+            .filter(|i| is_predicted(*i))
             .take(PREDICTED_MAX)
             .map(|i| trials[i])
             .collect();
@@ -98,7 +106,8 @@ impl FailureModel<'_> {
         log_below((mean - self.zero) / libm::sqrt(variance + posterior.noise))
     }
 
-    /// Same as [`FailureModel::log_success`], with its gradient by the continuous coordinates, which is 0 on all other axes.
+    /// Same as [`FailureModel::log_success`], with its gradient by the continuous coordinates,
+    /// which is 0 on all other axes.
     pub(super) fn log_success_and_gradient(&self, point: &[f64]) -> (f64, Vec<f64>) {
         let Some(posterior) = &self.posterior else {
             return (0.0, vec![0.0; point.len()]);
@@ -248,7 +257,8 @@ mod tests {
         assert!(2 * found <= failed, "{found} of {failed}");
     }
 
-    /// Trials that did not reach the rung of comparison have not failed, so the model must count them as successes.
+    /// Trials that did not reach the rung of comparison have not failed, so the model must count
+    /// them as successes.
     #[test]
     fn trials_below_the_rung_of_comparison_count_as_successes() {
         let min = 1;
@@ -258,6 +268,7 @@ mod tests {
         let scheduler = Scheduler::new(kind, Goal::Minimize, max).unwrap();
         let sampler = Sampler::new(SamplerKind::Gp, space(2), Goal::Minimize, 1).unwrap();
         let mut sampler = sampler.with_scheduler(&scheduler).unwrap();
+
         for (number, point) in (0..).zip(points(200, 2)) {
             let named = point.iter().enumerate();
             let parameters = named
@@ -276,6 +287,7 @@ mod tests {
                 sampler.observe(&Event::Ended { number, ending });
             }
         }
+
         let context = sampler.context();
         let failed = context.history.evaluated() - context.history.valued();
         let compared = context.history.comparable() - failed;
@@ -289,6 +301,7 @@ mod tests {
             "{:?}",
             model.predicted_failures()
         );
+
         for at in [[0.2, 0.8], [0.5, 0.5], [0.9, 0.1], [0.3, 0.3], [0.7, 0.6]] {
             let chance = libm::exp(model.log_success(&at));
             assert!((0.75..=1.0).contains(&chance), "{at:?}: {chance}");

@@ -1,9 +1,10 @@
-//! Fits the parameters of the covariance: searches for the most probable ones under their priors, with a fixed number of steps from the
-//! means of the priors.
+//! Fits the parameters of the covariance: searches for the most probable ones under their priors,
+//! with a fixed number of steps from the means of the priors.
 //!
-//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, equations 5.8 and 5.9 (marginal likelihood and its
-//! gradient); Hvarfner et al. 2024, <https://arxiv.org/abs/2402.02229> (length scales that grow with the square root of the dimension);
-//! Igel and Huesken 2003 (iRprop-).
+//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, equations 5.8 and
+//! 5.9 (marginal likelihood and its gradient); Hvarfner et al. 2024,
+//! <https://arxiv.org/abs/2402.02229> (length scales that grow with the square root of the
+//! dimension); Igel and Huesken 2003 (iRprop-).
 
 use super::kernel::{extra_difference, matern_slope, position};
 use super::matrix::Lower;
@@ -54,7 +55,8 @@ pub(super) const NOISE: LogNormalPrior = LogNormalPrior {
     mean: -6.0,
     deviation: 2.0,
 };
-/// For labels (success or failure), where noise represents failures that do not depend on the parameters.
+/// For labels (success or failure), where noise represents failures that do not depend on the
+/// parameters.
 pub(super) const NOISE_OF_LABELS: LogNormalPrior = LogNormalPrior {
     mean: -1.0,
     deviation: 1.0,
@@ -68,7 +70,8 @@ const WARPING: LogNormalPrior = LogNormalPrior {
 const WARPING_POINTS_MIN: usize = 20;
 /// ... at most this many axes, because each adds two parameters ...
 const WARPING_AXES_MAX: usize = 12;
-/// ... and if warping increases the log posterior density by more than this. Otherwise it would mostly fit noise.
+/// ... and if warping increases the log posterior density by more than this. Otherwise it would
+/// mostly fit noise.
 const WARPING_GAIN_MIN: f64 = 6.0;
 /// Number of steps of the search. The best result of all steps is used.
 const STEPS: usize = 16;
@@ -94,12 +97,14 @@ struct FitData<'a> {
     warped: Vec<usize>,
 }
 
-/// The squared difference of each pair of points on each axis. The pairs are sorted like the rows of a lower triangle without its diagonal.
+/// The squared difference of each pair of points on each axis. The pairs are sorted like the rows
+/// of a lower triangle without its diagonal.
 struct Pairs {
     axes: usize,
     /// `[pair][axis]`
     all: Vec<f64>,
-    /// `[pair][warped axis][a or b]`: the derivatives by the logarithms of the warping's parameters.
+    /// `[pair][warped axis][a or b]`: the derivatives by the logarithms of the warping's
+    /// parameters.
     slopes: Vec<[f64; 2]>,
 }
 
@@ -128,6 +133,7 @@ impl FitData<'_> {
         for k in &self.warped {
             changes[*k] = true;
         }
+
         for point in self.points {
             let axes = self.axes.all().iter().zip(warpings).zip(&changes);
             for (((axis, warping), changes), x) in axes.zip(*point) {
@@ -141,6 +147,7 @@ impl FitData<'_> {
                 });
             }
         }
+
         let mut all = Vec::new();
         let mut slopes = Vec::new();
         for (i, a) in self.points.iter().enumerate() {
@@ -162,6 +169,7 @@ impl FitData<'_> {
                 }
             }
         }
+
         Pairs {
             axes: d,
             all,
@@ -221,7 +229,8 @@ pub(super) fn fit_uncertain(
     }
 }
 
-/// Searches for the parameters with the highest posterior density. Returns the logarithm of the density, and the parameters.
+/// Searches for the parameters with the highest posterior density. Returns the logarithm of the
+/// density, and the parameters.
 ///
 /// - `from`: parameters at which the search starts. By default these are the means of the priors.
 fn maximise_posterior(data: &FitData<'_>, values: &[f64], from: Option<&[f64]>) -> (f64, Vec<f64>) {
@@ -258,8 +267,8 @@ fn priors(data: &FitData<'_>) -> Vec<LogNormalPrior> {
     priors
 }
 
-/// The logarithm of the posterior density except for a constant, and its gradient. `None` if the covariance matrix is not positive
-/// definite.
+/// The logarithm of the posterior density except for a constant, and its gradient. `None` if the
+/// covariance matrix is not positive definite.
 ///
 /// - `x`: the same parameters as in [`priors`].
 fn posterior(
@@ -276,7 +285,8 @@ fn posterior(
     Some((log, gradient))
 }
 
-/// The logarithm of the marginal likelihood except for a constant, and its gradient by the logarithms `x`.
+/// The logarithm of the marginal likelihood except for a constant, and its gradient by the
+/// logarithms `x`.
 fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec<f64>)> {
     let n = values.len();
     let d = data.axes.len();
@@ -287,6 +297,7 @@ fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec
     let noise = libm::exp(x[d + 1]);
     let mut rows: Vec<Vec<f64>> = Vec::with_capacity(n);
     let mut slopes = Vec::with_capacity(n * n / 2);
+
     for i in 0..n {
         let mut row = Vec::with_capacity(i + 1);
         for _ in 0..i {
@@ -298,6 +309,7 @@ fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec
         row.push(scale + noise + data.variances.get(i).unwrap_or(&0.0));
         rows.push(row);
     }
+
     let covariances = rows.clone();
     let factor = Lower::factor(rows)?;
     let mut alpha = values.to_vec();
@@ -305,6 +317,7 @@ fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec
     let misfit: f64 = alpha.iter().map(|a| a * a).sum();
     factor.solve_transposed(&mut alpha);
     let inverse = factor.inverse();
+
     // Half the trace of (alpha alpha^T - K^-1) dK, over the lower triangle.
     let mut gradient = vec![0.0; d + 2];
     let mut by_warping = vec![[0.0; 2]; w];
@@ -327,12 +340,15 @@ fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec
         gradient[d] += 0.5 * share * scale;
         gradient[d + 1] += 0.5 * share * noise;
     }
+
     for (gradient, weight) in gradient.iter_mut().zip(&weights) {
         *gradient *= weight;
     }
+
     for (k, slopes) in data.warped.iter().zip(by_warping) {
         gradient.extend(slopes.map(|slope| slope * weights[*k]));
     }
+
     Some((-0.5 * misfit - 0.5 * factor.log_determinant(), gradient))
 }
 
@@ -355,7 +371,8 @@ mod tests {
         Axes::of(&Space::new((0..count).map(parameter).collect()).unwrap())
     }
 
-    /// For two trials with a distance of half the range. Expected values were computed with mpmath to 30 digits.
+    /// For two trials with a distance of half the range. Expected values were computed with mpmath
+    /// to 30 digits.
     #[test]
     fn the_likelihood_and_its_gradient_match_high_precision() {
         let axes = axes(1);
@@ -406,7 +423,8 @@ mod tests {
         }
     }
 
-    /// If the values change mostly at the lower end, that end is stretched. For a parabola the axis hardly changes.
+    /// If the values change mostly at the lower end, that end is stretched. For a parabola the axis
+    /// hardly changes.
     #[test]
     fn an_axis_is_warped_if_values_change_mostly_at_one_end() {
         let positions: Vec<[f64; 1]> = (0..30).map(|i| [f64::from(i) / 29.0]).collect();
@@ -421,7 +439,8 @@ mod tests {
         assert!((parabola.position(0.1) - 0.1).abs() < 0.02, "{parabola:?}");
     }
 
-    /// The values depend only on the first of two axes, so its weight must be much larger. There is no noise.
+    /// The values depend only on the first of two axes, so its weight must be much larger. There is
+    /// no noise.
     #[test]
     fn axes_with_an_effect_have_larger_weights() {
         let positions: Vec<[f64; 2]> = (0..25)

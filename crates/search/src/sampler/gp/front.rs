@@ -1,11 +1,13 @@
-//! Several objectives: one Gaussian process for each, and the point with the largest expected hypervolume improvement.
+//! Several objectives: one Gaussian process for each, and the point with the largest expected
+//! hypervolume improvement.
 //!
-//! The front is computed from the means of the processes at the trials, so that noise does not count as progress. Running trials are
-//! included with their predicted results. The reference point is a tenth of the range beyond the worst of all values, and not only of those
-//! on the front: an early front is seldom complete, and points beyond its ends would not count.
+//! The front is computed from the means of the processes at the trials, so that noise does not
+//! count as progress. Running trials are included with their predicted results. The reference point
+//! is a tenth of the range beyond the worst of all values, and not only of those on the front: an
+//! early front is seldom complete, and points beyond its ends would not count.
 //!
-//! Source: Emmerich, Deutz and Klinkenberg 2011, Hypervolume-based expected improvement, <https://doi.org/10.1109/CEC.2011.5949880>. The
-//! other files name their own sources.
+//! Source: Emmerich, Deutz and Klinkenberg 2011, Hypervolume-based expected improvement,
+//! <https://doi.org/10.1109/CEC.2011.5949880>. The other files name their own sources.
 
 use rand_chacha::rand_core::RngCore;
 
@@ -24,10 +26,12 @@ use crate::space::unit;
 use crate::volume::Losses;
 use crate::{Goal, OBJECTIVES_MAX};
 
-/// Maximum number of trials with a result that are used, by the number of objectives: half of them are the best, the other half are the
-/// newest others. Two or three processes with this many trials take about as long as one process for a single objective.
+/// Maximum number of trials with a result that are used, by the number of objectives: half of them
+/// are the best, the other half are the newest others. Two or three processes with this many trials
+/// take about as long as one process for a single objective.
 const TRIALS_MAX: [usize; OBJECTIVES_MAX + 1] = [200, 200, 120, 100];
-/// Maximum number of points of the front from which the improvement is computed: the least crowded ones.
+/// Maximum number of points of the front from which the improvement is computed: the least crowded
+/// ones.
 const FRONT_MAX: usize = 32;
 /// The distance of the reference point from the worst values, relative to their range.
 const MARGIN: f64 = 0.1;
@@ -46,16 +50,19 @@ pub(super) fn model<'a>(context: &Context<'a>) -> Model<'a> {
     let points: Vec<&[f64]> = trials.iter().map(|trial| trial.point).collect();
     let chosen = fit_indices(points.len());
     let acceptable = worst_on_front(context);
+
     let outputs = (0..multi_objective.objectives()).map(|objective| {
         let loss = |trial: &EvaluatedTrial<'a>| {
             let losses = multi_objective.losses(trial.number);
             Some(losses?[objective])
         };
-        let trials = trials.iter().map(|trial| EvaluatedTrial {
-            loss: trial.loss.and_then(|_| loss(trial)),
-            ..*trial
-        });
-        let trials: Vec<EvaluatedTrial<'_>> = trials.collect();
+        let trials: Vec<EvaluatedTrial<'_>> = trials
+            .iter()
+            .map(|trial| EvaluatedTrial {
+                loss: trial.loss.and_then(|_| loss(trial)),
+                ..*trial
+            })
+            .collect();
         Output::new(
             context,
             &points,
@@ -65,6 +72,7 @@ pub(super) fn model<'a>(context: &Context<'a>) -> Model<'a> {
         )
     });
     let outputs = outputs.collect();
+
     Model {
         trials: Vec::new(),
         points,
@@ -74,7 +82,8 @@ pub(super) fn model<'a>(context: &Context<'a>) -> Model<'a> {
     }
 }
 
-/// The worst loss on the front for each objective. Such a loss is still acceptable, because the trial is better in other objectives.
+/// The worst loss on the front for each objective. Such a loss is still acceptable, because the
+/// trial is better in other objectives.
 fn worst_on_front(context: &Context<'_>) -> Losses {
     let mut worst = [f64::NEG_INFINITY; OBJECTIVES_MAX];
     let sorted = MultiObjective::sorted(context, 1);
@@ -115,7 +124,8 @@ fn select<'a>(context: &Context<'a>, count: usize) -> Vec<EvaluatedTrial<'a>> {
 
 /// The new point with the largest expected hypervolume improvement.
 ///
-/// - `tried`: the points of the model, then those of running trials. The posteriors have a mean at each of them.
+/// - `tried`: the points of the model, then those of running trials. The posteriors have a mean at
+///   each of them.
 pub(super) fn suggest(
     context: &Context<'_>,
     posteriors: &[Posterior<'_>],
@@ -137,6 +147,7 @@ pub(super) fn suggest(
     let losses: Vec<Losses> = front.iter().map(|i| means[*i]).collect();
     let reference = reference(&means, objectives);
     let boxes = Boxes::of(&losses, &reference, objectives);
+
     let score = |point: &[f64]| {
         let normal = |posterior: &Posterior<'_>| -> Normal {
             let (mean, variance) = posterior.predict(point);
@@ -149,6 +160,7 @@ pub(super) fn suggest(
         let log = boxes.log_expected_improvement(&normals[..objectives]);
         failures.map_or(log, |failures| log + failures.log_success(point))
     };
+
     // Climbs start at random points of the front.
     let mut rng = rng(b"bonfire:gp:front", context.seed, u64::from(number));
     let mut starts: Vec<&[f64]> = front.iter().map(|i| tried[*i]).collect();
@@ -157,6 +169,7 @@ pub(super) fn suggest(
         let remaining = starts.len() - i;
         starts.swap(i, i + (unit(rng.next_u64()) * remaining as f64) as usize);
     }
+
     let area = SearchArea {
         starts: &starts[..count],
         region: None,

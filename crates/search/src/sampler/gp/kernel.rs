@@ -1,9 +1,11 @@
 //! The covariance of two points: the Matern 5/2 kernel of a weighted distance over all axes.
 //!
-//! Each axis adds its weight times a squared difference to the squared distance. On an ordered axis this is the difference of positions,
-//! where each of a few ordered values is at the middle of its interval. For a category it is 1 if the values differ. An inactive parameter
-//! is treated as one more value of a category. On an ordered axis it is at the middle, but half the range away in an additional dimension.
-//! So points have positions in a Euclidean space, and all covariance matrices are valid.
+//! Each axis adds its weight times a squared difference to the squared distance. On an ordered axis
+//! this is the difference of positions, where each of a few ordered values is at the middle of its
+//! interval. For a category it is 1 if the values differ. An inactive parameter is treated as one
+//! more value of a category. On an ordered axis it is at the middle, but half the range away in an
+//! additional dimension. So points have positions in a Euclidean space, and all covariance matrices
+//! are valid.
 //!
 //! Source: Rasmussen and Williams 2006, Gaussian processes for machine learning, equation 4.17.
 
@@ -21,8 +23,9 @@ pub(super) fn position(axis: &Axis, warping: Warping, coordinate: f64) -> f64 {
     }
 }
 
-/// What an axis adds to the squared distance besides the difference of positions, before it is multiplied by its weight: the difference
-/// between categories, or between an active and an inactive parameter.
+/// What an axis adds to the squared distance besides the difference of positions, before it is
+/// multiplied by its weight: the difference between categories, or between an active and an
+/// inactive parameter.
 pub(super) fn extra_difference(axis: &Axis, a: f64, b: f64) -> f64 {
     match axis {
         Axis::Category {
@@ -50,8 +53,8 @@ pub(super) fn squared_distance(axes: &Axes, a: &[f64], b: &[f64]) -> f64 {
     axes.all().iter().zip(pairs).map(part).sum()
 }
 
-/// The distance with given weights and warpings. Points are converted to positions in a Euclidean space first, so that many distances can
-/// be computed fast.
+/// The distance with given weights and warpings. Points are converted to positions in a Euclidean
+/// space first, so that many distances can be computed fast.
 #[derive(Clone, Debug)]
 pub(super) struct Metric<'a> {
     axes: &'a Axes,
@@ -61,8 +64,8 @@ pub(super) struct Metric<'a> {
     warpings: Vec<Warping>,
 }
 
-/// A point in the Euclidean space of a [`Metric`]. Its categories without distances are kept separately, because only their equality
-/// counts.
+/// A point in the Euclidean space of a [`Metric`]. Its categories without distances are kept
+/// separately, because only their equality counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Embedded {
     pub(super) positions: Vec<f64>,
@@ -106,11 +109,17 @@ impl<'a> Metric<'a> {
         embedded
     }
 
-    /// Converts the gradient by [`Embedded::positions`] into the gradient by continuous coordinates, which is 0 on all other axes.
+    /// Converts the gradient by [`Embedded::positions`] into the gradient by continuous
+    /// coordinates, which is 0 on all other axes.
     pub(super) fn gradient_by_coordinates(&self, point: &[f64], slopes: &[f64]) -> Vec<f64> {
         let mut slopes = slopes.iter();
-        let axes = self.axes.all().iter().zip(&self.warpings);
-        let axes = axes.zip(&self.roots).zip(point);
+        let axes = self
+            .axes
+            .all()
+            .iter()
+            .zip(&self.warpings)
+            .zip(&self.roots)
+            .zip(point);
         let slope = |(((axis, warping), root), x): (((&Axis, &Warping), &f64), &f64)| {
             let size = match axis {
                 Axis::Category {
@@ -122,8 +131,7 @@ impl<'a> Metric<'a> {
                 } => distances.size,
                 _ => 1,
             };
-            let slope = slopes.by_ref().take(size).last();
-            let slope = slope.copied().unwrap_or(0.0);
+            let slope = slopes.by_ref().take(size).last().copied().unwrap_or(0.0);
             if self.axes.is_conditional() {
                 slopes.next();
             }

@@ -6,7 +6,8 @@ pub(super) struct Lower {
     rows: Vec<Vec<f64>>,
 }
 
-/// The dot product, as eight interleaved sums: this is fast, and the order of additions is the same on all machines.
+/// The dot product, as eight interleaved sums: this is fast, and the order of additions is the same
+/// on all machines.
 pub(super) fn dot(a: &[f64], b: &[f64]) -> f64 {
     let mut parts = [0.0; 8];
     let a_blocks = a.chunks_exact(8);
@@ -23,7 +24,8 @@ pub(super) fn dot(a: &[f64], b: &[f64]) -> f64 {
 }
 
 impl Lower {
-    /// The Cholesky factor of a matrix given by its lower triangle. `None` if it is not positive definite.
+    /// The Cholesky factor of a matrix given by its lower triangle. `None` if it is not positive
+    /// definite.
     pub(super) fn factor(mut rows: Vec<Vec<f64>>) -> Option<Lower> {
         for i in 0..rows.len() {
             let (done, rest) = rows.split_at_mut(i);

@@ -1,20 +1,22 @@
-//! Transforms losses for a Gaussian process: limits outliers, enlarges the differences between good values, and scales the result to mean 0
-//! and variance 1.
+//! Transforms losses for a Gaussian process: limits outliers, enlarges the differences between good
+//! values, and scales the result to mean 0 and variance 1.
 //!
-//! Source: Song et al. 2024, The Vizier Gaussian process bandit algorithm, appendix B (half-rank and logarithmic warping),
-//! <https://arxiv.org/abs/2408.11527>.
+//! Source: Song et al. 2024, The Vizier Gaussian process bandit algorithm, appendix B (half-rank
+//! and logarithmic warping), <https://arxiv.org/abs/2408.11527>.
 
 use crate::sampler::normal::quantile;
 
 /// How much the differences between good values are enlarged (s in [`warp`]).
 const STRETCH: f64 = 1.5;
-/// The variance of a transformed loss that is only a forecast, if its error is as large as the spread of the good losses, or larger.
+/// The variance of a transformed loss that is only a forecast, if its error is as large as the
+/// spread of the good losses, or larger.
 const FORECAST_VARIANCE_MAX: f64 = 2.0;
 
-/// Transforms losses. `None` is a failed trial and counts as the worst. Smaller is better, before and after.
+/// Transforms losses. `None` is a failed trial and counts as the worst. Smaller is better, before
+/// and after.
 ///
-/// - Losses above the median are replaced by the upper half of a Gaussian with the same spread as the lower half. So only the ranks of bad
-///   trials matter. Equal losses stay equal.
+/// - Losses above the median are replaced by the upper half of a Gaussian with the same spread as
+///   the lower half. So only the ranks of bad trials matter. Equal losses stay equal.
 /// - Then a value at u between the best (0) and the worst (1) becomes ln(1 + (s - 1) u) / ln s.
 pub(super) fn warp(losses: &[Option<f64>]) -> Vec<f64> {
     let (mut values, _) = scaled(losses);
@@ -25,8 +27,9 @@ pub(super) fn warp(losses: &[Option<f64>]) -> Vec<f64> {
     values
 }
 
-/// Transforms the losses of one of several objectives. Most losses are only scaled, because the front depends on their differences. Only
-/// losses that are worse than both the median and `acceptable`, and worse than their rank suggests, are replaced according to their rank.
+/// Transforms the losses of one of several objectives. Most losses are only scaled, because the
+/// front depends on their differences. Only losses that are worse than both the median and
+/// `acceptable`, and worse than their rank suggests, are replaced according to their rank.
 pub(super) fn limit_outliers(losses: &[Option<f64>], acceptable: f64) -> Vec<f64> {
     let (mut values, scale) = scaled(losses);
     let pivot = median(&values).max(acceptable / scale);
@@ -54,8 +57,8 @@ pub(super) fn variances(losses: &[Option<f64>], deviations: impl Iterator<Item =
     deviations.map(variance).collect()
 }
 
-/// Losses divided by the largest absolute one, so that very large losses do not overflow, and that number. A failed trial gets the worst
-/// loss.
+/// Losses divided by the largest absolute one, so that very large losses do not overflow, and that
+/// number. A failed trial gets the worst loss.
 fn scaled(losses: &[Option<f64>]) -> (Vec<f64>, f64) {
     let successful = || losses.iter().flatten();
     let largest = successful().fold(0.0, |a, b| f64::max(a, b.abs()));
@@ -73,7 +76,8 @@ fn median(values: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(0.0)
 }
 
-/// Replaces values above `pivot`, which is at least the median, by the upper half of a Gaussian with the spread of the values below it.
+/// Replaces values above `pivot`, which is at least the median, by the upper half of a Gaussian
+/// with the spread of the values below it.
 fn replace_bad_by_rank(values: &mut [f64], pivot: f64) {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -82,7 +86,8 @@ fn replace_bad_by_rank(values: &mut [f64], pivot: f64) {
     for value in values.iter_mut().filter(|v| **v > pivot) {
         let smaller = sorted.partition_point(|v| v < value);
         let smaller_or_equal = sorted.partition_point(|v| v <= value);
-        let share = (smaller + smaller_or_equal) as f64 / 2.0 / count; // the mean rank of equal values
+        // The mean rank of equal values.
+        let share = (smaller + smaller_or_equal) as f64 / 2.0 / count;
         *value = pivot + spread * quantile(share.clamp(0.5, 1.0 - 0.25 / count));
     }
 }

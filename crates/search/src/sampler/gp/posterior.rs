@@ -1,12 +1,15 @@
 //! The predictions of a Gaussian process.
 //!
-//! If trials are running, the expected improvement of a point is what it adds to that of the running ones. It is the mean over samples of
-//! their results (fantasies), and equals qEI of all points minus qEI of the running ones. Only the new point is optimised, and its expected
+//! If trials are running, the expected improvement of a point is what it adds to that of the
+//! running ones. It is the mean over samples of their results (fantasies), and equals qEI of all
+//! points minus qEI of the running ones. Only the new point is optimised, and its expected
 //! improvement for each fantasy is exact.
 //!
-//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, algorithm 2.1; Ament et al. 2023, Unexpected improvements
-//! to expected improvement, section 4.2 (qLogEI), <https://arxiv.org/abs/2310.20708>; Wilson, Hutter and Deisenroth 2018, Maximizing
-//! acquisition functions for Bayesian optimization, section 3 (greedy maximisation), <https://arxiv.org/abs/1805.10196>.
+//! Sources: Rasmussen and Williams 2006, Gaussian processes for machine learning, algorithm 2.1;
+//! Ament et al. 2023, Unexpected improvements to expected improvement, section 4.2 (qLogEI),
+//! <https://arxiv.org/abs/2310.20708>; Wilson, Hutter and Deisenroth 2018, Maximizing acquisition
+//! functions for Bayesian optimization, section 3 (greedy maximisation),
+//! <https://arxiv.org/abs/1805.10196>.
 
 use super::Output;
 use super::kernel::{Embedded, Metric, matern, matern_slope};
@@ -14,7 +17,8 @@ use super::matrix::{Lower, dot};
 use crate::sampler::axes::Axes;
 use crate::sampler::normal::{improvement_slopes, log_improvement};
 
-/// The minimum noise. With less, the covariance matrix would be singular if points are close to each other.
+/// The minimum noise. With less, the covariance matrix would be singular if points are close to
+/// each other.
 const NOISE_MIN: f64 = 1e-6;
 
 #[derive(Clone, Debug)]
@@ -45,7 +49,8 @@ struct Fantasy {
 impl<'a> Posterior<'a> {
     /// - `with_results`: the points of the values in `output`.
     /// - `running`: points of running trials, which have no values yet.
-    /// - `draws`: for each fantasy, a standard normal number per running trial. Empty if their results are assumed to be as predicted.
+    /// - `draws`: for each fantasy, a standard normal number per running trial. Empty if their
+    ///   results are assumed to be as predicted.
     ///
     /// Returns `None` if the covariance matrix is not positive definite.
     pub(super) fn new(
@@ -60,20 +65,26 @@ impl<'a> Posterior<'a> {
         let scale = libm::exp(output.kernel.scale);
         let noise = libm::exp(output.kernel.noise).max(NOISE_MIN);
         let noise_at = |i: usize| noise + output.variances.get(i).unwrap_or(&0.0);
-        let points = with_results.iter().chain(running).map(|p| metric.embed(p));
-        let points: Vec<Embedded> = points.collect();
+        let points: Vec<Embedded> = with_results
+            .iter()
+            .chain(running)
+            .map(|p| metric.embed(p))
+            .collect();
         let rows: Vec<Vec<f64>> = (0..points.len())
             .map(|i| {
-                let others = points[..i].iter();
-                let others = others.map(|p| scale * matern(metric.squared_distance(p, &points[i])));
+                let others = points[..i]
+                    .iter()
+                    .map(|p| scale * matern(metric.squared_distance(p, &points[i])));
                 others.chain([scale + noise_at(i)]).collect()
             })
             .collect();
         let factor = Lower::factor(rows)?;
-        // The values are the Cholesky factor times the whitened values. If standard normal numbers are appended to these, the product
-        // contains random values for the running points, with the right distribution.
+        // The values are the Cholesky factor times the whitened values. If standard normal numbers
+        // are appended to these, the product contains random values for the running points, with
+        // the right distribution.
         let mut whitened = output.values.clone();
         factor.solve(&mut whitened);
+
         let fantasy = |draws: &[f64]| {
             let whitened = [&whitened[..], draws].concat();
             let running_values =
@@ -82,18 +93,23 @@ impl<'a> Posterior<'a> {
             values.extend(running_values);
             let mut alpha = whitened;
             factor.solve_transposed(&mut alpha);
-            let means = values.iter().zip(&alpha).enumerate();
-            let means = means.map(|(i, (y, a))| y - noise_at(i) * a);
-            let means: Vec<f64> = means.collect();
+            let means: Vec<f64> = values
+                .iter()
+                .zip(&alpha)
+                .enumerate()
+                .map(|(i, (y, a))| y - noise_at(i) * a)
+                .collect();
             let best = means.iter().copied().fold(f64::INFINITY, f64::min);
             (Fantasy { alpha, best }, means)
         };
         let (believer, means) = fantasy(&vec![0.0; running.len()]);
+
         let fantasies = if running.is_empty() || draws.is_empty() {
             vec![believer.clone()]
         } else {
             draws.iter().map(|draws| fantasy(draws).0).collect()
         };
+
         Some(Posterior {
             metric,
             points,
@@ -106,7 +122,8 @@ impl<'a> Posterior<'a> {
         })
     }
 
-    /// The mean and the variance of the function at a point, without noise. Running trials are assumed to have their predicted results.
+    /// The mean and the variance of the function at a point, without noise. Running trials are
+    /// assumed to have their predicted results.
     pub(super) fn predict(&self, point: &[f64]) -> (f64, f64) {
         let mut k = self.covariances(&self.metric.embed(point));
         let mean = dot(&k, &self.believer.alpha);
@@ -124,8 +141,8 @@ impl<'a> Posterior<'a> {
         (self.scale - dot(whitened, whitened)).max(1e-12 * self.scale)
     }
 
-    /// Same as [`Posterior::log_expected_improvement`], with its gradient by the continuous coordinates. The gradient is 0 on all other
-    /// axes.
+    /// Same as [`Posterior::log_expected_improvement`], with its gradient by the continuous
+    /// coordinates. The gradient is 0 on all other axes.
     pub(super) fn improvement_and_gradient(&self, point: &[f64]) -> (f64, Vec<f64>) {
         let at = PointGradients::of(self, point);
         let deviation = libm::sqrt(at.variance);
@@ -134,8 +151,8 @@ impl<'a> Posterior<'a> {
         let z: Vec<f64> = self.fantasies.iter().zip(means).map(z).collect();
         let logs: Vec<f64> = z.iter().map(|z| log_improvement(*z)).collect();
         let log = log_mean(&logs);
-        // The derivatives by the covariance with each trial, and by the standard deviation. Each fantasy has a weight in proportion to its
-        // improvement.
+        // The derivatives by the covariance with each trial, and by the standard deviation. Each
+        // fantasy has a weight in proportion to its improvement.
         let mut by_values = vec![0.0; self.points.len()];
         let mut by_deviation = 0.0;
         for ((fantasy, z), fantasy_log) in self.fantasies.iter().zip(z).zip(&logs) {
@@ -151,8 +168,9 @@ impl<'a> Posterior<'a> {
         (libm::log(deviation) + log, gradient)
     }
 
-    /// The value of a function of the mean and the variance at a point, and its gradient by the continuous coordinates, which is 0 on all
-    /// other axes. `function` returns the value and its derivatives by the mean and the variance.
+    /// The value of a function of the mean and the variance at a point, and its gradient by the
+    /// continuous coordinates, which is 0 on all other axes. `function` returns the value and its
+    /// derivatives by the mean and the variance.
     pub(super) fn function_and_gradient(
         &self,
         point: &[f64],
@@ -161,8 +179,12 @@ impl<'a> Posterior<'a> {
         let at = PointGradients::of(self, point);
         let mean = dot(&at.covariances, &self.believer.alpha);
         let (value, by_mean, by_variance) = function(mean, at.variance);
-        let by_values = self.believer.alpha.iter().map(|alpha| by_mean * alpha);
-        let by_values: Vec<f64> = by_values.collect();
+        let by_values: Vec<f64> = self
+            .believer
+            .alpha
+            .iter()
+            .map(|alpha| by_mean * alpha)
+            .collect();
         let by_deviation = 2.0 * libm::sqrt(at.variance) * by_variance;
         (value, at.by_coordinates(&by_values, by_deviation))
     }
@@ -173,19 +195,20 @@ impl<'a> Posterior<'a> {
         fantasies.map(|fantasy| dot(covariances, &fantasy.alpha))
     }
 
-    /// The mean at trial `i`, predicted from the other trials only. `value` is the value of the trial.
+    /// The mean at trial `i`, predicted from the other trials only. `value` is the value of the
+    /// trial.
     pub(super) fn leave_one_out_mean(&self, i: usize, value: f64) -> f64 {
         value - self.believer.alpha[i] / self.precision(i)
     }
 
-    /// The absolute difference between the value of trial `i` and its prediction from the other trials, in standard deviations of that
-    /// prediction.
+    /// The absolute difference between the value of trial `i` and its prediction from the other
+    /// trials, in standard deviations of that prediction.
     pub(super) fn standardised_residual(&self, i: usize) -> f64 {
         libm::fabs(self.believer.alpha[i]) / libm::sqrt(self.precision(i))
     }
 
-    /// 1 over the variance of the prediction of trial `i` from the others, which is the entry on the diagonal of the inverse covariance
-    /// matrix.
+    /// 1 over the variance of the prediction of trial `i` from the others, which is the entry on
+    /// the diagonal of the inverse covariance matrix.
     fn precision(&self, i: usize) -> f64 {
         let mut whitened = vec![0.0; self.points.len()];
         whitened[i] = 1.0;
@@ -199,17 +222,17 @@ impl<'a> Posterior<'a> {
         matern(self.metric.squared_distance(&a, &b))
     }
 
-    /// The logarithm of the expected improvement of a point, beyond that of the running trials: the mean over all fantasies, each relative
-    /// to its lowest mean.
+    /// The logarithm of the expected improvement of a point, beyond that of the running trials: the
+    /// mean over all fantasies, each relative to its lowest mean.
     pub(super) fn log_expected_improvement(&self, point: &[f64]) -> f64 {
         let mut k = self.covariances(&self.metric.embed(point));
         let means: Vec<f64> = self.means_of(&k).collect();
         self.factor.solve(&mut k);
         let deviation = libm::sqrt(self.variance(&k));
         let fantasies = self.fantasies.iter().zip(means);
-        let logs =
-            fantasies.map(|(fantasy, mean)| log_improvement((fantasy.best - mean) / deviation));
-        let logs: Vec<f64> = logs.collect();
+        let logs: Vec<f64> = fantasies
+            .map(|(fantasy, mean)| log_improvement((fantasy.best - mean) / deviation))
+            .collect();
         libm::log(deviation) + log_mean(&logs)
     }
 }
@@ -252,10 +275,11 @@ impl<'p> PointGradients<'p> {
         }
     }
 
-    /// The gradient by the continuous coordinates, from the derivatives by each covariance (with constant variance) and by the standard
-    /// deviation.
+    /// The gradient by the continuous coordinates, from the derivatives by each covariance (with
+    /// constant variance) and by the standard deviation.
     fn by_coordinates(&self, by_covariances: &[f64], by_deviation: f64) -> Vec<f64> {
-        // The derivative of the standard deviation is that of the variance, divided by twice the standard deviation.
+        // The derivative of the standard deviation is that of the variance, divided by twice the
+        // standard deviation.
         let deviation = libm::sqrt(self.variance);
         let mut by_position = vec![0.0; self.position.positions.len()];
         for (i, slope) in self.by_squared_distance.iter().enumerate() {
@@ -396,7 +420,8 @@ mod tests {
         assert!((running[0] - alone.predict(&[0.9]).0).abs() < 1e-12);
     }
 
-    /// The expected improvement with a running trial is the mean of the expected improvements after each of its possible results.
+    /// The expected improvement with a running trial is the mean of the expected improvements after
+    /// each of its possible results.
     #[test]
     fn the_improvement_is_the_mean_over_the_results_of_a_running_trial() {
         let axes = axes();
@@ -407,13 +432,15 @@ mod tests {
         let alone = Posterior::new(&axes, &points, &output, &[], &[]).unwrap();
         let (mean, variance) = alone.predict(&[0.75]);
         let deviation = libm::sqrt(variance + libm::exp(output.kernel.noise));
-        let finished = fantasy_draws(400).into_iter().map(|draw| {
-            let value = mean + deviation * draw[0];
-            let output = output_of(&[values[0], values[1], value]);
-            let points = [points[0], points[1], &[0.75]];
-            Posterior::new(&axes, &points, &output, &[], &[]).unwrap()
-        });
-        let finished: Vec<Posterior<'_>> = finished.collect();
+        let finished: Vec<Posterior<'_>> = fantasy_draws(400)
+            .into_iter()
+            .map(|draw| {
+                let value = mean + deviation * draw[0];
+                let output = output_of(&[values[0], values[1], value]);
+                let points = [points[0], points[1], &[0.75]];
+                Posterior::new(&axes, &points, &output, &[], &[]).unwrap()
+            })
+            .collect();
         let draws = fantasy_draws(400);
         let posterior = Posterior::new(&axes, &points, &output, &[&[0.75]], &draws).unwrap();
         for (x, expected) in WITH_RUNNING_TRIAL {
@@ -425,7 +452,8 @@ mod tests {
         }
     }
 
-    /// The log expected improvement at some positions, computed with mpmath by quadrature over the running trial's value.
+    /// The log expected improvement at some positions, computed with mpmath by quadrature over the
+    /// running trial's value.
     const WITH_RUNNING_TRIAL: [(f64, f64); 4] = [
         (0.1, -7.667_649_535_848_895),
         (0.6, -3.380_819_424_668_147),

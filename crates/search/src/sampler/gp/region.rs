@@ -1,12 +1,15 @@
-//! A trust region. It limits the search if there are many parameters, or so many trials that the whole space has been explored.
+//! A trust region. It limits the search if there are many parameters, or so many trials that the
+//! whole space has been explored.
 //!
-//! It is a cube around the best trial. Its side doubles after a number of successive improvements, halves after a number of trials without
-//! improvement, and is reset when it has become small. The side depends only on the trials in the order of their numbers, whichever
-//! algorithm suggested them.
+//! It is a cube around the best trial. Its side doubles after a number of successive improvements,
+//! halves after a number of trials without improvement, and is reset when it has become small. The
+//! side depends only on the trials in the order of their numbers, whichever algorithm suggested
+//! them.
 //!
-//! Source: Eriksson et al. 2019, Scalable global optimization via local Bayesian optimization (TuRBO), section 3,
-//! <https://arxiv.org/abs/1910.01739>. Unlike there, all sides have the same length, which gave better results than sides in proportion to
-//! length scales, and half as many failures are tolerated, because each costs a training.
+//! Source: Eriksson et al. 2019, Scalable global optimization via local Bayesian optimization
+//! (TuRBO), section 3, <https://arxiv.org/abs/1910.01739>. Unlike there, all sides have the same
+//! length, which gave better results than sides in proportion to length scales, and half as many
+//! failures are tolerated, because each costs a training.
 
 use rand_chacha::rand_core::RngCore;
 
@@ -15,7 +18,8 @@ use crate::sampler::Context;
 use crate::sampler::axes::{Axes, Axis, is_inactive};
 use crate::space::unit;
 
-/// With fewer parameters the whole space is searched, which gives better results, until there are more than [`TRIALS_MAX`] trials.
+/// With fewer parameters the whole space is searched, which gives better results, until there are
+/// more than [`TRIALS_MAX`] trials.
 const DIMENSIONS_MIN: usize = 15;
 /// The number of first trials, which cover the space and do not change the side.
 const STARTUP: usize = 10;
@@ -100,6 +104,7 @@ fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
     let mut side = SIDE;
     let mut successes = 0;
     let mut failures = 0;
+
     for (i, loss) in losses.enumerate() {
         let loss = loss.unwrap_or(f64::INFINITY);
         let is_better = if best.is_finite() {
@@ -108,14 +113,17 @@ fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
             loss.is_finite()
         };
         best = best.min(loss);
+
         if i < STARTUP {
             continue;
         }
+
         (successes, failures) = if is_better {
             (successes + 1, 0)
         } else {
             (0, failures + 1)
         };
+
         if successes == SUCCESSES {
             side = f64::min(side * 2.0, SIDE_MAX);
             successes = 0;
@@ -123,10 +131,12 @@ fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
             side /= 2.0;
             failures = 0;
         }
+
         if side < SIDE_MIN {
             side = SIDE;
         }
     }
+
     side
 }
 

@@ -1,6 +1,7 @@
 //! Gradient ascent that uses only the signs of derivatives, with a step length for each coordinate.
 //!
-//! Source: Igel and Huesken 2003, Empirical evaluation of the improved Rprop learning algorithms (iRprop-).
+//! Source: Igel and Huesken 2003, Empirical evaluation of the improved Rprop learning algorithms
+//! (iRprop-).
 
 /// The factors for a step length if the derivative keeps its sign, and if the sign changes.
 const GROWTH: f64 = 1.2;
@@ -26,7 +27,8 @@ impl Rprop {
         }
     }
 
-    /// The step of each coordinate for these derivatives. It is 0 if a derivative is 0, changed its sign, or is NaN.
+    /// The step of each coordinate for these derivatives. It is 0 if a derivative is 0, changed its
+    /// sign, or is NaN.
     pub(super) fn next(&mut self, mut slopes: Vec<f64>) -> Vec<f64> {
         let mut steps = Vec::with_capacity(slopes.len());
         for (i, slope) in slopes.iter_mut().enumerate() {

@@ -1,10 +1,11 @@
 //! Transforms ordered axes so that the function varies equally fast at both ends.
 //!
-//! The position u in [0, 1] becomes 1 - (1 - u^a)^b, the distribution function of Kumaraswamy. If a is above 1, it stretches the upper end.
-//! If b is above 1, it stretches the lower end. With a = b = 1 nothing changes.
+//! The position u in [0, 1] becomes 1 - (1 - u^a)^b, the distribution function of Kumaraswamy. If a
+//! is above 1, it stretches the upper end. If b is above 1, it stretches the lower end. With a = b
+//! = 1 nothing changes.
 //!
-//! Source: Snoek, Swersky, Zemel and Adams 2014, Input warping for Bayesian optimization of non-stationary functions,
-//! <https://arxiv.org/abs/1402.0929>.
+//! Source: Snoek, Swersky, Zemel and Adams 2014, Input warping for Bayesian optimization of
+//! non-stationary functions, <https://arxiv.org/abs/1402.0929>.
 
 /// Positions are kept this far from both ends, where derivatives would be infinite.
 const END: f64 = 1e-6;

@@ -28,8 +28,8 @@ fn observe_all(history: &mut History, goal: Goal, reports: &[&[Report]]) {
     }
 }
 
-/// Records the reports in row i for trial i. Checks the numbers and losses of the sorted trials, best first, then the pending ones, newest
-/// first.
+/// Records the reports in row i for trial i. Checks the numbers and losses of the sorted trials,
+/// best first, then the pending ones, newest first.
 #[track_caller]
 fn check(
     goal: Goal,
@@ -144,8 +144,10 @@ fn infeasible_trials_rank_between_feasible_and_failed_ones() {
     ];
     let mut history = History::default();
     observe_all(&mut history, Minimize, &rows);
-    let best = history.best(Minimize);
-    let best: Vec<_> = best.map(|t| (t.number, t.loss, t.violation)).collect();
+    let best: Vec<_> = history
+        .best(Minimize)
+        .map(|t| (t.number, t.loss, t.violation))
+        .collect();
     let expected = [
         (3, Some(9.0), None),
         (6, Some(8.0), None),
@@ -166,8 +168,8 @@ fn infeasible_trials_rank_between_feasible_and_failed_ones() {
     assert_eq!(history.comparable(), 8);
 }
 
-/// Rungs after 1, 3 and 9 units, and one dimension, so that four trials are enough to compare. Checks numbers and losses, best first, then
-/// the numbers of the compared trials, newest first.
+/// Rungs after 1, 3 and 9 units, and one dimension, so that four trials are enough to compare.
+/// Checks numbers and losses, best first, then the numbers of the compared trials, newest first.
 #[track_caller]
 fn check_on_rungs(reports: &[&[Report]], expected: &[(u32, Option<f64>)]) {
     let mut history = History::with_rungs(&[1, 3, 9]);
@@ -177,8 +179,10 @@ fn check_on_rungs(reports: &[&[Report]], expected: &[(u32, Option<f64>)]) {
     assert_eq!(history.comparable(), expected.len());
     let mut newest = expected.to_vec();
     newest.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
-    let found = history.newest_comparable(Minimize);
-    let found: Vec<_> = found.map(|t| (t.number, t.loss)).collect();
+    let found: Vec<_> = history
+        .newest_comparable(Minimize)
+        .map(|t| (t.number, t.loss))
+        .collect();
     assert_eq!(found, newest);
 }
 
@@ -257,7 +261,8 @@ fn with_forecasts_trials_are_ranked_by_their_expected_final_values() {
     history.end(goal, 4, Ending::Failed);
     let history = history.with_forecasts(goal, &curves);
     let found: Vec<_> = history.best(goal).map(|t| (t.number, t.loss)).collect();
-    // Trial 0 has gained 3 after the first rung. The others are expected to gain as much, plus half of their last gain.
+    // Trial 0 has gained 3 after the first rung. The others are expected to gain as much, plus half
+    // of their last gain.
     let expected = [(1, Some(-5.0)), (2, Some(-4.5)), (0, Some(-4.0)), (4, None)];
     assert_eq!(found, expected);
     assert_eq!(history.pending_count(), 1);

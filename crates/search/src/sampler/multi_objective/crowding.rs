@@ -1,13 +1,14 @@
 //! Crowding distances: how far the points of a front are from their neighbours.
 //!
-//! Source: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, section III B,
-//! <https://doi.org/10.1109/4235.996017>.
+//! Source: Deb et al. 2002, A fast and elitist multiobjective genetic algorithm: NSGA-II, section
+//! III B, <https://doi.org/10.1109/4235.996017>.
 
 use crate::OBJECTIVES_MAX;
 use crate::volume::Losses;
 
-/// The crowding distance of each point: the distance between its two neighbours in an objective, relative to the range of the front, summed
-/// over the objectives. It is infinite for the best and the worst point of an objective.
+/// The crowding distance of each point: the distance between its two neighbours in an objective,
+/// relative to the range of the front, summed over the objectives. It is infinite for the best and
+/// the worst point of an objective.
 pub(in crate::sampler) fn crowding(front: &[Losses]) -> Vec<f64> {
     let mut distances = vec![0.0; front.len()];
     for objective in 0..OBJECTIVES_MAX {
@@ -54,8 +55,8 @@ mod tests {
 
     const INFINITE: f64 = f64::INFINITY;
 
-    /// As in figure 1 of the paper, where the distance is the average side length of the cuboid between the two neighbours. Here it is the
-    /// sum of its sides.
+    /// As in figure 1 of the paper, where the distance is the average side length of the cuboid
+    /// between the two neighbours. Here it is the sum of its sides.
     #[test]
     fn the_distance_is_the_size_of_the_cuboid_between_the_neighbours() {
         let front = [

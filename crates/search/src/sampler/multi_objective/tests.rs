@@ -82,7 +82,8 @@ fn sort(
     (fronts.collect(), infeasible.collect())
 }
 
-/// Records the reports in row i for trial i. Checks the trial numbers in each front, best first, and those of the infeasible trials.
+/// Records the reports in row i for trial i. Checks the trial numbers in each front, best first,
+/// and those of the infeasible trials.
 #[track_caller]
 fn check(goals: &[Goal], reports: &[Vec<Report>], fronts: &[&[u32]], infeasible: &[u32]) {
     let (multi_objective, history) = observe_all(goals, reports);
@@ -187,7 +188,8 @@ fn the_front_follows_changes_of_complete_trials() {
     assert_eq!(front(&multi_objective), [1, 2]);
 }
 
-/// Compares fronts with the definition, which compares all trials with each other, for random values. The order of reports must not matter.
+/// Compares fronts with the definition, which compares all trials with each other, for random
+/// values. The order of reports must not matter.
 #[test]
 fn fronts_equal_those_of_pairwise_comparisons() {
     let mut rng = rng(b"test:test:test:1", 1, 0);

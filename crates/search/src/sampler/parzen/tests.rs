@@ -76,7 +76,8 @@ fn known_densities() {
     check(real(), &[0.2, 0.9], &[1.5, 0.5], 0.3, KNOWN[2]);
     check(integer(4), &[3.0], &[1.0], 0.0, KNOWN[3]);
     check(integer(4), &[3.0], &[1.0], 3.0, KNOWN[4]);
-    // A category: (1 + 1/3) / 2 for the value at the kernel's centre, and 1/6 for each other value. The prior has 1/3.
+    // A category: (1 + 1/3) / 2 for the value at the kernel's centre, and 1/6 for each other value.
+    // The prior has 1/3.
     check(
         category(3),
         &[1.0],
@@ -181,7 +182,8 @@ fn the_density_of_a_conditional_space_adds_up_to_one_and_draws_follow_it() {
     let parzen = Parzen::new(&axes, points, vec![1.0, 2.0, 1.0], &absent, BANDWIDTH);
     let mut scratch = Vec::new();
     let mut density = |x: [f64; 4]| libm::exp(parzen.log_density(&x, &mut scratch));
-    // Left: kind 0 with 3 x 2 points. Right: kind 1 with ten parts of the continuous parameter and 2 values.
+    // Left: kind 0 with 3 x 2 points. Right: kind 1 with ten parts of the continuous parameter and
+    // 2 values.
     let mut shares = Vec::new();
     for size in 0..2 {
         for left in 0..3 {

@@ -46,6 +46,7 @@ impl Search {
                 }
                 None => return Search { trained, history },
             };
+
             let at = &mut trained[number as usize];
             let mut verdict = Verdict::Continue;
             while *at < target && verdict == Verdict::Continue {
@@ -53,6 +54,7 @@ impl Search {
                 history.push(report(number, *at));
                 verdict = scheduler.observe(history.last().unwrap());
             }
+
             let ending = match verdict {
                 Verdict::Pause => continue,
                 Verdict::Stop { .. } => Ending::Pruned,
@@ -200,8 +202,10 @@ fn while_no_trial_meets_the_requirements_the_smallest_violation_continues() {
 #[test]
 fn with_a_larger_max_waiting_trials_keep_their_rungs_and_complete_ones_continue() {
     let search = Search::run(PAUSING, 40, parallel_curves);
-    let history = search.history.into_iter();
-    let history = history.filter(|event| !matches!(event, Event::Ended { .. }));
+    let history = search
+        .history
+        .into_iter()
+        .filter(|event| !matches!(event, Event::Ended { .. }));
     let longer = PAUSING.with_max(81);
     let scheduler = Scheduler::replay(longer, Goal::Minimize, 81, history, |_| false).unwrap();
     for (number, at) in (0..).zip(search.trained) {

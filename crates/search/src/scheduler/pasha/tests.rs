@@ -8,8 +8,8 @@ fn observe(pasha: &mut Pasha, number: u32, at: u64, value: f64) -> Verdict {
     pasha.observe(&Event::Observed { number, at, value })
 }
 
-/// Runs one worker until nothing is left to do, where `loss` gives the loss of trial i after u units. Returns the number of trials on each
-/// rung, and the highest open rung.
+/// Runs one worker until nothing is left to do, where `loss` gives the loss of trial i after u
+/// units. Returns the number of trials on each rung, and the highest open rung.
 fn run(trials: u32, max: u64, eta: u32, loss: impl Fn(u32, u64) -> f64) -> (Vec<u32>, u64) {
     let mut pasha = Pasha::new(Goal::Minimize, 1, max, eta);
     let mut reached = vec![0; pasha.asha.targets().len()];
@@ -40,8 +40,8 @@ fn run(trials: u32, max: u64, eta: u32, loss: impl Fn(u32, u64) -> f64) -> (Vec<
     (reached, pasha.asha.target(pasha.top))
 }
 
-/// Whether the highest rung and the one below rank trials in the same order, if trials closer than epsilon on the lower rung may be
-/// swapped. Implements the definition directly, by sorting both.
+/// Whether the highest rung and the one below rank trials in the same order, if trials closer than
+/// epsilon on the lower rung may be swapped. Implements the definition directly, by sorting both.
 fn is_stable(pasha: &Pasha) -> bool {
     let score = |number: u32, rung: usize| pasha.trials[&number].scores[rung];
     let ranked = |rung: usize| {
@@ -80,7 +80,8 @@ fn should_open_rung(before: &Pasha, number: u32, at: u64, value: f64) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..Default::default() })]
 
-    /// Trials are promoted at random, and their losses come close to each other and cross. Sometimes the state is saved and loaded.
+    /// Trials are promoted at random, and their losses come close to each other and cross.
+    /// Sometimes the state is saved and loaded.
     #[test]
     fn rungs_open_when_sorted_rankings_differ(
         steps in vec((0u32..24, 0i32..40, any::<bool>(), 0u8..12), 0..400), eta in 2u32..4, noise in 0.0f64..0.5,
@@ -114,8 +115,8 @@ proptest! {
     }
 }
 
-/// A third of the trials reach the highest rung, and each is compared with only a few others. Sorting all of them each time would take more
-/// than 100 million comparisons.
+/// A third of the trials reach the highest rung, and each is compared with only a few others.
+/// Sorting all of them each time would take more than 100 million comparisons.
 #[test]
 fn new_trials_with_the_same_rank_on_both_rungs_cost_one_comparison() {
     const TRIALS: u32 = 20_000;
@@ -144,7 +145,8 @@ fn a_stable_ranking_opens_no_further_rung() {
 
 #[test]
 fn a_reversed_ranking_opens_the_next_rung() {
-    // Up to 3 units the order is that of the numbers, then the reverse. In the second case it changes later.
+    // Up to 3 units the order is that of the numbers, then the reverse. In the second case it
+    // changes later.
     let late = |trial: u32, at: u64| match at {
         0..=2 => 100.0 - f64::from(trial),
         _ => f64::from(trial),
@@ -154,8 +156,8 @@ fn a_reversed_ranking_opens_the_next_rung() {
     assert!(reached[2] > 0 && reached[3..] == [0, 0], "{reached:?}");
 }
 
-/// Each rung ranks trials differently, and losses come closer with more training. So noise there does not explain the ranking of the rung
-/// below.
+/// Each rung ranks trials differently, and losses come closer with more training. So noise there
+/// does not explain the ranking of the rung below.
 #[test]
 fn a_ranking_that_always_changes_opens_all_rungs() {
     let noisy = |trial: u32, at: u64| {
@@ -248,6 +250,7 @@ fn noise_opens_no_further_rung() {
         (pasha.epsilon, pasha.asha.target(pasha.top))
     };
     assert_eq!(opens_rung(false), (0.0, 12));
+
     let (epsilon, top) = opens_rung(true);
     // They are further apart on the higher rung than on the lower one, where they alternated.
     assert!((epsilon - 0.2).abs() < 1e-12, "{epsilon}");

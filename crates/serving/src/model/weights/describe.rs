@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bonfire_client::{Client, Error, documents};
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::dataset::{
     DatasetManifest, Encoding, InputShape, Preparation, PreparedManifest,
 };
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::meaning::Accepted;
+use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +19,8 @@ use crate::model::{checkpoint_data, dependencies};
 /// Maximum number of columns with statistics.
 const COLUMNS_MAX: usize = 1_024;
 
-/// Removes the settings that a submission adds by itself. Predictions do not depend on them, and released servers would refuse the model.
+/// Removes the settings that a submission adds by itself. Predictions do not depend on them, and
+/// released servers would refuse the model.
 fn without_chosen_settings(mut spec: Value) -> Value {
     if let Some(train) = spec.get_mut("train").and_then(Value::as_object_mut) {
         train.retain(|key, _| !["rows_version", "small_categories"].contains(&key.as_str()));
@@ -46,8 +47,11 @@ pub async fn describe(
         .collect();
     let both = dataset.as_ref().zip(prepared.as_ref());
     let encodings = prepared.iter().flat_map(|prepared| &prepared.encodings);
-    let embedded = encodings.filter(|encoding| encoding.embedded().is_some());
-    let embedded: Vec<&str> = embedded.map(Encoding::column).collect();
+    let embedded: Vec<&str> = encodings
+        .filter(|encoding| encoding.embedded().is_some())
+        .map(Encoding::column)
+        .collect();
+
     let mut statistics = dataset.as_ref().map_or_else(Vec::new, statistics);
     // Short texts are stored as categories. That new ones differ from them is no drift.
     statistics.retain(|column| !embedded.contains(&column.name.as_str()));
@@ -84,7 +88,8 @@ pub async fn describe(
     Ok(description)
 }
 
-/// The input of the whole model. If only a head was trained, the prepared rows have its features instead.
+/// The input of the whole model. If only a head was trained, the prepared rows have its features
+/// instead.
 fn input(prepared: &PreparedManifest) -> InputShape {
     let encoded = prepared.encodings.first().and_then(Encoding::input);
     encoded.unwrap_or_else(|| prepared.input.clone())
@@ -92,11 +97,12 @@ fn input(prepared: &PreparedManifest) -> InputShape {
 
 /// What the numeric and categorical features accept.
 fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
-    let features = prepared
+    let features: BTreeMap<&str, &Encoding> = prepared
         .encodings
         .iter()
-        .filter(|e| e.width().is_some() && !e.is_slow());
-    let features: BTreeMap<&str, &Encoding> = features.map(|e| (e.column(), e)).collect();
+        .filter(|e| e.width().is_some() && !e.is_slow())
+        .map(|e| (e.column(), e))
+        .collect();
     let accepted = dataset.columns.iter().filter_map(|column| {
         let encoding = features.get(column.name.as_str())?;
         let mut accepted = Accepted::of(column, dataset.rows);

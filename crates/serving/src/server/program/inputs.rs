@@ -12,7 +12,8 @@ use bonfire_launch::secrets::has_secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Parts of a trial's spec. It cannot be parsed as a whole, because its command contains names of parameters.
+/// Parts of a trial's spec. It cannot be parsed as a whole, because its command contains names of
+/// parameters.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Settings {
@@ -59,7 +60,8 @@ pub fn check_secrets(
     ))
 }
 
-/// The names of the secrets that this process has: those of the training, and those of its deployment.
+/// The names of the secrets that this process has: those of the training, and those of its
+/// deployment.
 pub fn secrets(model: &ModelDescription) -> Vec<String> {
     let listed = std::env::var("BONFIRE_SERVE_SECRETS").unwrap_or_default();
     let mut names = model.secrets();
@@ -78,7 +80,8 @@ pub fn hide(mut text: String, secrets: &[String]) -> String {
     text
 }
 
-/// The values of `env`. For a name alone, that of this process counts, or else that of the training.
+/// The values of `env`. For a name alone, that of this process counts, or else that of the
+/// training.
 fn env_values(env: &Value, model: &ModelDescription) -> BTreeMap<String, String> {
     let Value::Array(items) = env else {
         let pairs = env.as_object().into_iter().flatten();
@@ -110,8 +113,9 @@ pub fn provide(
 ) -> io::Result<BTreeMap<String, String>> {
     let Settings { env, train } = Settings::deserialize(&model.spec)?;
     let mut parameters = model.parameters.iter();
-    let seed = parameters.find(|(name, _)| *name == "seed");
-    let seed = seed.map_or(&train.seed, |(_, seed)| seed);
+    let seed = parameters
+        .find(|(name, _)| *name == "seed")
+        .map_or(&train.seed, |(_, seed)| seed);
     let plan = json!({
         "seed": seed,
         "parameters": model.parameters,

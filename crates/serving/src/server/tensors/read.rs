@@ -74,10 +74,12 @@ impl<'a> ExpectedInputs<'a> {
     /// # Errors
     /// The model has no such input, it was already given, or its shape is wrong or too large.
     pub fn check(&mut self, name: &str, shape: &[usize]) -> Result<usize, String> {
-        let kind = self.kinds.get_mut(name);
-        let kind = kind.ok_or_else(|| format!("the model has no input {:?}", beginning(name)))?;
-        let kind = kind.take();
-        let kind = kind.ok_or_else(|| format!("the input {name} is given twice"))?;
+        let kind = self
+            .kinds
+            .get_mut(name)
+            .ok_or_else(|| format!("the model has no input {:?}", beginning(name)))?
+            .take()
+            .ok_or_else(|| format!("the input {name} is given twice"))?;
         let Some((rows, sides)) = shape.split_first() else {
             return Err(format!("the input {name:?} needs a shape"));
         };
@@ -140,16 +142,21 @@ pub fn read(
             shape: input.shape.0,
         });
     }
+
     for output in body.outputs.unwrap_or_default().0 {
-        let binary = output.parameters.and_then(|p| p.binary_data);
-        let binary = binary.unwrap_or(request.is_binary);
+        let binary = output
+            .parameters
+            .and_then(|p| p.binary_data)
+            .unwrap_or(request.is_binary);
         request.outputs.push((output.name, binary));
     }
+
     Ok(request)
 }
 
-/// Decodes values by the parameter `content_type` of their tensor. MLServer's client sends each value of a column of Python objects as a
-/// JSON text, with the type `pd_json`. Other types need no decoding.
+/// Decodes values by the parameter `content_type` of their tensor. MLServer's client sends each
+/// value of a column of Python objects as a JSON text, with the type `pd_json`. Other types need no
+/// decoding.
 ///
 /// # Errors
 /// A value does not have this type.
@@ -229,17 +236,20 @@ pub fn decode(datatype: &str, bytes: &[u8], values_max: usize) -> Result<Vec<Val
         }
         return Ok(texts);
     }
+
     let size = size(datatype)
         .ok_or_else(|| format!("datatype {:?} is not supported", beginning(datatype)))?;
     if bytes.len() / size > values_max {
         return Err(TOO_MANY_VALUES.to_owned());
     }
+
     if !bytes.len().is_multiple_of(size) {
         return Err(format!(
             "{} bytes do not form a {datatype} tensor",
             bytes.len()
         ));
     }
+
     let value = |bytes: &[u8]| {
         let mut wide = [0; 8];
         wide[..size].copy_from_slice(bytes);

@@ -9,10 +9,11 @@ use url::Url;
 
 use crate::remote::Remote;
 
-/// Sent as `Authorization: Bearer`, or as the password for the user in the address, unless a header names it.
+/// Sent as `Authorization: Bearer`, or as the password for the user in the address, unless a header
+/// names it.
 pub const TOKEN: &str = "BONFIRE_SOURCE_TOKEN";
-/// Headers may name only variables that begin with this. They are stored with the dataset, and must not send other secrets of a user who
-/// updates it.
+/// Headers may name only variables that begin with this. They are stored with the dataset, and must
+/// not send other secrets of a user who updates it.
 const PREFIX: &str = "BONFIRE_SOURCE_";
 /// A header is secret if its name contains one of these words.
 const SECRET_WORDS: [&str; 6] = ["auth", "key", "token", "secret", "password", "cookie"];
@@ -126,7 +127,8 @@ fn expand(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Strin
     Ok(expanded)
 }
 
-/// The address without its user, and the value of the header `Authorization`: user and password (or token), or the token alone.
+/// The address without its user, and the value of the header `Authorization`: user and password (or
+/// token), or the token alone.
 pub fn credentials(url: &str, token: Option<String>) -> (String, Option<String>) {
     let bearer = |token: String| format!("Bearer {token}");
     let Some((scheme, rest)) = url.split_once("://") else {

@@ -1,4 +1,5 @@
-//! Chooses the format of a download from its first bytes, its headers and its address, in this order.
+//! Chooses the format of a download from its first bytes, its headers and its address, in this
+//! order.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -41,8 +42,10 @@ pub fn file_name(path: &str, headers: &HeaderMap, start: &[u8]) -> String {
     // Some servers call every attachment `.txt`.
     let attached = attachment(headers).and_then(|name| extension(&name));
     let named = attached.filter(|found| *found != "txt").or(in_address);
-    let kind = headers.get(header::CONTENT_TYPE);
-    let kind = kind.and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok())
+        .unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
     match choose(named, &kind.to_ascii_lowercase(), start) {
         // Letters of other scripts are missing, so there may be nothing before the extension.
@@ -59,9 +62,11 @@ fn choose(named: Option<&'static str>, kind: &str, start: &[u8]) -> &'static str
     if start.starts_with(b"PAR1") && start.iter().any(|byte| matches!(byte, 0 | 0x15)) {
         return named_as(&PARQUET).unwrap_or("parquet");
     }
+
     if start.starts_with(b"\xd0\xcf\x11\xe0") {
         return "xls";
     }
+
     if start.starts_with(b"PK\x03\x04") {
         return match named_as(&["xlsm", "xlsb", "ods"]) {
             Some(named) => named,
@@ -70,6 +75,7 @@ fn choose(named: Option<&'static str>, kind: &str, start: &[u8]) -> &'static str
             None => "xlsx",
         };
     }
+
     let text = start.strip_prefix(b"\xef\xbb\xbf").unwrap_or(start);
     let mut signs = text.iter().filter(|byte| !byte.is_ascii_whitespace());
     let is_json = matches!(
@@ -81,6 +87,7 @@ fn choose(named: Option<&'static str>, kind: &str, start: &[u8]) -> &'static str
     if is_json && (is_sent_as_json || named.is_none()) {
         return named_as(&JSON).unwrap_or("json");
     }
+
     let is_binary = named_as(&PARQUET).or(named_as(&WORKBOOK)).is_some();
     let is_misnamed = is_binary || (named_as(&JSON).is_some() && !is_json);
     match (named, kind) {

@@ -10,7 +10,8 @@ const PREFIXES: [&str; 3] = ["x-ratelimit-", "x-rate-limit-", "ratelimit-"];
 const TIME_MIN: f64 = 1e9;
 const TIME_IN_MS_MIN: f64 = 1e12;
 
-/// Whether a request was refused because there were too many. Many servers send the status 403 for this.
+/// Whether a request was refused because there were too many. Many servers send the status 403 for
+/// this.
 ///
 /// - `body`: its beginning.
 pub fn is_reached(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> bool {
@@ -25,7 +26,8 @@ pub fn is_reached(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> bool 
     status == StatusCode::TOO_MANY_REQUESTS || (status == StatusCode::FORBIDDEN && has_sign)
 }
 
-/// The pause that the server asks for. Times are compared with its own clock if it sends that, and otherwise with `now`.
+/// The pause that the server asks for. Times are compared with its own clock if it sends that, and
+/// otherwise with `now`.
 pub fn pause(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let date = |name: &str| httpdate::parse_http_date(text(headers, name)?).ok();
     let now = date("date").unwrap_or(now);
@@ -50,7 +52,8 @@ pub fn pause(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
         .or_else(|| longest_wait(headers))
 }
 
-/// From a header such as `RateLimit: "api";r=0;t=55`, which lists quotas with the requests that remain and the seconds until there are more.
+/// From a header such as `RateLimit: "api";r=0;t=55`, which lists quotas with the requests that
+/// remain and the seconds until there are more.
 fn longest_wait(headers: &HeaderMap) -> Option<Duration> {
     let wait = |quota: &str| {
         let value = |key: &str| {

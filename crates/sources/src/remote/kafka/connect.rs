@@ -25,14 +25,16 @@ const SETTINGS: [&str; 7] = [
     "ssl.key.location",
     "ssl.endpoint.identification.algorithm",
 ];
-/// Timeouts of the attempts to get the first answer. The first ones are short, since refusals are only seen between attempts.
+/// Timeouts of the attempts to get the first answer. The first ones are short, since refusals are
+/// only seen between attempts.
 const TIMEOUTS_MS: [u64; 4] = [500, 1_000, 2_000, 7_000];
 /// How long the errors that the client has collected are read.
 const ERRORS_TIME: Duration = Duration::from_millis(100);
 
 pub type Client = BaseConsumer<LastError>;
 
-/// The last error of a connection to a broker. The client itself only reports that its requests time out.
+/// The last error of a connection to a broker. The client itself only reports that its requests
+/// time out.
 #[derive(Default)]
 pub struct LastError(Mutex<Option<(Code, String)>>);
 
@@ -63,20 +65,21 @@ impl ConsumerContext for LastError {}
 /// Creates a client, and returns it with the name of the topic.
 pub fn connect(remote: &Remote) -> Result<(Client, String), Error> {
     let (config, topic) = settings(remote).map_err(|f| f.context(remote.display_name()))?;
-    let client = config.create_with_context(LastError::default());
-    let client = client.map_err(|error| {
-        let text = match error {
-            KafkaError::ClientConfig(_, problem, name, _) => format!("{name}: {problem}"),
-            other => other.to_string(),
-        };
-        let hint = if cfg!(feature = "kafka-tls") {
-            "correct the settings after ? in the address"
-        } else {
-            "for encryption and SCRAM, build bonfire with the feature kafka-tls"
-        };
-        let failure = Error::invalid(text).hint(hint);
-        failure.context(remote.display_name())
-    })?;
+    let client = config
+        .create_with_context(LastError::default())
+        .map_err(|error| {
+            let text = match error {
+                KafkaError::ClientConfig(_, problem, name, _) => format!("{name}: {problem}"),
+                other => other.to_string(),
+            };
+            let hint = if cfg!(feature = "kafka-tls") {
+                "correct the settings after ? in the address"
+            } else {
+                "for encryption and SCRAM, build bonfire with the feature kafka-tls"
+            };
+            let failure = Error::invalid(text).hint(hint);
+            failure.context(remote.display_name())
+        })?;
     Ok((client, topic))
 }
 
@@ -89,17 +92,20 @@ fn settings(remote: &Remote) -> Result<(ClientConfig, String), Error> {
         let failure = Error::invalid("name a broker and a topic");
         return Err(failure.hint("write kafka://HOST:9092/TOPIC"));
     }
+
     let mut config = ClientConfig::new();
     config
         .set("bootstrap.servers", brokers)
         .set("client.id", "bonfire")
-        // The client requires it, but nothing is stored there: the position is stored with the dataset.
+        // The client requires it, but nothing is stored there: the position is stored with the
+        // dataset.
         .set("group.id", "bonfire")
         .set("enable.auto.commit", "false")
         .set("enable.auto.offset.store", "false")
         .set("isolation.level", "read_committed")
         .set("auto.offset.reset", "error")
         .set("enable.partition.eof", "true");
+
     if let Some((user, password)) = remote.user() {
         let password = password.or_else(|| variable(PASSWORD)).ok_or_else(|| {
             let failure = Error::invalid("the user has no password");
@@ -111,6 +117,7 @@ fn settings(remote: &Remote) -> Result<(ClientConfig, String), Error> {
             .set("sasl.username", user)
             .set("sasl.password", password);
     }
+
     for setting in query.split('&').filter(|setting| !setting.is_empty()) {
         let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
         if !SETTINGS.contains(&name) {
@@ -121,6 +128,7 @@ fn settings(remote: &Remote) -> Result<(ClientConfig, String), Error> {
         let name = name.replace("mechanisms", "mechanism");
         config.set(name, percent_decode_str(value).decode_utf8_lossy());
     }
+
     let protocol = config.get("security.protocol").unwrap_or_default();
     if protocol.to_ascii_lowercase().ends_with("ssl")
         && config.get("ssl.ca.location").is_none()
@@ -128,6 +136,7 @@ fn settings(remote: &Remote) -> Result<(ClientConfig, String), Error> {
     {
         config.set("ssl.ca.location", file);
     }
+
     Ok((config, topic.to_owned()))
 }
 
@@ -156,13 +165,16 @@ pub fn partitions(remote: &Remote, client: &Client, topic: &str) -> Result<Vec<i
             Err(error) => error,
         };
         failure = refused(client, &error);
+
         if failure.kind != ErrorKind::Unreachable {
             break;
         }
+
         failure = failure.hint(format!(
             "{CHECK_HOST}. If the brokers encrypt, add ?security.protocol=ssl or sasl_ssl"
         ));
     }
+
     Err(failure.context(remote.display_name()))
 }
 

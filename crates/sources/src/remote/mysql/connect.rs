@@ -14,7 +14,8 @@ use crate::remote::Remote;
 use crate::remote::address::CHECK_HOST;
 
 const PASSWORD: &str = "MYSQL_PWD";
-/// A silent connection is tested after this time, so that its loss is noticed. By default, it is never tested.
+/// A silent connection is tested after this time, so that its loss is noticed. By default, it is
+/// never tested.
 const KEEPALIVE_MS: u32 = 60_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -40,13 +41,17 @@ pub fn connect(remote: &Remote) -> Result<Conn, Error> {
         .pass(password.or_else(|| variable(PASSWORD)))
         .tcp_keepalive_time_ms(Some(KEEPALIVE_MS))
         .tcp_connect_timeout(Some(CONNECT_TIMEOUT))
-        // Otherwise the library asks a server at 127.0.0.1 for the path of its socket, and connects to whatever listens there on this machine.
+        // Otherwise the library asks a server at 127.0.0.1 for the path of its socket, and connects
+        // to whatever listens there on this machine.
         .prefer_socket(false);
+
     let (mode, authority) = encryption(query).map_err(invalid)?;
-    let checked = checked_encryption(mode, authority.as_deref());
-    let checked = checked.map_err(|failure| failure.context(remote.display_name()))?;
-    // The library would wait without end for a server that accepts the connection and says nothing, such as another kind of database.
+    let checked = checked_encryption(mode, authority.as_deref())
+        .map_err(|failure| failure.context(remote.display_name()))?;
+    // The library would wait without end for a server that accepts the connection and says nothing,
+    // such as another kind of database.
     let (sender, receiver) = mpsc::channel();
+
     std::thread::spawn(move || {
         let unchecked = SslOpts::default().with_danger_accept_invalid_certs(true);
         let connection = match checked {
@@ -65,20 +70,23 @@ pub fn connect(remote: &Remote) -> Result<Conn, Error> {
         // Fails if the time is over.
         let _ = sender.send(connection);
     });
+
     let timed_out = Err(mysql::Error::DriverError(DriverError::ConnectTimeout));
     let connection = receiver.recv_timeout(LOGIN_TIMEOUT).unwrap_or(timed_out);
     connection.map_err(|error| refused(remote, &error))
 }
 
-/// The settings for a connection that checks the server's certificate. `None` if nothing is checked.
+/// The settings for a connection that checks the server's certificate. `None` if nothing is
+/// checked.
 fn checked_encryption(mode: Mode, authority: Option<&Path>) -> Result<Option<ClientConfig>, Error> {
     let check = match (mode, authority) {
         (Mode::Disabled, _) | (Mode::Preferred | Mode::Required, None) => return Ok(None),
         (Mode::VerifyIdentity, _) => Check::IssuerAndName,
         _ => Check::Issuer,
     };
-    let trust = authority.map_or_else(|| Ok(Trust::system()), Trust::file);
-    let trust = trust.map_err(|e| Error::from(e).context("ssl-ca"))?;
+    let trust = authority
+        .map_or_else(|| Ok(Trust::system()), Trust::file)
+        .map_err(|e| Error::from(e).context("ssl-ca"))?;
     Ok(Some(trust.for_database(check).config(None)?))
 }
 

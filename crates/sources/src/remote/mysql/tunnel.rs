@@ -1,7 +1,8 @@
 //! Encrypts a connection to MySQL with our check of certificates.
 //!
-//! The library takes no other check than its own, which always trusts the public authorities. So it talks to a Unix socket in a private
-//! folder, and a thread passes its packets on. The request for encryption is one packet more, which shifts the numbers of the login's packets.
+//! The library takes no other check than its own, which always trusts the public authorities. So it
+//! talks to a Unix socket in a private folder, and a thread passes its packets on. The request for
+//! encryption is one packet more, which shifts the numbers of the login's packets.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -21,7 +22,8 @@ use tokio_rustls::client::TlsStream;
 /// The length of a packet in three bytes, and its number.
 const HEADER_BYTES: usize = 4;
 const NUMBER: usize = 3;
-/// The request for encryption is this part of the client's first packet. It has no user and no password.
+/// The request for encryption is this part of the client's first packet. It has no user and no
+/// password.
 const REQUEST_BYTES: u8 = 32;
 /// The first bytes of the packets that end a login.
 const OK: u8 = 0;
@@ -43,19 +45,22 @@ pub fn connect(options: OptsBuilder, config: ClientConfig) -> mysql::Result<Conn
         .tempdir_in(parent.unwrap_or_else(|| "/tmp".into()))?;
     let path = folder.path().join("mysql");
     let listener = runtime.block_on(async { UnixListener::bind(&path) })?;
+
     let (failed, failure) = mpsc::channel();
     std::thread::spawn(move || {
         runtime.block_on(async {
             let Ok(mut client) = accept(listener, folder).await else {
                 return;
             };
-            // The library learns only that the connection has ended, so the reason is sent before that.
+            // The library learns only that the connection has ended, so the reason is sent before
+            // that.
             match encrypt(&mut client, socket, &greeting, host(&server), config).await {
                 Ok(encrypted) => drop(relay(&mut client, encrypted).await),
                 Err(error) => drop(failed.send(error)),
             }
         });
     });
+
     let connection = Conn::new(options.socket(Some(path.to_string_lossy())));
     connection.map_err(|error| match error {
         Error::MySqlError(_) => error,
@@ -105,7 +110,8 @@ async fn encrypt(
 ) -> mysql::Result<TlsStream<TcpStream>> {
     client.write_all(greeting).await?;
     let mut login = read_packet(client).await?;
-    // The server's abilities follow the end of its version, the number of the connection, and 9 bytes for the password.
+    // The server's abilities follow the end of its version, the number of the connection, and 9
+    // bytes for the password.
     let mut after_version = greeting[HEADER_BYTES..]
         .iter()
         .skip_while(|byte| **byte != 0);
@@ -113,8 +119,9 @@ async fn encrypt(
     if after_version.nth(15).is_none_or(|byte| byte & flag == 0) {
         return Err(Error::DriverError(DriverError::TlsNotSupported));
     }
-    let request = login.get_mut(HEADER_BYTES..HEADER_BYTES + usize::from(REQUEST_BYTES));
-    let request = request.ok_or(Error::DriverError(DriverError::UnexpectedPacket))?;
+    let request = login
+        .get_mut(HEADER_BYTES..HEADER_BYTES + usize::from(REQUEST_BYTES))
+        .ok_or(Error::DriverError(DriverError::UnexpectedPacket))?;
     request[1] |= flag;
     socket
         .write_all(&[&[REQUEST_BYTES, 0, 0, 1][..], &*request].concat())

@@ -86,7 +86,8 @@ impl Conversion {
     }
 }
 
-/// Whether a date stands for an unknown one: its year, month or day is 0, or it is the default date of Go and .NET.
+/// Whether a date stands for an unknown one: its year, month or day is 0, or it is the default date
+/// of Go and .NET.
 fn is_zero_date(text: &[u8]) -> bool {
     let date = text.get(..10).unwrap_or(text);
     let mut parts = date.split(|byte| *byte == b'-');

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-/// The value at a path. A key may contain dots and brackets. Negative positions in lists count from the end.
+/// The value at a path. A key may contain dots and brackets. Negative positions in lists count from
+/// the end.
 pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     let rest_in = |value: &'a Value, rest: &str| match rest {
         "" => Some(value),
@@ -19,8 +20,10 @@ pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
             rest_in(list.get(position)?, rest)
         }
         Value::Object(object) => {
-            let ends = path.match_indices(['.', '[']).map(|(at, _)| at);
-            let mut ends = ends.chain([path.len()]);
+            let mut ends = path
+                .match_indices(['.', '['])
+                .map(|(at, _)| at)
+                .chain([path.len()]);
             ends.find_map(|end| rest_in(object.get(&path[..end])?, &path[end..]))
         }
         _ => None,
@@ -29,8 +32,10 @@ pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
 
 /// Whether a path or a beginning of it leads to `null`.
 pub fn is_null(value: &Value, path: &str) -> bool {
-    let ends = path.match_indices(['.', '[']).map(|(at, _)| at);
-    let mut ends = ends.chain([path.len()]);
+    let mut ends = path
+        .match_indices(['.', '['])
+        .map(|(at, _)| at)
+        .chain([path.len()]);
     value.is_null() || ends.any(|end| find(value, &path[..end]).is_some_and(Value::is_null))
 }
 
@@ -48,6 +53,7 @@ mod tests {
             "a.e": 3,
             "data": [{ "id": 4 }, { "id": 5, "sort": [6] }],
         });
+
         let check = |path, expected: Option<u64>| {
             assert_eq!(
                 find(&value, path).and_then(Value::as_u64),
@@ -60,6 +66,7 @@ mod tests {
         check("a.e", Some(3));
         check("data[0].id", Some(4));
         check("data[-1].id", Some(5));
+
         check("data[-1].sort[0]", Some(6));
         for missing in [
             "data[-3].id",
@@ -71,6 +78,7 @@ mod tests {
         ] {
             check(missing, None);
         }
+
         assert_eq!(find(&value["data"], "[-1].id"), Some(&json!(5)));
         assert!(is_null(&value, "a.d.next") && !is_null(&value, "a.f"));
     }

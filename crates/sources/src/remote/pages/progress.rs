@@ -1,4 +1,5 @@
-//! Decides after each page of an API whether there is a next one, and whether rows would be missing.
+//! Decides after each page of an API whether there is a next one, and whether rows would be
+//! missing.
 
 use std::collections::HashSet;
 
@@ -93,6 +94,7 @@ impl<'a> Progress<'a> {
                 Error::invalid(format!("{path} is neither a text nor a number")).hint(CHECK_PAGES),
             ),
         };
+
         let join = |next: String| {
             let invalid =
                 |e| Error::invalid(format!("the address of the next page is invalid: {e}"));
@@ -100,6 +102,7 @@ impl<'a> Progress<'a> {
         };
         let start = |name: &str| parameter(self.first, name).and_then(|n| n.parse::<u64>().ok());
         let with = |name: &str, value: String| with_parameter(self.first, name, &value);
+
         Ok(match self.pages {
             None | Some(Pages::One) => None,
             Some(Pages::Link) => signs.link.clone().map(join).transpose()?,
@@ -121,7 +124,8 @@ impl<'a> Progress<'a> {
         })
     }
 
-    /// The path in `pages`, if the first response lacks it. This may be the only page, or the path may be wrong.
+    /// The path in `pages`, if the first response lacks it. This may be the only page, or the path
+    /// may be wrong.
     pub fn missing_path(&self, response: &Value) -> Option<&'a str> {
         let (Pages::Url(path) | Pages::Cursor { from: path, .. }) = self.pages? else {
             return None;
@@ -135,11 +139,13 @@ impl<'a> Progress<'a> {
         if self.pages == Some(&Pages::One) {
             return Ok(());
         }
+
         let is_path_missing = self.missing_path(response).is_some();
         let next = signs
             .next
             .as_ref()
             .or(signs.maybe_next.as_ref().filter(|_| is_path_missing));
+
         // Once `pages` has led to a second page, other ways to get there do not matter.
         let is_unproven = self.is_first() && self.rows > 0 && signs.has_more() != Some(false);
         let total = self
@@ -154,6 +160,7 @@ impl<'a> Progress<'a> {
             (.., Some(total)) => format!("it says that there are {total}"),
             _ => return Ok(()),
         };
+
         let fix = match next {
             _ if !self.is_first() => {
                 "check pages (if page numbers begin at 0, add the first one to the address), or ask for fewer rows if the API has a limit".to_owned()
@@ -163,6 +170,7 @@ impl<'a> Progress<'a> {
             Some((path, false)) => format!("set pages: {{ cursor: {{ parameter: NAME, from: \"{path}\" }} }}"),
             None => "set pages to the way in which this API gives its next page".to_owned(),
         };
+
         let text = format!(
             "the response shows that there are more rows than the {} that were read: {sign}",
             self.rows
@@ -314,6 +322,7 @@ mod tests {
                 found == expected || (expected != "end" && found.contains(expected));
             assert!(is_as_expected, "{found}");
         };
+
         let none = || Value::Null;
         check(
             "",
@@ -327,6 +336,7 @@ mod tests {
             json!({ "_links": { "next": { "href": "/b" } } }),
             "_links.next.href",
         );
+
         check(
             "",
             cursor("next"),
@@ -339,6 +349,7 @@ mod tests {
             json!({ "next": null, "hasMore": true }),
             "hasMore",
         );
+
         check(
             "?page=1",
             none(),
@@ -353,6 +364,7 @@ mod tests {
             json!({ "total": 300, "next_update": "soon" }),
             "end",
         );
+
         check("", none(), json!({ "total_count": 2, "next": null }), "end");
         check(
             "",

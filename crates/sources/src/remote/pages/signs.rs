@@ -108,6 +108,7 @@ impl Signs {
                 || value
                     .as_str()
                     .is_some_and(|text| !text.is_empty() && text != "0");
+
             match value {
                 Value::Bool(flag) if is_in(&MORE) || is_in(&LAST) => {
                     self.more.get_or_insert((path, *flag == is_in(&MORE)));
@@ -124,6 +125,7 @@ impl Signs {
                 _ => {}
             }
         }
+
         for (key, value) in object.iter().filter(|_| depth > 1) {
             if let Value::Object(inner) = value {
                 self.search(inner, &format!("{prefix}{key}."), depth - 1);

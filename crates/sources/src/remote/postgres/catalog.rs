@@ -1,4 +1,5 @@
-//! Asks PostgreSQL which server and tables a query reads, and whether the numbers of transactions still show which rows are new.
+//! Asks PostgreSQL which server and tables a query reads, and whether the numbers of transactions
+//! still show which rows are new.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ struct Relation {
     changed: u64,
 }
 
-/// Identifies the server. A recovery from a backup changes the timeline. Must be called outside of a transaction.
+/// Identifies the server. A recovery from a backup changes the timeline. Must be called outside of
+/// a transaction.
 pub async fn server(remote: &Remote, client: &Client) -> String {
     let sql =
         "SELECT system_identifier, timeline_id FROM pg_control_system(), pg_control_checkpoint()";
@@ -36,8 +38,8 @@ pub async fn server(remote: &Remote, client: &Client) -> String {
     rows.concat().join("/")
 }
 
-/// The table of a source, or the tables that its query has read in this transaction, as `DATABASE.SCHEMA.TABLE`. Empty if the server does
-/// not say.
+/// The table of a source, or the tables that its query has read in this transaction, as
+/// `DATABASE.SCHEMA.TABLE`. Empty if the server does not say.
 pub async fn tables_read(remote: &Remote, client: &Client) -> Vec<String> {
     let condition = match remote.table {
         Some(_) => format!("c.oid = '{}'::regclass", remote.table_sql().replace('\'', "''")),
@@ -76,6 +78,7 @@ impl Catalog {
              FROM parts JOIN pg_class c ON c.oid = id LEFT JOIN pg_type t ON t.oid = c.reltype ORDER BY id",
             tables.join(",")
         );
+
         // The number of a column changes if it is dropped and added again.
         let describe = |column: &Column| {
             let number = column.column_id().unwrap_or_default();
@@ -87,6 +90,7 @@ impl Catalog {
             ..Identity::default()
         };
         let mut relations = Vec::new();
+
         for row in query(remote, client, &sql).await? {
             let Ok([name, is_partition, kind, created, changed, id]) = <[String; 6]>::try_from(row)
             else {
@@ -107,6 +111,7 @@ impl Catalog {
                 changed: changed.parse().unwrap_or_default(),
             });
         }
+
         Ok(Catalog {
             identity,
             relations,
@@ -128,7 +133,8 @@ impl Catalog {
         ))
     }
 
-    /// Why the rows of the transactions from `since` on are not exactly the new rows, if there is a reason.
+    /// Why the rows of the transactions from `since` on are not exactly the new rows, if there is a
+    /// reason.
     ///
     /// - `oldest_open`, `end`: the oldest open transaction, and the one after the newest.
     pub fn objection(
@@ -161,7 +167,8 @@ impl Catalog {
         })
     }
 
-    /// Whether the new rows of a table replace earlier ones: none of those is left, or a materialized view was refreshed in place.
+    /// Whether the new rows of a table replace earlier ones: none of those is left, or a
+    /// materialized view was refreshed in place.
     ///
     /// # Errors
     /// The server refuses the query.

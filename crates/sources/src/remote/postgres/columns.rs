@@ -24,7 +24,8 @@ const NOT_TEXT: [Type; 16] = [
     Type::JSONB,
 ];
 
-/// The names of the columns that contain texts. Booleans are the texts `true` and `false`, as they are in other formats.
+/// The names of the columns that contain texts. Booleans are the texts `true` and `false`, as they
+/// are in other formats.
 pub fn texts(columns: &[Column]) -> Vec<String> {
     let texts = columns.iter().filter(|c| !NOT_TEXT.contains(c.type_()));
     texts.map(|column| column.name().to_owned()).collect()
@@ -47,14 +48,16 @@ pub fn lists(columns: &[Column]) -> Vec<String> {
     lists.map(|column| column.name().to_owned()).collect()
 }
 
-/// SQL for a date that is missing if it stands for an unknown one: infinity, or the default date of Go and .NET.
+/// SQL for a date that is missing if it stands for an unknown one: infinity, or the default date of
+/// Go and .NET.
 fn known_date(column: &Column, name: &str) -> Option<String> {
     let is_date = [Type::DATE, Type::TIMESTAMP, Type::TIMESTAMPTZ].contains(column.type_());
     is_date
         .then(|| format!("CASE WHEN isfinite({name}) AND {name} <> '0001-01-01' THEN {name} END"))
 }
 
-/// SQL for the value of a column, if `COPY` would write it in a form of its own, such as `t`, `1 mon` or `$1.50`.
+/// SQL for the value of a column, if `COPY` would write it in a form of its own, such as `t`,
+/// `1 mon` or `$1.50`.
 fn conversion(column: &Column, name: &str) -> Option<String> {
     match *column.type_() {
         Type::BOOL => Some(format!("{name}::text")),
@@ -69,7 +72,8 @@ pub fn need_conversion(columns: &[Column]) -> bool {
     columns.iter().any(|c| conversion(c, "").is_some())
 }
 
-/// A query for the rows of `sql` with booleans as words, intervals as seconds, money as numbers, and without unknown dates.
+/// A query for the rows of `sql` with booleans as words, intervals as seconds, money as numbers,
+/// and without unknown dates.
 ///
 /// - `categories`: the columns whose dates stay as they are.
 pub fn converted(sql: &str, columns: &[Column], categories: &[String]) -> String {

@@ -27,7 +27,8 @@ const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 const DEFAULTS: [(&str, &str); 3] = [
     ("application_name", "bonfire"),
     ("connect_timeout", "10"),
-    // A silent connection is tested after this many seconds, so that its loss is noticed within minutes. By default, that takes hours.
+    // A silent connection is tested after this many seconds, so that its loss is noticed within
+    // minutes. By default, that takes hours.
     ("keepalives_idle", "60"),
 ];
 /// Settings of `psql` that make no difference here.
@@ -42,12 +43,14 @@ pub async fn connect(remote: &Remote, reporter: Reporter) -> Result<Client, Erro
     let (config, encryption) = found.map_err(|failure| failure.context(remote.display_name()))?;
     // The library applies the timeout only to opening the socket.
     let hosts = config.get_hosts().len() as u32;
-    let timeout = config.get_connect_timeout();
-    let timeout = timeout.map_or(Duration::MAX, |each| each.saturating_mul(hosts));
-    let timeout = timeout.saturating_add(LOGIN_TIME);
+    let timeout = config
+        .get_connect_timeout()
+        .map_or(Duration::MAX, |each| each.saturating_mul(hosts))
+        .saturating_add(LOGIN_TIME);
     let connecting = config.connect(Tls(Arc::new(encryption).into()));
-    let connected = tokio::time::timeout(timeout, connecting).await;
-    let connected = connected.map_err(|_| no_answer().context(remote.display_name()))?;
+    let connected = tokio::time::timeout(timeout, connecting)
+        .await
+        .map_err(|_| no_answer().context(remote.display_name()))?;
     let (client, connection) = connected.map_err(|e| refused(remote, &e))?;
     tokio::spawn(connection);
     Ok(client)
@@ -58,8 +61,9 @@ fn configure(url: &str, reporter: Reporter) -> Result<(Config, ClientConfig), Er
     add_service(&mut settings)?;
     settings::add_variables(&mut settings, variable);
     add_defaults(&mut settings);
-    let file = settings.remove("passfile");
-    let file = file.map_or_else(|| in_home(".pgpass"), PathBuf::from);
+    let file = settings
+        .remove("passfile")
+        .map_or_else(|| in_home(".pgpass"), PathBuf::from);
     if !settings.contains_key("password")
         && let Some(password) = stored_password(&settings, &file, reporter)
     {
@@ -71,8 +75,10 @@ fn configure(url: &str, reporter: Reporter) -> Result<(Config, ClientConfig), Er
         let value = value.replace('\\', "\\\\").replace('\'', "\\'");
         format!("{key}='{value}' ")
     });
-    let config = quoted.collect::<String>().parse::<Config>();
-    let config = config.map_err(|e| Error::invalid(describe(&e)))?;
+    let config = quoted
+        .collect::<String>()
+        .parse::<Config>()
+        .map_err(|e| Error::invalid(describe(&e)))?;
     Ok((config, encryption))
 }
 
@@ -81,8 +87,7 @@ fn add_service(settings: &mut ConnectionSettings) -> Result<(), Error> {
     let Some(name) = settings.remove("service").or_else(|| variable("PGSERVICE")) else {
         return Ok(());
     };
-    let file = variable("PGSERVICEFILE");
-    let file = file.map_or_else(|| in_home(".pg_service.conf"), PathBuf::from);
+    let file = variable("PGSERVICEFILE").map_or_else(|| in_home(".pg_service.conf"), PathBuf::from);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut service = ini_section(&text, &name).ok_or_else(|| {
         let failure = Error::invalid(format!("the service {name} is not in {}", file.display()));
@@ -94,13 +99,17 @@ fn add_service(settings: &mut ConnectionSettings) -> Result<(), Error> {
 }
 
 fn add_defaults(settings: &mut ConnectionSettings) {
-    let user = settings.get("user").cloned();
-    let user = user.unwrap_or_else(|| whoami::username().unwrap_or_default());
+    let user = settings
+        .get("user")
+        .cloned()
+        .unwrap_or_else(|| whoami::username().unwrap_or_default());
     let port = settings.get("port").map_or(PORT, String::as_str);
     let has_socket = |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
     let socket = SOCKET_FOLDERS.into_iter().find(has_socket);
-    let host = settings.get("hostaddr").cloned();
-    let host = host.unwrap_or_else(|| socket.unwrap_or(SOCKET_FOLDERS[0]).to_owned());
+    let host = settings
+        .get("hostaddr")
+        .cloned()
+        .unwrap_or_else(|| socket.unwrap_or(SOCKET_FOLDERS[0]).to_owned());
     let found = [
         ("user", user.as_str()),
         ("dbname", user.as_str()),

@@ -1,6 +1,7 @@
 //! The settings of `psql` that keep a password from the wrong server. Each is obeyed or refused.
 //!
-//! The library obeys `channel_binding`, `sslnegotiation` and `target_session_attrs`, and refuses settings that it does not know.
+//! The library obeys `channel_binding`, `sslnegotiation` and `target_session_attrs`, and refuses
+//! settings that it does not know.
 
 use std::path::{Path, PathBuf};
 
@@ -23,10 +24,12 @@ pub fn apply(settings: &mut ConnectionSettings) -> Result<ClientConfig, Error> {
     refuse_unsupported(settings, sockets.contains(&true))?;
     let authority = file(settings, "sslrootcert", "root.crt");
     let (mut mode, mut check) = mode(settings, authority.as_deref())?;
+
     if !sockets.contains(&false) {
         mode = "disable";
         check = Check::Nothing;
     }
+
     settings.insert("sslmode".to_owned(), mode.to_owned());
     let is_encrypted = mode != "disable";
     let trust = match authority.filter(|file| is_encrypted && file != Path::new("system")) {
@@ -42,6 +45,7 @@ pub fn apply(settings: &mut ConnectionSettings) -> Result<ClientConfig, Error> {
     if is_encrypted {
         trust = without_revoked(trust, check, list, folder)?;
     }
+
     let certificate = file(settings, "sslcert", "postgresql.crt");
     let key = file(settings, "sslkey", "postgresql.key");
     let sends_own = choice(settings, "sslcertmode", &["allow", "disable"])? != Some(1);
@@ -50,6 +54,7 @@ pub fn apply(settings: &mut ConnectionSettings) -> Result<ClientConfig, Error> {
     config.enable_sni = settings
         .remove("sslsni")
         .is_none_or(|on| on.starts_with('1'));
+
     // Servers require this with `sslnegotiation=direct`.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(config)
@@ -135,8 +140,10 @@ fn versions(
     let first = choice(settings, min, &VERSIONS)?.unwrap_or(0);
     let last = choice(settings, max, &VERSIONS)?.unwrap_or(VERSIONS.len());
     let supported = [(3, &TLS13), (2, &TLS12)].into_iter();
-    let allowed = supported.filter(|(position, _)| (first..=last).contains(position));
-    let allowed: Vec<_> = allowed.map(|(_, version)| version).collect();
+    let allowed: Vec<_> = supported
+        .filter(|(position, _)| (first..=last).contains(position))
+        .map(|(_, version)| version)
+        .collect();
     if allowed.is_empty() {
         let text = format!(
             "{} and {} leave no version",

@@ -1,4 +1,5 @@
-//! Finds the settings for a connection as `psql` does: in the address, the file of services, the environment and the file of passwords.
+//! Finds the settings for a connection as `psql` does: in the address, the file of services, the
+//! environment and the file of passwords.
 //!
 //! Source: the manual of PostgreSQL, chapter "libpq".
 
@@ -49,7 +50,8 @@ pub fn in_home(file: &str) -> PathBuf {
     std::env::home_dir().unwrap_or_default().join(file)
 }
 
-/// The settings in `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE`. Each part may be missing.
+/// The settings in `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE`. Each part
+/// may be missing.
 pub fn in_address(url: &str) -> Result<ConnectionSettings, String> {
     let (_, rest) = url.split_once("://").unwrap_or_default();
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));

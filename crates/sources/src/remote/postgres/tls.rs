@@ -24,7 +24,8 @@ impl MakeTlsConnect<Socket> for Tls {
     type TlsConnect = Connect;
     type Error = io::Error;
 
-    /// Is also called for connections that stay unencrypted, such as those by a Unix socket, which has no host name.
+    /// Is also called for connections that stay unencrypted, such as those by a Unix socket, which
+    /// has no host name.
     fn make_tls_connect(&mut self, host: &str) -> io::Result<Connect> {
         Ok(Connect(self.0.clone(), host.to_owned()))
     }

@@ -15,6 +15,7 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         }
         return;
     }
+
     let train = split.train;
     let valid = split.valid;
     let test = split.test;
@@ -36,6 +37,7 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         let message = format!("{test} and train {train} leave no rows to validate on");
         push(&["data.split.test", "data.split.train"], message);
     }
+
     if split.folds > 0 {
         const FOLDS: &str = "data.split.folds";
         if data.valid.is_some() {
@@ -54,12 +56,14 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
             );
         }
     }
+
     if split.stratify
         && (split.folds == 0 || split.by != SplitBy::Group || task != Task::Classification)
     {
         let message = "only has an effect on a classification with data.split.folds and data.split.by: group; remove it";
         push(&["data.split.stratify", BY], message.into());
     }
+
     match (split.by, &split.column) {
         (SplitBy::Row, Some(_)) => {
             let message = "needs data.split.by: group or time";

@@ -1,4 +1,5 @@
-//! Edits of the workers and the device of a sweep. Its trials keep their virtual shards, and so their bits, wherever that is possible.
+//! Edits of the workers and the device of a sweep. Its trials keep their virtual shards, and so
+//! their bits, wherever that is possible.
 
 use serde_json::Value as Json;
 
@@ -15,7 +16,8 @@ pub fn is_placement_key(path: &str) -> bool {
 }
 
 impl Spec {
-    /// Whether attempts of both specs need the same slots, and divide their batches in the same way.
+    /// Whether attempts of both specs need the same slots, and divide their batches in the same
+    /// way.
     pub fn has_same_placement(&self, other: &Spec) -> bool {
         let old = &self.resources;
         let new = &other.resources;
@@ -25,7 +27,8 @@ impl Spec {
             && self.has_same_shards(other)
     }
 
-    /// Whether trials of both specs divide their batches in the same way. Most programs do that themselves.
+    /// Whether trials of both specs divide their batches in the same way. Most programs do that
+    /// themselves.
     pub fn has_same_shards(&self, other: &Spec) -> bool {
         let has_shards = |spec: &Spec| !spec.allows_any_names() || spec.has_settings_for_rust();
         !(has_shards(self) || has_shards(other)) || self.virtual_shards() == other.virtual_shards()
@@ -46,7 +49,8 @@ pub(super) fn remove_dependent(root: &mut Json, overrides: &[(String, String)]) 
     }
 }
 
-/// Checks the edited text of a spec with the virtual shards that its trials will have: those of `spec`, unless there are now more workers.
+/// Checks the edited text of a spec with the virtual shards that its trials will have: those of
+/// `spec`, unless there are now more workers.
 ///
 /// # Errors
 /// All problems of the text.
@@ -69,7 +73,8 @@ pub(super) fn check_with_shards(
     }
 }
 
-/// Gives `spec` the workers, the device and the virtual shards of `checked`, which is the result of the overrides.
+/// Gives `spec` the workers, the device and the virtual shards of `checked`, which is the result of
+/// the overrides.
 ///
 /// # Errors
 /// The virtual shards have changed, and trials that have trained could not continue with others.
@@ -82,6 +87,7 @@ pub(super) fn take(
     if !is_set && !overrides.iter().any(|(path, _)| is_placement_key(path)) {
         return Ok(());
     }
+
     let old = spec.virtual_shards();
     spec.resources.workers = checked.resources.workers;
     spec.resources.workers_min = checked.resources.workers_min;
@@ -90,11 +96,13 @@ pub(super) fn take(
         spec.resources.gpu = checked.resources.gpu;
         spec.resources.gpu_in_percent = checked.resources.gpu_in_percent;
     }
+
     spec.train.device = checked.train.device.clone();
     let is_rust = spec.has_settings_for_rust() || checked.has_settings_for_rust();
     if !is_rust && (spec.allows_any_names() || spec.data.is_none()) {
         return Ok(());
     }
+
     let workers = u32::from(spec.resources.workers);
     let is_searched = shards::searched(spec, PATH).next().is_some();
     let new = if is_set || workers > old {
@@ -105,6 +113,7 @@ pub(super) fn take(
     if new != spec.virtual_shards() {
         spec.train.virtual_shards = new;
     }
+
     let why = if new == old || (is_searched && !is_set) {
         return Ok(());
     } else if is_searched {
@@ -116,6 +125,7 @@ pub(super) fn take(
     } else {
         return Ok(());
     };
+
     let message = format!(
         "the number of virtual shards must stay {old}, since {why}, and each worker needs one; for another number, submit a new sweep with {PATH}"
     );
@@ -133,8 +143,9 @@ mod tests {
         let text = format!("kind: sweep\nversion: 1\nname: a\n{more}");
         let (path, value) = set.split_once('=').unwrap();
         let spec = check(text.as_bytes(), &[]).unwrap();
-        let edit = spec.edit(&[(path.to_owned(), value.to_owned())]);
-        let edit = edit.map_err(|e| e[0].to_string())?;
+        let edit = spec
+            .edit(&[(path.to_owned(), value.to_owned())])
+            .map_err(|e| e[0].to_string())?;
         match edit.only_before_training {
             Some(problem) => Err(problem.to_string()),
             None => Ok(edit.spec),
@@ -162,8 +173,8 @@ mod tests {
             ("batch", "", 1, 2, None),
         ] {
             let text = mlp(norm, train, &format!("workers: {before}"));
-            let found = edit(&text, &format!("resources.workers={after}"));
-            let found = found.map(|spec| (spec.resources.workers, spec.virtual_shards()));
+            let found = edit(&text, &format!("resources.workers={after}"))
+                .map(|spec| (spec.resources.workers, spec.virtual_shards()));
             assert_eq!(found.ok(), shards.map(|shards| (after, shards)), "{text}");
         }
     }

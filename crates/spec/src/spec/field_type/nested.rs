@@ -42,7 +42,8 @@ pub(super) fn read_items(
     sink: &mut Sink,
 ) -> Option<Json> {
     let item = |(i, item)| of.read(item, &format!("{path}[{i}]"), sink);
-    let read: Vec<_> = items.iter().enumerate().map(item).collect(); // first all, so that every problem is reported
+    // First all, so that every problem is reported.
+    let read: Vec<_> = items.iter().enumerate().map(item).collect();
     read.into_iter().collect()
 }
 
@@ -52,16 +53,19 @@ pub(super) fn read_record(
     path: &str,
     sink: &mut Sink,
 ) -> Option<Json> {
-    let read = node.entries().iter().map(|entry| {
-        let path = format!("{path}.{}", entry.key);
-        let Some((_, ty)) = fields.iter().find(|(key, _)| *key == entry.key) else {
-            let hint = hint(&entry.key, fields.iter().map(|field| field.0));
-            sink.push(entry.at, path, format!("unknown key{hint}"));
-            return None;
-        };
-        Some((entry.key.clone(), ty.read(&entry.value, &path, sink)?))
-    });
-    let read: Vec<_> = read.collect(); // first all, so that every problem is reported
+    let read: Vec<_> = node
+        .entries()
+        .iter()
+        .map(|entry| {
+            let path = format!("{path}.{}", entry.key);
+            let Some((_, ty)) = fields.iter().find(|(key, _)| *key == entry.key) else {
+                let hint = hint(&entry.key, fields.iter().map(|field| field.0));
+                sink.push(entry.at, path, format!("unknown key{hint}"));
+                return None;
+            };
+            Some((entry.key.clone(), ty.read(&entry.value, &path, sink)?))
+        })
+        .collect(); // first all, so that every problem is reported
     let mut is_complete = true;
     for (key, ty) in fields {
         if matches!(ty, FieldType::Required(_)) && node.get(key).is_none() {

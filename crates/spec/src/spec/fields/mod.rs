@@ -4,7 +4,8 @@
 ///
 /// - `accessors!(optimizer.lr)`
 /// - `accessors!(data?.batch)`, for specs with `data`
-/// - `accessors!(Spec { model: ModelSpec::Noop { x, .. }, .. } => *x)`, for specs that match the pattern
+/// - `accessors!(Spec { model: ModelSpec::Noop { x, .. }, .. } => *x)`, for specs that match the
+///   pattern
 macro_rules! accessors {
     ($($key:ident).+) => {
         (

@@ -19,10 +19,11 @@ pub(super) fn with(spec: &mut Spec, change: impl FnOnce(&mut SearchSpec)) {
     }
 }
 
-/// A setting of `search.objective`; `None` if there are several objectives, or a single trial has the one that it gets by default.
+/// A setting of `search.objective`; `None` if there are several objectives, or a single trial has
+/// the one that it gets by default.
 fn get_of_objective(spec: &Spec, setting: &impl Serialize) -> Option<Json> {
     let is_written = match &spec.search {
-        _ if spec.program.is_some() && spec.objective.metric.is_empty() => false,
+        _ if spec.program.is_some() && !spec.has_objective() => false,
         Some(search) => search.other_objectives.is_empty(),
         None if spec.program.is_some() => true,
         None => {

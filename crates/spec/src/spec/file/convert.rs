@@ -1,4 +1,5 @@
-//! Converts values that a sweep would refuse, but that the other kinds of file accept: `name: 2024` and `replicas: "2"`.
+//! Converts values that a sweep would refuse, but that the other kinds of file accept: `name: 2024`
+//! and `replicas: "2"`.
 
 use serde_json::Value as Json;
 
@@ -10,6 +11,7 @@ pub(super) fn to_type(ty: &FieldType, node: &mut Node) {
     if let Some(word) = word_of_map(ty, node) {
         node.content = Content::Scalar(Scalar::Text(word.clone()), word);
     }
+
     match (ty, &mut node.content) {
         (FieldType::Required(inner), _) => to_type(inner, node),
         (FieldType::ScalarOrMap { scalar, map }, _) => {

@@ -1,4 +1,5 @@
-//! The arguments in `command`: their placeholders, and groups that are left out together. The worker fills them in.
+//! The arguments in `command`: their placeholders, and groups that are left out together. The
+//! worker fills them in.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,7 +15,8 @@ use crate::spec::INPUTS;
 
 /// The placeholder for the planned number of epochs, unless a parameter has this name.
 pub const EPOCHS: &str = "epochs";
-/// The placeholder for the checkpoint from which a trial continues, unless a parameter has this name.
+/// The placeholder for the checkpoint from which a trial continues, unless a parameter has this
+/// name.
 pub const RESUME: &str = "resume";
 
 /// A part of an argument.
@@ -40,8 +42,9 @@ impl Program {
         let mut start = 0;
         while start < self.command.len() {
             let group = self.groups.iter().find(|group| group.start == start);
-            let end = group.map_or(0, |group| group.end);
-            let end = end.clamp(start + 1, self.command.len());
+            let end = group
+                .map_or(0, |group| group.end)
+                .clamp(start + 1, self.command.len());
             items.push(start..end);
             start = end;
         }
@@ -81,10 +84,11 @@ pub fn prefix_of_all(argument: &str) -> Option<&str> {
     prefix.chars().all(is_allowed).then_some(prefix)
 }
 
-/// Splits an argument: `{name}` is a parameter, `{{` and a later `}}` are braces. Other braces are kept, so that JSON can be written.
+/// Splits an argument: `{name}` is a parameter, `{{` and a later `}}` are braces. Other braces are
+/// kept, so that JSON can be written.
 ///
-/// - `is_parameter`: whether a text is the name of a parameter. Needed for flags, and for names with other characters than letters, digits
-///   and `_-.[]`, such as `learning rate`.
+/// - `is_parameter`: whether a text is the name of a parameter. Needed for flags, and for names
+///   with other characters than letters, digits and `_-.[]`, such as `learning rate`.
 pub fn pieces(argument: &str, is_parameter: impl Fn(&str) -> bool) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let mut start = 0;
@@ -177,7 +181,8 @@ pub(in super::super) fn check_placeholders(root: &Node, spec: &Spec, sink: &mut 
         return;
     };
     let names = parameter_names(spec);
-    // Other text in braces may be JSON or code, so it is only a typo if it resembles a name with spaces or the like.
+    // Other text in braces may be JSON or code, so it is only a typo if it resembles a name with
+    // spaces or the like.
     let unusual = || names.iter().copied().filter(|name| !is_plain_name(name));
     let is_meant = |text: &str| {
         names.contains(text) || (!text.contains('?') && suggest::nearest(text, unusual()).is_some())

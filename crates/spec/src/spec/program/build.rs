@@ -1,4 +1,5 @@
-//! `build`: a command that the client runs before it sends the files, and the machines on which the product runs.
+//! `build`: a command that the client runs before it sends the files, and the machines on which the
+//! product runs.
 
 use std::fmt;
 
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::super::problem::Sink;
 use super::super::tree::Node;
 
-/// A stored spec has the command only as a record. Nothing but the client that reads the spec's file runs the command.
+/// A stored spec has the command only as a record. Nothing but the client that reads the spec's
+/// file runs the command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
     /// For a shell, in the folder of the spec.

@@ -20,7 +20,8 @@ const SOURCES_MAX: usize = 64;
 /// An entry of `data.files`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSource<'a> {
-    /// The subfolder in which the program finds its files. Empty if `data.files` is a single source.
+    /// The subfolder in which the program finds its files. Empty if `data.files` is a single
+    /// source.
     pub folder: &'a str,
     /// A path, a URL or `name[@version]`. After submission `name@` with the complete digest.
     pub text: &'a str,
@@ -70,7 +71,8 @@ impl Program {
         };
     }
 
-    /// Whether both find their data at the same places and in the same way. The sources are not compared.
+    /// Whether both find their data at the same places and in the same way. The sources are not
+    /// compared.
     pub(in super::super) fn reads_data_like(&self, other: &Program) -> bool {
         self.streams == other.streams && self.data_files.keys().eq(other.data_files.keys())
     }

@@ -22,9 +22,11 @@ impl Program {
         if self.env_names.is_empty() {
             return json!(self.env);
         }
-        let values = self.env.iter();
-        let values = values.filter(|(name, _)| !self.env_names.contains(name));
-        let values = values.map(|(name, value)| format!("{name}={value}"));
+        let values = self
+            .env
+            .iter()
+            .filter(|(name, _)| !self.env_names.contains(name))
+            .map(|(name, value)| format!("{name}={value}"));
         self.env_names.iter().cloned().chain(values).collect()
     }
 

@@ -22,7 +22,8 @@ pub struct Here {
     /// Only workers get these variables. No document may have them.
     pub shell: BTreeMap<String, String>,
     pub umask: Option<u32>,
-    /// Whether the spec itself sets `retry.lost` to its default value. Any other value shows by itself that the spec has set it.
+    /// Whether the spec itself sets `retry.lost` to its default value. Any other value shows by
+    /// itself that the spec has set it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sets_default_retries: bool,
     /// The digests of the small files that the command names, as the client has read them.
@@ -68,8 +69,8 @@ impl Spec {
         })
     }
 
-    /// Whether an interrupted trial without a checkpoint may begin again. In place it could overwrite its own weights, so the spec must
-    /// ask for that.
+    /// Whether an interrupted trial without a checkpoint may begin again. In place it could
+    /// overwrite its own weights, so the spec must ask for that.
     pub fn may_start_over(&self) -> bool {
         let here = self
             .program
@@ -83,7 +84,8 @@ impl Spec {
 }
 
 impl Program {
-    /// Replaces `{trial}` in the command and the patterns of a program in place. `label`: such as `train-k2f/3`.
+    /// Replaces `{trial}` in the command and the patterns of a program in place. `label`: such as
+    /// `train-k2f/3`.
     pub fn name_trial(&mut self, label: &str) {
         if self.here.is_none() {
             return;
@@ -103,7 +105,8 @@ impl Program {
         }
     }
 
-    /// The key and the reason, if several trials of this program could overwrite each other's files.
+    /// The key and the reason, if several trials of this program could overwrite each other's
+    /// files.
     ///
     /// - `are_forks`: whether a trial begins with the checkpoint of another trial.
     pub fn why_only_one_trial(&self, are_forks: bool) -> Option<(&'static str, &'static str)> {
@@ -147,7 +150,8 @@ impl Program {
             .chain(self.keep.iter_mut().flatten())
     }
 
-    /// Whether a pattern has braces besides `{trial}` and the parameters, which only a program in place may use there.
+    /// Whether a pattern has braces besides `{trial}` and the parameters, which only a program in
+    /// place may use there.
     pub(super) fn has_other_braces(
         &self,
         pattern: &str,
@@ -173,6 +177,7 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
     else {
         return;
     };
+
     for (path, is_set, why) in [
         (
             "setup",
@@ -203,6 +208,7 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
             );
         }
     }
+
     if let Some(search) = &spec.search
         && let Some((path, why)) =
             program.why_only_one_trial(search.scheduler.population().is_some())

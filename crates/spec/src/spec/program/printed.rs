@@ -33,7 +33,8 @@ impl PrintedMetrics {
         self.0.is_empty()
     }
 
-    /// The metrics in a line, each with the text of the first group in its last match, and with that number's exponent.
+    /// The metrics in a line, each with the text of the first group in its last match, and with
+    /// that number's exponent.
     pub fn find<'a>(&'a self, line: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.0.iter().filter_map(move |(name, regex)| {
             let found = regex.captures_iter(line).last()?;
@@ -44,7 +45,8 @@ impl PrintedMetrics {
     }
 }
 
-/// The length of the exponent that a pattern such as `([0-9.]+)` has cut off a number. Without its exponent, `9e-06` would count as 9.
+/// The length of the exponent that a pattern such as `([0-9.]+)` has cut off a number. Without its
+/// exponent, `9e-06` would count as 9.
 fn exponent_bytes(number: &str, rest: &str) -> usize {
     let Some(signed) = rest.strip_prefix(['e', 'E']) else {
         return 0;
@@ -52,7 +54,8 @@ fn exponent_bytes(number: &str, rest: &str) -> usize {
     let digits = signed.strip_prefix(['+', '-']).unwrap_or(signed);
     let after = digits.trim_start_matches(|c: char| c.is_ascii_digit());
     let length = rest.len() - after.len();
-    // In a name such as `s3e12`, the letter is no exponent. Numbers are printed with a point, or with the exponent's sign.
+    // In a name such as `s3e12`, the letter is no exponent. Numbers are printed with a point, or
+    // with the exponent's sign.
     let is_exponent = number.contains('.') || digits.len() < signed.len();
     if is_exponent
         && format!("{number}{}", &rest[..length])
@@ -67,14 +70,16 @@ fn exponent_bytes(number: &str, rest: &str) -> usize {
 
 fn compile(pattern: &str) -> Result<Regex, String> {
     let mut builder = RegexBuilder::new(pattern);
-    let regex = builder.size_limit(COMPILED_BYTES_MAX).build();
-    let regex = regex.map_err(|error| {
-        // The lines before the last one repeat the expression.
-        let text = error.to_string();
-        let reason = text.lines().last().unwrap_or_default();
-        let reason = reason.trim_start_matches("error: ").trim_end_matches('.');
-        format!("is not a valid regular expression: {reason}")
-    })?;
+    let regex = builder
+        .size_limit(COMPILED_BYTES_MAX)
+        .build()
+        .map_err(|error| {
+            // The lines before the last one repeat the expression.
+            let text = error.to_string();
+            let reason = text.lines().last().unwrap_or_default();
+            let reason = reason.trim_start_matches("error: ").trim_end_matches('.');
+            format!("is not a valid regular expression: {reason}")
+        })?;
     if regex.captures_len() > 1 {
         Ok(regex)
     } else {

@@ -1,4 +1,5 @@
-//! Checks that the tasks of a grid in place have folders of their own, if parameters name these folders.
+//! Checks that the tasks of a grid in place have folders of their own, if parameters name these
+//! folders.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ use crate::spec::tree::Node;
 /// A larger grid needs `{trial}`.
 const TASKS_MAX: u32 = 100_000;
 
-/// The parameters of all trials, also beyond the limit, which may be raised. `None` unless they are known before the sweep begins.
+/// The parameters of all trials, also beyond the limit, which may be raised. `None` unless they are
+/// known before the sweep begins.
 pub(super) fn of_grid(spec: &Spec) -> Option<Vec<Assignment>> {
     let search = spec.search.as_ref()?;
     // Repeats and forks have the parameters of other trials.
@@ -50,6 +52,7 @@ pub(super) fn check_folders(root: &Node, program: &Program, tasks: &[Assignment]
     } else {
         return;
     };
+
     let varies = |name: &&String| {
         tasks
             .windows(2)

@@ -1,5 +1,5 @@
-//! The parts of YAML that only files of datasets, feature views and deployments may use. Released versions read these files with
-//! `serde_saphyr`, so they must keep the meaning that it gives them.
+//! The parts of YAML that only files of datasets, feature views and deployments may use. Released
+//! versions read these files with `serde_saphyr`, so they must keep the meaning that it gives them.
 
 use serde_json::Value as Json;
 use serde_saphyr::granit_parser::{Event, ScalarStyle, Span, Tag};
@@ -14,12 +14,16 @@ impl Builder {
         span: Span,
         is_key: fn(&str) -> bool,
     ) -> Result<(), Problem> {
-        let key = event.tag().map(Tag::suffix).filter(|tag| is_key(tag));
-        let key = key.map(str::to_owned);
+        let key = event
+            .tag()
+            .map(Tag::suffix)
+            .filter(|tag| is_key(tag))
+            .map(str::to_owned);
         let core_tag = event.tag().and_then(Tag::core_suffix);
         let is_text = core_tag == Some("str");
         let has_other_type = core_tag.is_some() && !is_text;
         let is_base64 = event.tag().is_some_and(|tag| tag.original() == "!!binary");
+
         match event {
             Event::Scalar(text, style, anchor, _) => {
                 let at = position(span.start.line(), span.start.col());
@@ -88,7 +92,8 @@ impl Node {
     }
 }
 
-/// Replaces the key `<<` by the entries of the maps that it names. The map's own keys win, and then those of earlier maps.
+/// Replaces the key `<<` by the entries of the maps that it names. The map's own keys win, and then
+/// those of earlier maps.
 pub(super) fn merge(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_merge = |entry: &Entry| entry.key == "<<" && can_be_merged(&entry.value);
     if let Some(index) = entries.iter().position(is_merge) {

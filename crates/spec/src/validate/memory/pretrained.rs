@@ -1,4 +1,5 @@
-//! Counts what a pretrained network has on a GPU. It follows the layers in the engine's `pretrained` and `kernels/gpu`.
+//! Counts what a pretrained network has on a GPU. It follows the layers in the engine's
+//! `pretrained` and `kernels/gpu`.
 
 use super::VALUE_BYTES;
 use crate::network::{Architecture, Embeddings, Encoder, Family, NetworkInput, Resnet};
@@ -59,23 +60,29 @@ fn encoder(sizes: &Encoder, size: f64, product_bytes: f64) -> Body {
             (tokens, embeddings, PIXELS_AT_ONCE / (size * size))
         }
     };
+
     let is_half = product_bytes < VALUE_BYTES;
-    // The softmax keeps its result in f32, and dropout its mask. The next product keeps its input, if that is another tensor.
+    // The softmax keeps its result in f32, and dropout its mask. The next product keeps its input,
+    // if that is another tensor.
     let score_bytes = match (sizes.attention_dropout > 0.0, is_half) {
         (true, _) => 2.0 * VALUE_BYTES + product_bytes,
         (false, true) => VALUE_BYTES + product_bytes,
         (false, false) => VALUE_BYTES,
     };
+
     let (masks, scales) = match sizes.family {
         Family::Dinov2 => (0.0, 2.0),
         _ if sizes.dropout == 0.0 => (0.0, 0.0),
         Family::Distilbert => (1.0, 0.0),
         Family::Bert | Family::Roberta | Family::Vit => (2.0, 0.0),
     };
+
     // In 16 bits, the layers for queries, keys and values each round their input.
     let inputs = if is_half { 3.0 } else { 1.0 };
-    // Queries, keys, values, and the inputs of two more dense layers; in f32, those of both normalisations.
+    // Queries, keys, values, and the inputs of two more dense layers; in f32, those of both
+    // normalisations.
     let width_bytes = (inputs + 5.0 + masks) * product_bytes + (2.0 + scales) * VALUE_BYTES;
+
     // GELU's input and output.
     let inner_bytes = 2.0 * product_bytes;
     let token_bytes = heads * tokens * score_bytes + width * width_bytes + inner * inner_bytes;
@@ -99,6 +106,7 @@ fn resnet(sizes: &Resnet, image_side: f64, product_bytes: f64) -> Body {
     let pooled = inputs * side * side;
     // The values that pass a ReLU.
     let mut activated = pooled;
+
     for (stage, (blocks, inner)) in sizes.blocks.into_iter().zip(sizes.channels).enumerate() {
         let inner = f64::from(inner);
         let outputs = inner * f64::from(sizes.expansion());
@@ -122,7 +130,9 @@ fn resnet(sizes: &Resnet, image_side: f64, product_bytes: f64) -> Body {
             inputs = outputs;
         }
     }
-    // ReLU keeps its input, and the next convolution its output. The pooling keeps its input, and an index for each output.
+
+    // ReLU keeps its input, and the next convolution its output. The pooling keeps its input, and
+    // an index for each output.
     let kept = 3.0 * image_side * image_side + stem + 2.0 * activated;
     Body {
         parameters,
@@ -137,8 +147,8 @@ mod tests {
     use super::*;
     use crate::network::{Bert, ImageEmbeddings, ImagePreprocessing};
 
-    /// The counts are those of transformers 5.27 in f32, with eager attention and without a pooler: the parameters, and the storage that
-    /// PyTorch's `saved_tensors_hooks` sees for one row.
+    /// The counts are those of transformers 5.27 in f32, with eager attention and without a pooler:
+    /// the parameters, and the storage that PyTorch's `saved_tensors_hooks` sees for one row.
     #[test]
     fn encoders_keep_what_they_keep_in_pytorch() {
         let bert = Encoder::from(&Bert {
@@ -153,6 +163,7 @@ mod tests {
             dropout: 0.1,
             attention_dropout: 0.1,
         });
+
         let of_images = |family, heads: u32| Encoder {
             family,
             heads,
@@ -166,6 +177,7 @@ mod tests {
             }),
             ..bert.clone()
         };
+
         for (sizes, size, parameters, kept_bytes) in [
             (&bert, 512.0, 108_891_648.0, 795_983_872.0),
             (

@@ -42,6 +42,7 @@ fn only_new_trees_with_many_categories_learn_small_ones() {
         columns[2].distinct = Some(towns);
         complete(&spec_of(text), &columns, 1_000)
     };
+
     for (kind, more, towns, expected) in [
         ("trees", "", 16, None),
         ("trees", "", 17, Some(true)),
@@ -57,6 +58,7 @@ fn only_new_trees_with_many_categories_learn_small_ones() {
         let found = completed(&text(kind, more), towns).train.small_categories;
         assert_eq!(found, expected, "{kind} {more} {towns}");
     }
+
     let mut stored = completed(&text("trees", ""), 17);
     stored.train.small_categories = None;
     for (more, continues) in [("", true), ("train: { small_categories: true }", false)] {

@@ -132,6 +132,7 @@ fn classes_with_one_row() {
             "data.label: class \"c\" of \"class\" has only one row, which cannot be in both train and valid; remove it",
         ],
     );
+
     check_all(
         &text,
         classes([88, 1, 1]),
@@ -139,6 +140,7 @@ fn classes_with_one_row() {
             "data.label: 2 of the 3 classes of \"class\" have only one row, such as \"b\", which cannot be in both train and valid; remove them",
         ],
     );
+
     // There may be more rows of these classes.
     check(&text, classes([88, 1, 1]), 90, &[]);
     // The list of classes is incomplete.

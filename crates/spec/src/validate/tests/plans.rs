@@ -37,6 +37,7 @@ fn previews_count_trials_and_epochs() {
         &format!("{{ limit: {{ time: 1h }}, {x} }}"),
         (None, None, &[]),
     );
+
     check_preview(
         &format!("{{ limit: {{ time: 1h }}, scheduler: {{ kind: asha }}, {x} }}"),
         (None, None, &[]),
@@ -45,6 +46,7 @@ fn previews_count_trials_and_epochs() {
         &format!("{{ limit: {{ trials: 9 }}, scheduler: {{ kind: asha }}, {x} }}"),
         (Some(9), Some(9 + 6 + 6), &[(1, 9), (3, 3), (9, 1)]),
     );
+
     // Brackets with 9, 5 and 3 trials that start at 1, 3 and 9.
     check_preview(
         &format!("{{ limit: {{ trials: 17 }}, scheduler: {{ kind: hyperband }}, {x} }}"),
@@ -58,10 +60,12 @@ fn previews_count_trials_and_epochs() {
         &format!("{{ limit: {{ trials: 9 }}, scheduler: {{ kind: pasha }}, {x} }}"),
         (Some(9), Some(9 + 6 + 6), &[(1, 9), (3, 3), (9, 1)]),
     );
+
     check_preview(
         &format!("{{ limit: {{ trials: 9 }}, scheduler: {{ kind: plateau }}, {x} }}"),
         (Some(9), Some(81), &[(9, 9)]),
     );
+
     // One of five trials is replaced at the end of each of four intervals.
     let pbt = "scheduler: { kind: pbt, population: 5, interval: 2 }";
     check_preview(&format!("{{ {pbt}, {x} }}"), (Some(5), Some(45), &[(9, 5)]));
@@ -74,6 +78,7 @@ fn previews_count_trials_and_epochs() {
     };
     assert_eq!(forks(""), Some(4));
     assert_eq!(forks("limit: { trials: 7 },"), Some(2));
+
     let single = preview(&spec_of("model: { kind: noop }"));
     assert_eq!(
         (single.trials, single.epochs, single.forks),

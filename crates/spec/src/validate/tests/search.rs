@@ -4,7 +4,8 @@ use super::{check_rows, columns};
 use crate::dataset::Column;
 use crate::validate::Rows;
 
-/// 3 classes with 27 rows: 66 in total are for training. `expected`: `path: message` of each problem.
+/// 3 classes with 27 rows: 66 in total are for training. `expected`: `path: message` of each
+/// problem.
 #[track_caller]
 fn check(text: &str, change: impl Fn(&mut Vec<Column>), expected: &[&str]) {
     let mut columns = columns();

@@ -28,6 +28,7 @@ fn group_columns_that_cannot_be_used() {
         |_| {},
         &["data.split.column: \"photo\" has images, not a group for each row"],
     );
+
     check_split(
         "by: group, column: town",
         |columns| {
@@ -45,6 +46,7 @@ fn group_columns_that_cannot_be_used() {
             "data.split.column: \"town\" has 2 different values, but each of the 3 parts needs at least one group",
         ],
     );
+
     check_split(
         "by: group, column: town",
         |columns| columns[2].distinct = Some(1),
@@ -69,6 +71,7 @@ fn folds_need_enough_rows() {
             "data.split.folds: 5 folds need at least 5 rows of the largest class for training and validation, but there are only 4; use fewer folds, or add rows",
         ],
     );
+
     // One row is for testing.
     check_split("folds: 5, test: 0.2", classes(6), &[]);
     check_split(
@@ -135,7 +138,8 @@ fn validation_rows_need_no_values_in_a_column() {
     assert_eq!(found, Ok(()));
 }
 
-/// Compares the classes of validation rows with those of the dataset, of which class a has `rows` rows and class b has one.
+/// Compares the classes of validation rows with those of the dataset, of which class a has `rows`
+/// rows and class b has one.
 #[track_caller]
 fn check_classes(rows: u64, missing: &str, classes: &[(&str, u64)], expected: &[&str]) {
     let data = format!("dataset: d, valid: v, label: class, features: [age], missing: {missing}");

@@ -1,4 +1,5 @@
-//! The keys in a profile. Tools such as saml2aws replace temporary keys there, and the files do not say when keys expire.
+//! The keys in a profile. Tools such as saml2aws replace temporary keys there, and the files do not
+//! say when keys expire.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -9,10 +9,12 @@ use crate::variable;
 
 pub(super) struct Profile {
     pub(super) name: String,
-    /// The settings in each of the two files. Keys are never taken partly from one and partly from the other.
+    /// The settings in each of the two files. Keys are never taken partly from one and partly from
+    /// the other.
     pub(super) config: BTreeMap<String, String>,
     pub(super) credentials: BTreeMap<String, String>,
-    /// The section that `services` names, with keys such as `s3.endpoint_url`. `None` if it is missing.
+    /// The section that `services` names, with keys such as `s3.endpoint_url`. `None` if it is
+    /// missing.
     services: Option<BTreeMap<String, String>>,
     /// The problem, if the environment names a profile that does not exist.
     missing: Option<String>,
@@ -28,6 +30,7 @@ impl Profile {
             let in_home = given.strip_prefix("~").map(|rest| home.join(rest));
             in_home.unwrap_or(given)
         };
+
         let files = [
             path("AWS_CONFIG_FILE", ".aws/config"),
             path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"),
@@ -45,11 +48,13 @@ impl Profile {
             let [config, credentials] = files.each_ref().map(|file| file.display());
             format!("the profile {name} is not in {config} or {credentials}")
         });
+
         let config: BTreeMap<_, _> = config.into_iter().flatten().flatten().collect();
         let services = match config.get("services") {
             Some(name) => ini_section_with_nested(&config_text, &format!("services {name}")),
             None => Some(BTreeMap::new()),
         };
+
         Profile {
             name,
             config,

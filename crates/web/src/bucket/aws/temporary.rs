@@ -14,7 +14,8 @@ use crate::{Client, Problem, Trust, Url, variable};
 
 /// Timeout for a program that prints credentials.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
-/// The services of ECS and EKS. Only these and this machine get the token of a container without encryption.
+/// The services of ECS and EKS. Only these and this machine get the token of a container without
+/// encryption.
 const CONTAINER_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
 
 /// - `token`: the key of the session token.
@@ -60,9 +61,10 @@ impl Program {
         let mut command = Command::new(&self.words[0]);
         command.args(&self.words[1..]);
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = tokio::time::timeout(PROGRAM_TIMEOUT, output).await;
-        let output = output.map_err(|_| "it did not end within a minute".to_owned())?;
-        let output = output.map_err(|e| format!("cannot start {}: {e}", self.words[0]))?;
+        let output = tokio::time::timeout(PROGRAM_TIMEOUT, output)
+            .await
+            .map_err(|_| "it did not end within a minute".to_owned())?
+            .map_err(|e| format!("cannot start {}: {e}", self.words[0]))?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
             let last = errors.trim().lines().next_back();

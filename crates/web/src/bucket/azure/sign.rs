@@ -1,5 +1,5 @@
-//! Signs addresses of Azure. Those of the library start at the time of this machine, and Azure refuses them if its own clock is behind.
-//! These have no start.
+//! Signs addresses of Azure. Those of the library start at the time of this machine, and Azure
+//! refuses them if its own clock is behind. These have no start.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,7 +23,8 @@ const VERSION: &str = "2023-11-03";
 /// How long the key of an identity is valid, and how long it is used. Its addresses end with it.
 const DELEGATED_FOR: Duration = Duration::from_secs(12 * 3_600);
 const USED_FOR: Duration = Duration::from_secs(10 * 3_600);
-/// What describes the key of an identity, in the order in which it is signed: the parameter, and the element in Azure's response.
+/// What describes the key of an identity, in the order in which it is signed: the parameter, and
+/// the element in Azure's response.
 const DELEGATION: [(&str, &str); 6] = [
     ("skoid", "SignedOid"),
     ("sktid", "SignedTid"),
@@ -140,8 +141,11 @@ struct Delegation {
 
 impl Delegation {
     async fn ask(&self) -> Result<Expiring<SigningKey>, String> {
-        let credential = self.credentials.get_credential().await;
-        let credential = credential.map_err(|error| explain(&error).problem)?;
+        let credential = self
+            .credentials
+            .get_credential()
+            .await
+            .map_err(|error| explain(&error).problem)?;
         let AzureCredential::BearerToken(token) = &*credential else {
             return Err("these credentials are not those of an identity".to_owned());
         };

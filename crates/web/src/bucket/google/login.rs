@@ -1,5 +1,6 @@
-//! Gets tokens with the files of credentials that are not the key of a service account: logins of users, identities of other providers
-//! (workload identity federation), and either of these acting as a service account (impersonation).
+//! Gets tokens with the files of credentials that are not the key of a service account: logins of
+//! users, identities of other providers (workload identity federation), and either of these acting
+//! as a service account (impersonation).
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +17,8 @@ const TOKEN_ADDRESS: &str = "https://oauth2.googleapis.com/token";
 
 pub(super) struct Login {
     identity: Identity,
-    /// Where the token of the identity is exchanged for that of a service account, and the body of that request.
+    /// Where the token of the identity is exchanged for that of a service account, and the body of
+    /// that request.
     impersonation: Option<(String, Value)>,
     http: Client,
 }
@@ -36,6 +38,7 @@ impl Login {
         } else {
             (file, address.ok())
         };
+
         let identity = match text_at(source, "type")?.as_str() {
             "authorized_user" => Identity::User(source.clone()),
             "external_account" => {
@@ -52,15 +55,18 @@ impl Login {
             "service_account" => Identity::Key(key_credentials(source)?),
             other => return Err(format!("the type {other} is not supported")),
         };
+
         let mut body = json!({ "scope": [SCOPE] });
         if file["delegates"].is_array() {
             body["delegates"] = file["delegates"].clone();
         }
+
         if let Some(seconds) =
             file["service_account_impersonation"]["token_lifetime_seconds"].as_u64()
         {
             body["lifetime"] = format!("{seconds}s").into();
         }
+
         Ok(Login {
             identity,
             impersonation: address.map(|address| (address, body)),
@@ -92,8 +98,9 @@ impl Login {
             let request = request.header(CONTENT_TYPE, "application/json");
             request.body(body.to_string())
         };
-        let answer = ask(request).await;
-        let answer = answer.map_err(|why| format!("cannot act as the service account: {why}"))?;
+        let answer = ask(request)
+            .await
+            .map_err(|why| format!("cannot act as the service account: {why}"))?;
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
         Ok((
             text_at(&answer, "accessToken")?,
@@ -111,8 +118,10 @@ impl Login {
     }
 
     async fn exchange(&self, file: &Value) -> Result<Expiring<String>, String> {
-        let subject = self.external_token(&file["credential_source"]).await;
-        let subject = subject.map_err(|why| format!("cannot read its credential_source: {why}"))?;
+        let subject = self
+            .external_token(&file["credential_source"])
+            .await
+            .map_err(|why| format!("cannot read its credential_source: {why}"))?;
         let oauth = |name: &str| format!("urn:ietf:params:oauth:{name}");
         let mut form = vec![
             ("grant_type", oauth("grant-type:token-exchange")),
@@ -191,7 +200,8 @@ impl Source<GcpCredential> for Login {
     }
 }
 
-/// The tokens that the library makes from the key of a service account. It only offers them as part of a bucket.
+/// The tokens that the library makes from the key of a service account. It only offers them as part
+/// of a bucket.
 fn key_credentials(key: &Value) -> Result<GcpCredentialProvider, String> {
     let requests = Requests::new(&Trust::system()).map_err(|e| e.to_string())?;
     let store = GoogleCloudStorageBuilder::new()

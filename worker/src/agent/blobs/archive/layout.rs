@@ -1,13 +1,14 @@
 //! Decides which bytes of a folder go into which chunk of its archive.
 //!
-//! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536. The limits here keep 2 TiB below that.
+//! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536. The
+//! limits here keep 2 TiB below that.
 
 use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::checkpoint::{CHUNK_BYTES, CHUNK_BYTES_MAX};
+use bonfire_domain::model::checkpoint::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 
 /// Smaller files share their chunks with the headers of the archive.
 pub(super) const OWN_BYTES_MIN: u64 = 1 << 20;
@@ -35,7 +36,8 @@ pub(super) struct Layout {
     room: u64,
 }
 
-/// The chunks of a file that has its own. They depend only on its size. None is smaller than [`CHUNK_BYTES`], unless the file is.
+/// The chunks of a file that has its own. They depend only on its size. None is smaller than
+/// [`CHUNK_BYTES`], unless the file is.
 pub(super) fn ranges_of(bytes: u64) -> impl Iterator<Item = Range<u64>> {
     let least = CHUNK_BYTES as u64;
     let size = (bytes / CHUNKS_PER_FILE)
@@ -63,6 +65,7 @@ impl Layout {
             let path = entry.map_err(io::Error::other)?.into_path();
             entries.push((fs::metadata(&path)?, path));
         }
+
         entries.retain(|(entry, path)| path != folder && (entry.is_file() || entry.is_dir()));
         let mut sizes: Vec<_> = entries.iter().map(|(entry, _)| entry.len()).collect();
         sizes.sort_unstable();
@@ -79,6 +82,7 @@ impl Layout {
             shared_bytes,
             ..Layout::default()
         };
+
         let mut headers = tar::Builder::new(Vec::new());
         for (entry, path) in entries {
             let name = path.strip_prefix(folder).map_err(io::Error::other)?;
@@ -105,9 +109,11 @@ impl Layout {
             ]);
             layout.files.push((name.to_owned(), path.clone(), bytes));
         }
+
         if is_last {
             layout.add_bytes(&[0; 2 * BLOCK_BYTES as usize]);
         }
+
         Ok(layout)
     }
 

@@ -1,4 +1,5 @@
-//! Unpacks a checkpoint while it is downloaded. This also reads archives whose chunks ignore the borders of their files.
+//! Unpacks a checkpoint while it is downloaded. This also reads archives whose chunks ignore the
+//! borders of their files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -8,8 +9,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bonfire_domain::checkpoint::CheckpointPart;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::checkpoint::CheckpointPart;
 use tokio::sync::{mpsc, oneshot};
 
 use super::super::fetcher::{BlobFetcher, FetchError};
@@ -28,7 +29,8 @@ struct Plan {
     files: BTreeMap<PathBuf, (u32, u64)>,
 }
 
-/// Unpacks each part into its folder. `kept`: a folder that may still have the files from which the parts were uploaded.
+/// Unpacks each part into its folder. `kept`: a folder that may still have the files from which the
+/// parts were uploaded.
 ///
 /// # Errors
 /// [`FetchError::Gone`] if the fleet has no intact copy of a chunk.
@@ -63,6 +65,7 @@ pub async fn unpack(
         let chunks: BTreeMap<_, _> = starts.into_iter().collect();
         let root = into.to_owned();
         let reading = tokio::spawn(on_disk(move || read_headers(&chunks, &wanted, &root)));
+
         while let Some((blob, answer)) = requests.recv().await {
             if cached.insert(blob) {
                 to_cache(fetcher.clone(), blob).await?;
@@ -70,15 +73,18 @@ pub async fn unpack(
             // Fails only if the reader has panicked.
             let _ = answer.send(fetcher.cache.path(blob.digest));
         }
+
         let plan = reading.await.map_err(|_| FetchError::ShuttingDown)??;
         files.extend(
             plan.files
                 .into_iter()
                 .map(|(name, file)| (into.join(name), file)),
         );
+
         for (blob, name, offset) in plan.chunks {
             let to = (into.join(&name), offset);
-            // Files often have equal content, as `last.pt` and `best.pt` do. A repeated chunk is copied from its first place.
+            // Files often have equal content, as `last.pt` and `best.pt` do. A repeated chunk is
+            // copied from its first place.
             let first = places.entry(blob).or_insert_with(|| to.clone()).clone();
             let sources = [
                 (kept.join(&part.name).join(name), offset),
@@ -114,7 +120,8 @@ fn is_large(chunk: &BlobRef) -> bool {
     chunk.bytes >= OWN_BYTES_MIN
 }
 
-/// Writes a chunk to its place. Only its digest shows whether one of the `sources` on this machine has it.
+/// Writes a chunk to its place. Only its digest shows whether one of the `sources` on this machine
+/// has it.
 async fn place(
     fetcher: BlobFetcher,
     blob: BlobRef,
@@ -149,7 +156,8 @@ async fn place(
 
 type ChunkRequests = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
 
-/// Unpacks all but the large chunks that lie within one file. `chunks`: by their offsets in the archive.
+/// Unpacks all but the large chunks that lie within one file. `chunks`: by their offsets in the
+/// archive.
 fn read_headers(
     chunks: &BTreeMap<u64, BlobRef>,
     wanted: &ChunkRequests,
@@ -165,6 +173,7 @@ fn read_headers(
     let mut rest = reader();
     let mut plan = Plan::default();
     fs::create_dir_all(into)?;
+
     for entry in archive.entries_with_seek()? {
         let mut entry = entry?;
         let name = entry.path()?.into_owned();
@@ -181,6 +190,7 @@ fn read_headers(
                 name.display()
             )));
         }
+
         let path = into.join(&name);
         if kind.is_dir() {
             fs::create_dir_all(path)?;
@@ -220,6 +230,7 @@ fn read_headers(
             }
         }
     }
+
     Ok(plan)
 }
 

@@ -1,5 +1,5 @@
-//! Files with some chunks of a blob, which executors fill: see [`CHUNKS_EXTENSION`]. They count with their full size, and are pinned and
-//! deleted by the digest of their blob.
+//! Files with some chunks of a blob, which executors fill: see [`CHUNKS_EXTENSION`]. They count
+//! with their full size, and are pinned and deleted by the digest of their blob.
 
 use std::fs::{self, File};
 use std::time::SystemTime;
@@ -11,7 +11,8 @@ use bonfire_domain::dataset::BlobRef;
 use super::Cache;
 
 impl Cache {
-    /// Creates the files for the claimed blobs that the cache lacks, or marks them as used. If that fails, chunks are not kept.
+    /// Creates the files for the claimed blobs that the cache lacks, or marks them as used. If that
+    /// fails, chunks are not kept.
     pub fn expect_chunks(&self, blobs: &[BlobRef]) {
         for blob in blobs.iter().filter(|blob| !self.has_intact(**blob, false)) {
             let path = self.path(blob.digest).with_extension(CHUNKS_EXTENSION);
@@ -28,6 +29,7 @@ impl Cache {
     }
 
     pub(super) fn delete_chunks(&self, digest: Digest) {
-        let _ = fs::remove_file(self.path(digest).with_extension(CHUNKS_EXTENSION)); // most blobs have none
+        // Most blobs have none.
+        let _ = fs::remove_file(self.path(digest).with_extension(CHUNKS_EXTENSION));
     }
 }

@@ -1,6 +1,8 @@
-//! Entries of the cache that are made from blobs: files with pieces of them, and folders with unpacked files.
+//! Entries of the cache that are made from blobs: files with pieces of them, and folders with
+//! unpacked files.
 //!
-//! Such an entry is named `OWN.SOURCE`. It is pinned by the first digest, and deleted when the fleet no longer uses the blob with the second.
+//! Such an entry is named `OWN.SOURCE`. It is pinned by the first digest, and deleted when the
+//! fleet no longer uses the blob with the second.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -12,7 +14,8 @@ use bonfire_runtime::machine;
 
 use super::{Cache, digest_of};
 
-/// The file in a folder that says how many bytes the folder counts for, so that nobody has to add them up.
+/// The file in a folder that says how many bytes the folder counts for, so that nobody has to add
+/// them up.
 const SIZE_FILE: &str = "bytes";
 
 impl Cache {
@@ -21,7 +24,8 @@ impl Cache {
         self.path(own).with_extension(source.hex())
     }
 
-    /// Creates an empty folder that counts for `bytes`, instead of an earlier one. The caller must have pinned it.
+    /// Creates an empty folder that counts for `bytes`, instead of an earlier one. The caller must
+    /// have pinned it.
     ///
     /// # Errors
     /// Errors of the disk.
@@ -65,7 +69,8 @@ impl Cache {
         if !path.is_dir() {
             return fs::remove_file(path).is_ok();
         }
-        // Deleting many files takes too long to hold the lock. Without its name, no attempt can begin to use the folder.
+        // Deleting many files takes too long to hold the lock. Without its name, no attempt can
+        // begin to use the folder.
         let moved = match digest {
             Some(_) => set_aside(path),
             None => Ok(path.to_owned()),

@@ -1,4 +1,5 @@
-//! Shares the space of the cache among attempts, so that their rows fill neither the cache nor the disk.
+//! Shares the space of the cache among attempts, so that their rows fill neither the cache nor the
+//! disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +11,8 @@ use bonfire_store::free_bytes;
 
 use super::{Cache, CacheState, Pin, size_of_entry};
 
-/// The bytes that rows may use of those that are available on a disk. The rest is left for checkpoints.
+/// The bytes that rows may use of those that are available on a disk. The rest is left for
+/// checkpoints.
 pub fn share_for_rows(available: u64) -> u64 {
     available / 4 * 3
 }
@@ -81,7 +83,8 @@ impl Cache {
         let _ = self.shrink_to(left); // if this fails, the next cleanup tries again
     }
 
-    /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no attempt uses. Returns their number.
+    /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no
+    /// attempt uses. Returns their number.
     pub fn reserve(&self, wanted: u64) -> (u64, Pin) {
         let capacity = self.capacity();
         let mut pin = self.pin([]);

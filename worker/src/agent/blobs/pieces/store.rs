@@ -1,7 +1,8 @@
 //! Knows which ranges of blobs are on this machine or on their way, and keeps them on the disk.
 //!
-//! Ranges are appended to segments, which are files in the cache. The cache deletes the oldest ones when it needs room, without telling
-//! anybody: a segment that cannot be read is forgotten. Ranges that were downloaded together are used together, so that order is a good one.
+//! Ranges are appended to segments, which are files in the cache. The cache deletes the oldest ones
+//! when it needs room, without telling anybody: a segment that cannot be read is forgotten. Ranges
+//! that were downloaded together are used together, so that order is a good one.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,8 +21,9 @@ use crate::agent::blobs::cache::{Cache, Pin};
 /// A segment has this share of the cache, but at most [`SEGMENT_BYTES_MAX`].
 const SEGMENTS_MIN: u64 = 16;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
-/// While programs read, the newest segments are pinned, up to this size and half of the cache. A large checkpoint, which is pinned too, would
-/// otherwise leave no room for the windows in which rows are shuffled.
+/// While programs read, the newest segments are pinned, up to this size and half of the cache. A
+/// large checkpoint, which is pinned too, would otherwise leave no room for the windows in which
+/// rows are shuffled.
 const PINNED_BYTES_MAX: u64 = 2 << 30;
 
 pub(super) struct Store {
@@ -107,13 +109,15 @@ impl Store {
     /// Keeps the newest segments in the cache as long as anybody has the result.
     pub(super) fn pin_newest(&self) -> Arc<Mutex<Pin>> {
         let mut shared = lock(&self.pin);
-        let pin = shared.upgrade();
-        let pin = pin.unwrap_or_else(|| Arc::new(Mutex::new(self.cache.pin([]))));
+        let pin = shared
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(Mutex::new(self.cache.pin([]))));
         *shared = Arc::downgrade(&pin);
         pin
     }
 
-    /// Reads ranges into one buffer, one after the other. Also returns the numbers of those that are missing in whole or in part, ascending.
+    /// Reads ranges into one buffer, one after the other. Also returns the numbers of those that
+    /// are missing in whole or in part, ascending.
     pub(super) fn read(
         &self,
         ranges: impl Iterator<Item = (Digest, Range<u64>)>,
@@ -148,6 +152,7 @@ impl Store {
             }
             total = target(range.end);
         }
+
         drop(map);
         let mut bytes = vec![0; total];
         parts.sort_unstable_by_key(|part| part.segment);
@@ -157,6 +162,7 @@ impl Store {
                 missing.extend(parts.iter().map(|part| part.number));
             }
         }
+
         missing.sort_unstable();
         missing.dedup();
         (bytes, missing)
@@ -261,7 +267,8 @@ impl Store {
         })
     }
 
-    /// Forgets segments that the cache has deleted. Nobody may ask for their ranges again, and the map would grow with the dataset.
+    /// Forgets segments that the cache has deleted. Nobody may ask for their ranges again, and the
+    /// map would grow with the dataset.
     fn forget_oldest(&self) {
         loop {
             let map = lock(&self.map);
@@ -294,7 +301,8 @@ impl Map {
 }
 
 impl Claim {
-    /// Stores the bytes of the range. If the disk fails or is full, they are downloaded again when they are needed again.
+    /// Stores the bytes of the range. If the disk fails or is full, they are downloaded again when
+    /// they are needed again.
     ///
     /// - `source`: a stored blob of their dataset.
     pub(super) fn store(mut self, source: Digest, bytes: &[u8]) {
@@ -307,7 +315,8 @@ impl Drop for Claim {
         let key = (self.blob, self.range.start);
         let end = self.range.end;
         let mut map = lock(&self.store.map);
-        // The segment may have been forgotten since the bytes were written. Then nothing would ever remove the extent.
+        // The segment may have been forgotten since the bytes were written. Then nothing would ever
+        // remove the extent.
         let is_known = |place: &PieceLocation| matches!(place, PieceLocation::Stored { segment, .. } if map.segments.contains_key(segment));
         match self.place.take().filter(is_known) {
             Some(place) => map.extents.insert(key, Extent { end, place }),

@@ -1,7 +1,9 @@
-//! Unpacks `data.files` or `inputs` into a folder in the cache, which trials use one after the other or together.
+//! Unpacks `data.files` or `inputs` into a folder in the cache, which trials use one after the
+//! other or together.
 //!
-//! The folder is read-only, and a trial that finds it unused checks it first. But permissions do not stop root. So if the worker runs
-//! as root, each trial that runs at the same time gets a copy of its own, as far as the cache has room.
+//! The folder is read-only, and a trial that finds it unused checks it first. But permissions do
+//! not stop root. So if the worker runs as root, each trial that runs at the same time gets a copy
+//! of its own, as far as the cache has room.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,8 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bonfire_data::files::Unpacker;
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_domain::messages::order::{Activity, StartOrder};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::{Digest, TrialId};
 use tokio::sync::OwnedMutexGuard;
 
@@ -31,7 +33,8 @@ pub(super) const PACKS_AT_A_TIME: usize = 8;
 /// The copies that attempts use, by the key of their sources and their number.
 pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
 
-/// The right to create and check the copies of some sources. Threads keep it, because they go on if the attempt ends.
+/// The right to create and check the copies of some sources. Threads keep it, because they go on if
+/// the attempt ends.
 pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
 
 /// Keeps a folder in the cache.
@@ -187,7 +190,8 @@ impl Loader {
         done.await?.map_err(not_written)
     }
 
-    /// Downloads blobs into the cache at the same time. `verifies`: the content of a cached blob is checked too.
+    /// Downloads blobs into the cache at the same time. `verifies`: the content of a cached blob is
+    /// checked too.
     pub(super) async fn fetch_counted(
         &self,
         blobs: Vec<BlobRef>,
@@ -220,11 +224,16 @@ impl Loader {
             .await?
             .into_iter()
             .partition(|source| source.place.is_some());
+
         for source in in_place {
             self.copy_from_place(source, entry, turn).await?;
         }
-        let packs = indexes.iter().flat_map(|source| source.index.packs());
-        let packs: Vec<BlobRef> = packs.map(|pack| pack.blob).collect();
+
+        let packs: Vec<BlobRef> = indexes
+            .iter()
+            .flat_map(|source| source.index.packs())
+            .map(|pack| pack.blob)
+            .collect();
         let total = packs.iter().map(|pack| pack.bytes).sum();
         let stage = Arc::new(self.progress.begin(Activity::DownloadingData, total));
         let (sender, mut fetched) = tokio::sync::mpsc::channel(1);
@@ -232,6 +241,7 @@ impl Loader {
             let packs = std::iter::from_fn(|| fetched.blocking_recv());
             unpack_all(cache, &indexes, &seal::files_in(entry), packs, keeps_packs)
         });
+
         let downloading = async move {
             for packs in packs.chunks(PACKS_AT_A_TIME) {
                 let pins: Vec<_> = packs

@@ -1,4 +1,5 @@
-//! Copies a dataset in place into the folder of a program that does not stream. The program cannot change the originals through that folder.
+//! Copies a dataset in place into the folder of a program that does not stream. The program cannot
+//! change the originals through that folder.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_data::files::Unpacker;
-use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::order::Activity;
+use bonfire_domain::messages::order::Activity;
+use bonfire_domain::model::fault::AttemptEnd;
 use tokio::task::JoinSet;
 
 use super::folder::Turn;
@@ -45,6 +46,7 @@ impl Loader {
             Activity::DownloadingData,
             index.files().map(|file| file.bytes).sum(),
         ));
+
         let mut ranges = Vec::new();
         for (number, file) in index.files().enumerate() {
             ranges.extend((0..file.bytes.div_ceil(RANGE_BYTES)).map(|nth| {
@@ -54,6 +56,7 @@ impl Loader {
                 )
             }));
         }
+
         let mut ranges = ranges.into_iter();
         let mut running = JoinSet::new();
         loop {
@@ -70,9 +73,11 @@ impl Loader {
                     Ok((range.start, file.read(&fetcher, range).await?, file.path))
                 });
             }
+
             let Some(read) = running.join_next().await else {
                 return Ok(());
             };
+
             let (offset, bytes, path) = read
                 .unwrap_or(Err(FetchError::ShuttingDown))
                 .map_err(from_data_error)?;

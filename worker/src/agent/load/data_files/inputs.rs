@@ -1,4 +1,5 @@
-//! Builds the folder with the `inputs` of a step from the outputs and checkpoints that its predecessors have stored.
+//! Builds the folder with the `inputs` of a step from the outputs and checkpoints that its
+//! predecessors have stored.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,11 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX, ORIGIN_FILE};
+use bonfire_domain::cluster::input_folder::{Content, InputFolder};
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::inputs::{Content, InputFolder};
-use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_domain::messages::order::{Activity, StartOrder};
+use bonfire_domain::model::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX, ORIGIN_FILE};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_runtime::protocol::frames::LocalProgram;
 
@@ -41,16 +42,19 @@ impl Loader {
         if spec.step.inputs.is_empty() {
             return Ok(None);
         }
+
         let trial = &order.id.trial;
-        let listed = self
+        let listed: Result<InputFolder, String> = self
             .fetcher
-            .call(|coordinator| async move { coordinator.blobs.post("/v1/inputs", trial).await });
-        let listed: Result<InputFolder, String> = listed.await.map_err(not_fetched)?;
+            .call(|coordinator| async move { coordinator.blobs.post("/v1/inputs", trial).await })
+            .await
+            .map_err(not_fetched)?;
         let folder = &Arc::new(listed.map_err(|missing| failed(Failure::Unusable, missing))?);
         let blobs: Vec<_> = pieces(folder)
             .into_keys()
             .map(|blob| DatasetFile { blob, rows: 0 })
             .collect();
+
         let plan = FolderPlan {
             setting: "inputs",
             remedy: "name only the needed files, as in SWEEP/PATH",
@@ -58,6 +62,7 @@ impl Loader {
             bytes: folder.bytes(FILE_BYTES),
             blobs: &blobs,
         };
+
         let turn = &Arc::new(
             self.fetcher
                 .cache
@@ -109,7 +114,9 @@ impl Loader {
             })
             .await?;
         }
-        // Checkpoints come after the outputs, and so replace those with the same paths, which may be of a later epoch.
+
+        // Checkpoints come after the outputs, and so replace those with the same paths, which may
+        // be of a later epoch.
         for (path, content) in &folder.0 {
             if let Content::Checkpoint(checkpoint) = content
                 && let Some(manifest) = checkpoint.manifest
@@ -118,6 +125,7 @@ impl Loader {
                     .await?;
             }
         }
+
         let listed = Arc::clone(folder);
         self.in_turn(turn, into, move |_, into| create_links(&listed, into))
             .await
@@ -189,7 +197,8 @@ fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Must be called when all files and folders exist, so that the worker writes nothing through a link.
+/// Must be called when all files and folders exist, so that the worker writes nothing through a
+/// link.
 fn create_links(folder: &InputFolder, into: &Path) -> io::Result<()> {
     for (name, content) in &folder.0 {
         let path = into.join(name);

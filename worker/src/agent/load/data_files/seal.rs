@@ -1,4 +1,5 @@
-//! Makes unpacked files read-only, and finds out later whether they are still the same, without reading them.
+//! Makes unpacked files read-only, and finds out later whether they are still the same, without
+//! reading them.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -15,7 +16,8 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct Seal {
     boot: String,
-    /// The sum of a hash of each file's path, size and time, so the order of a listing does not matter.
+    /// The sum of a hash of each file's path, size and time, so the order of a listing does not
+    /// matter.
     sum: u128,
     /// The time of the newest file, in seconds and nanoseconds.
     newest: (i64, i64),
@@ -35,7 +37,8 @@ pub(super) fn seal(entry: &Path) -> io::Result<()> {
     )
 }
 
-/// Whether the files are as they were unpacked. Files that a program has added are deleted. Marks the entry as used.
+/// Whether the files are as they were unpacked. Files that a program has added are deleted. Marks
+/// the entry as used.
 pub(super) fn is_intact(entry: &Path) -> bool {
     let bytes = fs::read(entry.join(SEAL_FILE)).unwrap_or_default();
     let Ok(seal) = postcard::from_bytes::<Seal>(&bytes) else {
@@ -48,7 +51,8 @@ pub(super) fn is_intact(entry: &Path) -> bool {
 
 /// Makes all files and folders read-only.
 ///
-/// - `newest`: later files and links are deleted. Empty folders and special files are always deleted.
+/// - `newest`: later files and links are deleted. Empty folders and special files are always
+///   deleted.
 fn walk(entry: &Path, newest: Option<(i64, i64)>) -> io::Result<Seal> {
     let mut seal = Seal {
         boot: fs::read_to_string(BOOT_ID).unwrap_or_default(),
@@ -95,6 +99,7 @@ fn add_folder(
             fs::remove_file(&path)?;
         }
     }
+
     protect(folder, &fs::metadata(folder)?, 0o555);
     Ok(has_files)
 }

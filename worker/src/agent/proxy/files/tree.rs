@@ -1,6 +1,7 @@
 //! The files of `data.files` as a program sees them. No I/O.
 //!
-//! All files, in the order of their paths and without gaps, form one sequence of bytes. A position is an offset in it.
+//! All files, in the order of their paths and without gaps, form one sequence of bytes. A position
+//! is an offset in it.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use crate::agent::blobs::pieces::{Packs, WantedRange};
 
 /// An entry of `data.files`.
 pub struct Source {
-    /// Its subfolder, which is empty if it has none. Within a [`Tree`], a subfolder ends with a slash.
+    /// Its subfolder, which is empty if it has none. Within a [`Tree`], a subfolder ends with a
+    /// slash.
     pub folder: String,
     pub index: Index,
     pub place: Option<Arc<DatasetLocation>>,
@@ -59,11 +61,13 @@ impl Tree {
         {
             source.folder.push('/');
         }
+
         sources.sort_by(|a, b| a.folder.cmp(&b.folder));
         let mut packs = Vec::<(Pack, usize, usize)>::new();
         let mut numbers = HashMap::new();
         let mut runs = Vec::<Run>::new();
         let mut position = 0_u64;
+
         for (source, Source { index, .. }) in sources.iter().enumerate() {
             let spans_of = |file| {
                 index
@@ -90,6 +94,7 @@ impl Tree {
                 position += span.bytes;
             }
         }
+
         Tree {
             sources,
             packs,
@@ -167,6 +172,7 @@ mod tests {
                 .into(),
             bytes: 200,
         };
+
         let locate = |range, piece| {
             let mut found = Vec::new();
             tree.locate(range, &piece, &mut found);
@@ -182,6 +188,7 @@ mod tests {
             (0, 610..620, 610..700),
         ];
         assert_eq!(locate(90..120, 50..200), all);
+
         assert_eq!(locate(100..110, 100..110), [(1, 0..10, 0..10)]);
         assert_eq!(locate(200..200, 200..200), []);
     }

@@ -1,7 +1,7 @@
 //! Evaluates the models of a trial, on one worker or several.
 
 use bonfire_domain::batch::Batch;
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_engine::MetricName;
 use bonfire_runtime::executor::trial::Trial;
 
@@ -13,8 +13,9 @@ use crate::executor::builtin::train::from_train_error;
 use crate::executor::builtin::training_group::TrainingGroup;
 
 impl Models {
-    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some of the rows
-    /// ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated here.
+    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some
+    /// of the rows ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated
+    /// here.
     ///
     /// # Errors
     /// How the attempt ends, because of an error or because it was told to.
@@ -35,15 +36,19 @@ impl Models {
             let workers = training_group.as_ref().map_or(1, |group| group.size());
             let shares = data.divide(split, workers);
             let others = Predictions::new(trial, data, trainer.predictions_per_row());
-            // This worker evaluates the first share. The other workers send their predictions for the rest.
-            let rest = Some(shares[0].end..data.rows(split)).filter(|rest| !rest.is_empty());
-            let rest = rest.into_iter().flat_map(|rest| {
-                let received = training_group
-                    .as_mut()
-                    .map(|group| group.receive_predictions(step, others.values_per_row(), &shares));
-                others.batches(split, rest, received.unwrap_or_default())
-            });
+            // This worker evaluates the first share. The other workers send their predictions for
+            // the rest.
+            let rest = Some(shares[0].end..data.rows(split))
+                .filter(|rest| !rest.is_empty())
+                .into_iter()
+                .flat_map(|rest| {
+                    let received = training_group.as_mut().map(|group| {
+                        group.receive_predictions(step, others.values_per_row(), &shares)
+                    });
+                    others.batches(split, rest, received.unwrap_or_default())
+                });
             let mut batches = data.read(trial, split, shares[0].clone())?.chain(rest);
+
             let mut continued = Ok(());
             let mut next_batch = |batch: &mut Batch| match trial
                 .continue_evaluation()
@@ -60,6 +65,7 @@ impl Models {
                 }
             };
             let metrics = trainer.evaluate(&mut next_batch);
+
             continued?;
             for (name, value) in metrics.map_err(from_train_error)? {
                 match sums.iter_mut().find(|(other, ..)| *other == name) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_data::{ImportOptions, import, prepare};
 use bonfire_domain::dataset::{DatasetFile, Preparation};
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::{Attempt, AttemptId, Slot, SweepId, TrialId, spec};
 use bonfire_runtime::executor::inbox::Inbox;
 use bonfire_runtime::executor::outbox::Outbox;
@@ -66,7 +66,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             dataset: None,
             members: Vec::new(),
             large_files_from: None,
-            first_epoch: bonfire_domain::order::FirstEpoch::One,
+            first_epoch: bonfire_domain::messages::order::FirstEpoch::One,
             changed_parameters: Vec::new(),
             lacks_value: false,
         },
@@ -91,6 +91,7 @@ fn evaluations_report_progress_and_end_when_told_to() {
     let inbox = Inbox::default();
     let outbox = Outbox::new(File::create(&messages).unwrap());
     let long_ago = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
+
     let mut trial = Trial {
         retention: std::sync::Arc::default(),
         judged_metrics: Default::default(),
@@ -105,6 +106,7 @@ fn evaluations_report_progress_and_end_when_told_to() {
     };
     let metrics = models.evaluate(&trial, EvalSplit::Valid, 1, None);
     assert_eq!(metrics.unwrap()[0].0, "loss");
+
     let mut decoder = Decoder::default();
     decoder.push(&fs::read(messages).unwrap());
     let message = decoder.next_message().unwrap();
@@ -117,6 +119,7 @@ fn evaluations_report_progress_and_end_when_told_to() {
     let interrupted = models.evaluate(&trial, EvalSplit::Valid, 1, None);
     assert_eq!(interrupted.unwrap_err(), AttemptEnd::Yielded);
     inbox.push(ExecutorOrder::End { save: false });
+
     let stopped = models.evaluate(&trial, EvalSplit::Valid, 1, None);
     assert_eq!(stopped.unwrap_err(), AttemptEnd::Stopped);
 }

@@ -2,7 +2,7 @@
 
 use bonfire_data::{DataError, FeatureJob, Progress, prepare_feature_piece, prepare_features};
 use bonfire_domain::dataset::PreparedManifest;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_engine::pretrained::Frozen;
 use bonfire_engine::{BatchInput, TrainError};
@@ -15,10 +15,12 @@ use crate::executor::builtin::model_data::from_data_error;
 use crate::executor::builtin::train::from_train_error;
 use crate::gpus::check::relative_difference;
 
-/// Maximum relative difference between the features of a GPU and of the CPU. It is far above the rounding of TF32.
+/// Maximum relative difference between the features of a GPU and of the CPU. It is far above the
+/// rounding of TF32.
 const DIFFERENCE_MAX: f64 = 0.1;
 
-/// Reports each piece as soon as it is uploaded, and returns the manifest of all rows, or of the order's part.
+/// Reports each piece as soon as it is uploaded, and returns the manifest of all rows, or of the
+/// order's part.
 ///
 /// # Errors
 /// How the attempt that needs the features ends.
@@ -37,6 +39,7 @@ pub(super) fn compute(
         Some(number) => eprintln!("computes piece {number} of the features on {on}"),
         None => eprintln!("computes features on {on}; {stored} of {rows} rows are stored already"),
     }
+
     let mut end = None;
     let mut compute = |input, rows| {
         network.features(&input, rows).map_err(|error| {
@@ -44,6 +47,7 @@ pub(super) fn compute(
             DataError::Cancelled
         })
     };
+
     let mut pieces = features.stored.len() as u64;
     let mut store = |piece: &PreparedManifest| {
         if let Ok(manifest) = serde_json::to_string(piece) {
@@ -53,6 +57,7 @@ pub(super) fn compute(
         pieces += 1;
         wait_while_held(pieces, || false);
     };
+
     let out = FleetBlobs(order.socket.clone()).output();
     let whole = match part {
         Some(number) => {
@@ -97,7 +102,8 @@ impl Network {
         })
     }
 
-    /// All later sweeps use the stored features, so those of a GPU that computes wrongly must not be stored.
+    /// All later sweeps use the stored features, so those of a GPU that computes wrongly must not
+    /// be stored.
     fn features(&mut self, input: &BatchInput, rows: usize) -> Result<Vec<f32>, AttemptEnd> {
         let features = self.body.features(input, rows).map_err(from_train_error)?;
         let Some(reference) = self.reference.take() else {

@@ -7,7 +7,8 @@
 const WINDOW_SECONDS: f64 = 0.03;
 /// More threads must be faster by this factor.
 const GAIN_MIN: f64 = 1.05;
-/// Pauses between probes, in windows. A probe of fewer threads may take twice as long, so it is rare.
+/// Pauses between probes, in windows. A probe of fewer threads may take twice as long, so it is
+/// rare.
 const FEWER_PAUSE: u32 = 64;
 const PAUSE_MAX: u32 = 256;
 
@@ -124,7 +125,8 @@ impl Tuner {
             self.more.lengthen();
         } else if gain * GAIN_MIN > 1.0 {
             self.best = probe.threads;
-            // The probe may have had the short last batch of an epoch, so its result is soon checked.
+            // The probe may have had the short last batch of an epoch, so its result is soon
+            // checked.
             self.more = Backoff::of(2);
         } else {
             self.fewer.lengthen();
@@ -144,8 +146,8 @@ impl Tuner {
 mod tests {
     use super::*;
 
-    /// Checks that over 90 % of 3,000 steps have `expected` threads. Up to `useful` threads divide the
-    /// work, and each thread costs some time.
+    /// Checks that over 90 % of 3,000 steps have `expected` threads. Up to `useful` threads divide
+    /// the work, and each thread costs some time.
     #[track_caller]
     fn check(tuner: &mut Tuner, limit: usize, useful: usize, expected: usize) {
         let mut as_expected = 0;

@@ -20,7 +20,8 @@ pub(super) struct Sharding {
 }
 
 impl Sharding {
-    /// Estimates the time of `lap` with the fewest shards and on one worker, and names the faster setting.
+    /// Estimates the time of `lap` with the fewest shards and on one worker, and names the faster
+    /// setting.
     pub fn advise(&self, lap: &Lap) -> Option<String> {
         let time = &lap.time;
         let in_passes = time.computing_seconds - lap.update_seconds;

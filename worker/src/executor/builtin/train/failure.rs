@@ -1,6 +1,6 @@
 //! Decides who is to blame for an error of the trainer.
 
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_engine::{DeviceError, TrainError};
 
 /// How an attempt ends after an error of the trainer.

@@ -1,4 +1,5 @@
-//! The best value of the objective, objectives that are training metrics, and evaluations without a value of the objective.
+//! The best value of the objective, objectives that are training metrics, and evaluations without a
+//! value of the objective.
 
 use bonfire_domain::scoring::Metric;
 

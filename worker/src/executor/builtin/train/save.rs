@@ -2,8 +2,8 @@
 
 use std::thread::JoinHandle;
 
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::machine::process::lower_priority;
 use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
@@ -15,13 +15,14 @@ use crate::executor::checkpoint_files;
 const WRITER_NICE: i32 = 9;
 
 impl Training<'_> {
-    /// Takes a snapshot and writes it in the background, after the previous checkpoint. Training continues meanwhile, unless that would need
-    /// too much memory.
+    /// Takes a snapshot and writes it in the background, after the previous checkpoint. Training
+    /// continues meanwhile, unless that would need too much memory.
     pub(super) fn write_checkpoint(&mut self, evaluation: Evaluation) -> Result<(), AttemptEnd> {
         if !self.trial.is_reporter() {
             self.saved_step = self.step;
             return Ok(());
         }
+
         let storing = self.trial.outbox.storing();
         self.finish_writing()?;
         let snapshots = self.models.snapshots().map_err(from_train_error)?;
@@ -30,6 +31,7 @@ impl Training<'_> {
         let epoch = self.step / self.steps_per_epoch;
         let mut metrics = evaluation.metrics;
         metrics.extend(self.totals.to_manifest());
+
         let manifest = CheckpointManifest {
             format: CHECKPOINT_FORMAT,
             step,
@@ -43,11 +45,13 @@ impl Training<'_> {
             metrics,
             parts: Vec::new(),
         };
+
         let dir = self.trial.begin.spool.join(step.to_string());
         let outbox = self.trial.outbox.clone();
         let mut on_full_disk = self.trial.full_disk_handler(step);
         let value = evaluation.value;
         let waits = (self.trial.spec).waits_for_checkpoints(self.models.parameters() as u64);
+
         let writer = std::thread::Builder::new()
             .name("checkpoint".into())
             .spawn(move || {
@@ -72,10 +76,12 @@ impl Training<'_> {
                 Ok(())
             });
         self.writer = Some(writer.map_err(|e| failed(Failure::Io, e))?);
+
         self.saved_step = step;
         if waits {
             self.finish_writing()?;
         }
+
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Reports where the time of an attempt goes.
 
-use bonfire_domain::time_use::PARALLEL_OVERHEAD;
+use bonfire_domain::model::time_use::PARALLEL_OVERHEAD;
 use bonfire_domain::validate::outputs_of;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
@@ -8,7 +8,8 @@ use super::Training;
 use super::advice::Sharding;
 use crate::executor::builtin::stopwatch::Lap;
 
-/// The seconds between reports. The last number repeats. An attempt that is killed loses its last lap.
+/// The seconds between reports. The last number repeats. An attempt that is killed loses its last
+/// lap.
 const LAP_SECONDS: [f64; 3] = [1.0, 2.0, 4.0];
 
 #[derive(Default)]

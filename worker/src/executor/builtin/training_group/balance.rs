@@ -1,9 +1,10 @@
-//! Measures how a member spends its steps. The members compare their times regularly, and all derive the same division from them.
+//! Measures how a member spends its steps. The members compare their times regularly, and all
+//! derive the same division from them.
 
 use std::time::Duration;
 
 use bonfire_collective::StepTimes;
-use bonfire_domain::pace::Pace;
+use bonfire_domain::model::pace::Pace;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
@@ -19,7 +20,8 @@ const SECONDS_MAX: f64 = 15.0;
 pub(super) struct Measurement {
     times: StepTimes,
     steps: u64,
-    /// After how many steps it ends, which is the same on all members. 0 for the first one, which includes warming up and does not count.
+    /// After how many steps it ends, which is the same on all members. 0 for the first one, which
+    /// includes warming up and does not count.
     planned_steps: u64,
 }
 
@@ -50,6 +52,7 @@ impl TrainingGroup {
         let Some(group) = self.group.as_mut().filter(|_| is_due) else {
             return false;
         };
+
         let rank = group.rank();
         let all = match group.all_gather(TIMES_TAG, &[times.data, times.computing, times.waiting]) {
             Ok(all) => all,
@@ -59,24 +62,29 @@ impl TrainingGroup {
                 return false;
             }
         };
-        let all = all.iter().map(|times| match times[..] {
-            [data, computing, waiting] => StepTimes {
-                data,
-                computing,
-                waiting,
-            },
-            _ => StepTimes::default(),
-        });
-        let all: Vec<StepTimes> = all.collect();
+
+        let all: Vec<StepTimes> = all
+            .iter()
+            .map(|times| match times[..] {
+                [data, computing, waiting] => StepTimes {
+                    data,
+                    computing,
+                    waiting,
+                },
+                _ => StepTimes::default(),
+            })
+            .collect();
         let seconds = all.iter().map(StepTimes::total).fold(1e-6, f64::max);
         let next_seconds = (2.0 * seconds).clamp(SECONDS_MIN, SECONDS_MAX);
         self.measurement = Measurement {
             planned_steps: (steps as f64 * next_seconds / seconds).ceil() as u64,
             ..Measurement::default()
         };
+
         if planned_steps == 0 {
             return false;
         }
+
         let step_ms = |seconds: f64| 1e3 * seconds / steps as f64;
         trial.outbox.send(&ExecutorMessage::Pace(Pace {
             data_ms: step_ms(times.data),
@@ -84,19 +92,28 @@ impl TrainingGroup {
             waiting_ms: step_ms(times.waiting),
             shards: self.division.counts()[rank].into(),
         }));
+
         let Some(division) = self.division.improved(&all, saves_memory) else {
             return false;
         };
+
         if rank == 0 {
-            let counts = division.counts().iter().map(u32::to_string);
-            let counts = counts.into_iter().collect::<Vec<_>>().join(", ");
+            let counts = division
+                .counts()
+                .iter()
+                .map(u32::to_string)
+                .collect::<Vec<_>>()
+                .join(", ");
             eprintln!("by their speed, the workers now compute {counts} virtual shards");
         }
+
         self.division = division;
-        // A member that gets shards first waits for their rows. If that counted, it would look slow and lose them again.
+        // A member that gets shards first waits for their rows. If that counted, it would look slow
+        // and lose them again.
         if trial.spec.has_sharded_rows() {
             self.measurement = Measurement::default();
         }
+
         true
     }
 }

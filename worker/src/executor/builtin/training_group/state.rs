@@ -1,9 +1,10 @@
-//! Sends the state of the most advanced member to the others, one chunk at a time. The sender needs no copy of it.
+//! Sends the state of the most advanced member to the others, one chunk at a time. The sender needs
+//! no copy of it.
 
 use std::io;
 
 use bonfire_collective::{Group, GroupError};
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_engine::{SavedPart, Sink, Snapshot, TrainError};
 
 use super::{ANNOUNCEMENT_TAG, CHUNK_TAG, Steps, TrainingGroup};
@@ -52,7 +53,8 @@ impl TrainingGroup {
         }
     }
 
-    /// Receives the parts from [`TrainingGroup::send_state`]. They are empty unless this member `needs` them.
+    /// Receives the parts from [`TrainingGroup::send_state`]. They are empty unless this member
+    /// `needs` them.
     ///
     /// # Errors
     /// The connection to another member has failed.

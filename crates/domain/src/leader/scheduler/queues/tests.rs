@@ -5,16 +5,17 @@ use std::collections::VecDeque;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ability::Abilities;
 use crate::cluster::SWEEPS_READ;
-use crate::command::{Command, SweepAction};
-use crate::fault::{AttemptEnd, Failure, failed};
 use crate::id::WorkerId;
 use crate::leader::scheduler::fair_share::{Lines, Running};
+use crate::leader::suggester::Suggester;
 use crate::leader::{Action, Input, Leader, LeaderConfig};
-use crate::order::{SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
+use crate::messages::command::{Command, SweepAction};
+use crate::messages::order::{WorkerEvent, WorkerStatus};
+use crate::model::capability::Capabilities;
+use crate::model::fault::{AttemptEnd, Failure, failed};
+use crate::model::worker::{SlotInfo, WorkerInfo};
 use crate::placement::PROGRAMS;
-use crate::suggest::Suggester;
 
 const SEARCH: &str = "search: { sampler: { kind: random, seed: 1 }, limit: { trials: 3, time: 2s }, parameters: { model.x: { min: 0.0, max: 1.0 } } }";
 const MLP: &str = "data: { dataset: d, label: y }\ntask: classification\nmodel: { kind: mlp }";
@@ -50,7 +51,7 @@ impl Fleet {
         let cluster = Cluster::new();
         let time = Time::default();
         let config = LeaderConfig {
-            timeouts: crate::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
+            timeouts: crate::model::worker_timeouts::WorkerTimeouts::WITHOUT_HEARTBEATS,
             ..LeaderConfig::default()
         };
         let (leader, _) = Leader::new(time, config, &cluster);
@@ -64,12 +65,12 @@ impl Fleet {
             submitted: 0,
         };
         for (number, devices) in (1..).zip(workers) {
-            fleet.connect(number, devices, Abilities::ALL);
+            fleet.connect(number, devices, Capabilities::ALL);
         }
         fleet
     }
 
-    fn connect(&mut self, number: u64, devices: &[&str], abilities: Abilities) {
+    fn connect(&mut self, number: u64, devices: &[&str], capabilities: Capabilities) {
         let slot = |device: &&str| SlotInfo {
             device: (*device).to_owned(),
         };
@@ -85,7 +86,7 @@ impl Fleet {
         let status = WorkerStatus::default();
         self.lead(Input::Connected {
             info,
-            abilities,
+            capabilities,
             status,
         });
         self.settle();
@@ -96,16 +97,18 @@ impl Fleet {
         let cluster = &self.cluster;
         let expected = self.is_compared.then(|| {
             let mut thorough = self.leader.clone();
-            let agenda = &mut thorough.agenda;
-            agenda.update(time, cluster);
-            let open = cluster.sweeps().filter(|sweep| !sweep.state.is_terminal());
-            let open: Vec<&Sweep> = open.collect();
-            assert_eq!(agenda.entries.len(), open.len());
+            let sweep_queues = &mut thorough.sweep_queues;
+            sweep_queues.update(time, cluster);
+            let open: Vec<&Sweep> = cluster
+                .sweeps()
+                .filter(|sweep| !sweep.state.is_terminal())
+                .collect();
+            assert_eq!(sweep_queues.entries.len(), open.len());
             for sweep in open {
-                let entry = agenda.remove(sweep.id).unwrap();
-                let fresh = agenda.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.seen);
+                let entry = sweep_queues.remove(sweep.id).unwrap();
+                let fresh = sweep_queues.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.seen);
                 assert_eq!(entry, fresh);
-                agenda.insert(Entry {
+                sweep_queues.insert(Entry {
                     is_active: true,
                     ..entry
                 });
@@ -203,7 +206,8 @@ fn canonical(rest: &str) -> String {
         .canonical()
 }
 
-/// How often sweeps are looked at for a tick, a submission, the end of a trial with the start of the next, and the reasons in the log.
+/// How often sweeps are looked at for a tick, a submission, the end of a trial with the start of
+/// the next, and the reasons in the log.
 fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
     let mut fleet = Fleet::new(workers, false);
     let external = crate::spec::check(EXTERNAL.as_bytes(), &[]).unwrap();
@@ -215,6 +219,7 @@ fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
             fleet.settle();
         }
     }
+
     // The first tick after a submission stops the clock of a sweep that waits.
     fleet.tick();
     fleet.settle();
@@ -225,8 +230,10 @@ fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
         &|fleet| {
             let leader = &fleet.leader;
             let cluster = &fleet.cluster;
-            let foremost = leader.foremost_sweeps().into_iter();
-            let foremost = foremost.filter_map(|id| cluster.sweep(id));
+            let foremost = leader
+                .foremost_sweeps()
+                .into_iter()
+                .filter_map(|id| cluster.sweep(id));
             assert!(!leader.why_sweeps(cluster, foremost).is_empty());
         },
     ];
@@ -313,7 +320,7 @@ fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
             let attempts = fleet.cluster.worker(WorkerId(worker)).unwrap().attempts();
             attempts.map(|(_, id)| id.trial.sweep.0).collect::<Vec<_>>()
         };
-        fleet.connect(1, &["cpu"; 2], Abilities::NONE);
+        fleet.connect(1, &["cpu"; 2], Capabilities::NONE);
         assert_eq!(sweeps_on(&fleet, 1), [1], "{data}");
         let why = fleet
             .leader
@@ -324,17 +331,18 @@ fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
             "{why}"
         );
         assert!(why.contains(key), "{why}");
-        fleet.connect(2, &["cpu"], Abilities::ALL);
+        fleet.connect(2, &["cpu"], Capabilities::ALL);
         assert_eq!(sweeps_on(&fleet, 2), [0], "{data}");
     }
 }
 
-/// The agenda leaves out the sweeps behind one that has got nothing, so they must not decide a tie between two users.
+/// The agenda leaves out the sweeps behind one that has got nothing, so they must not decide a tie
+/// between two users.
 #[test]
 fn a_waiting_sweep_does_not_change_the_order_of_others() {
     let mut fleet = Fleet::new(&[], false);
     (0..4).for_each(|_| fleet.submit(&canonical(SEARCH)));
-    let entry = |id| fleet.leader.agenda.entries[&SweepId(id)].clone();
+    let entry = |id| fleet.leader.sweep_queues.entries[&SweepId(id)].clone();
     let order = |waiting: &[u32]| {
         let running = [0, 3].map(entry).map(|one| Running {
             account: one.account,

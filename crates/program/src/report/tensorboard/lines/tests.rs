@@ -1,6 +1,7 @@
 use super::*;
 
-/// `script` has the words `[FOLDER:]TAG[=VALUE]@STEP`, and `;` for a pause. A word that begins with `+` is from a second process.
+/// `script` has the words `[FOLDER:]TAG[=VALUE]@STEP`, and `;` for a pause. A word that begins with
+/// `+` is from a second process.
 fn run(mut lines: ScalarGrouper, script: &str) -> Vec<MetricsLine> {
     let mut now = Instant::now();
     let mut found = Vec::new();

@@ -9,9 +9,9 @@ use crate::report::hook::{HookEvent, HookRecord, RecordAuthor};
 /// The candidates for the best weights: the distance from the best value, and the weights.
 type KeptCandidates = Option<Vec<(usize, u64)>>;
 
-/// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train` changes the weights unseen, and `step` seen.
-/// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the
-/// candidates.
+/// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train`
+/// changes the weights unseen, and `step` seen. The weights count their changes, and lines have
+/// that number as their epoch. Returns the weights and the pair of each save, and the candidates.
 fn play(
     story: &str,
     has_objective: bool,
@@ -25,6 +25,7 @@ fn play(
     let mut weights = 0;
     let mut saves = Vec::<(u64, SaveTiming)>::new();
     let mut pairs = Vec::new();
+
     for word in story.split_whitespace().chain(["end"]) {
         time += Duration::from_millis(word.parse().unwrap_or(1));
         weights += u64::from(["train", "step"].contains(&word));
@@ -69,6 +70,7 @@ fn play(
             "end" => time = Duration::MAX,
             _ => {}
         }
+
         while let Some(&(weights, save)) = saves.get(pairs.len())
             && let Some(found) = pair(
                 &timeline,
@@ -82,6 +84,7 @@ fn play(
             pairs.push((weights, found));
         }
     }
+
     assert_eq!(pairs.len(), saves.len(), "{story}");
     (pairs, candidates.finish(true))
 }

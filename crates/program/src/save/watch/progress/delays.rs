@@ -1,7 +1,9 @@
-//! Decides for how long a checkpoint waits for what a program does after saving: extra files, and the validation.
+//! Decides for how long a checkpoint waits for what a program does after saving: extra files, and
+//! the validation.
 //!
-//! The delays are learned from earlier saves, and stored with each checkpoint for the next start. The first checkpoint of a trial has
-//! nothing to learn from, so it waits for whatever is still missing.
+//! The delays are learned from earlier saves, and stored with each checkpoint for the next start.
+//! The first checkpoint of a trial has nothing to learn from, so it waits for whatever is still
+//! missing.
 
 use std::time::Duration;
 
@@ -12,9 +14,11 @@ use super::SaveTracker;
 use super::save::PendingSave;
 use crate::folder::CheckpointDelays;
 
-/// How long a checkpoint waits for the part of another process, or for an extra file, that has not been begun.
+/// How long a checkpoint waits for the part of another process, or for an extra file, that has not
+/// been begun.
 pub(super) const LATE_FILE_MAX: Duration = Duration::from_secs(60);
-/// The first checkpoint waits up to this many times as long as the program has taken to reach that checkpoint, and at most `LATE_FILE_MAX`.
+/// The first checkpoint waits up to this many times as long as the program has taken to reach that
+/// checkpoint, and at most `LATE_FILE_MAX`.
 const FIRST_WAIT_FACTOR: u32 = 10;
 
 impl SaveTracker {
@@ -90,7 +94,8 @@ impl SaveTracker {
 
     /// Must be called for each complete checkpoint.
     pub(super) fn learn(&mut self, save: SaveTiming, position: PairedPosition) {
-        // A checkpoint between two evaluations says nothing about the validation at the end of an epoch.
+        // A checkpoint between two evaluations says nothing about the validation at the end of an
+        // epoch.
         if let PairedPosition::At(evaluation) = position {
             self.validation = evaluation.time.checked_sub(save.end);
             self.knows_delays = true;

@@ -1,4 +1,5 @@
-//! Learns how long after a checkpoint a program begins extra files, such as `best.pt`. All times are counted from 1970.
+//! Learns how long after a checkpoint a program begins extra files, such as `best.pt`. All times
+//! are counted from 1970.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 /// A value that follows an extra file within this time was printed by the same save.
 const SAME_SAVE: Duration = Duration::from_millis(250);
 
-/// Measures the delay between a checkpoint and the extra files, which match the later patterns of `checkpoint.files`.
+/// Measures the delay between a checkpoint and the extra files, which match the later patterns of
+/// `checkpoint.files`.
 #[derive(Default)]
 pub(super) struct ExtraFileDelays {
     /// The last change of a checkpoint.
@@ -14,9 +16,11 @@ pub(super) struct ExtraFileDelays {
     /// The first and the last change of extra files since then.
     extra_changes: Option<Range<Duration>>,
     longest_delay: Duration,
-    /// Whether extra files were missing at the last change of a checkpoint. Otherwise the program may write the extra files first.
+    /// Whether extra files were missing at the last change of a checkpoint. Otherwise the program
+    /// may write the extra files first.
     were_missing: bool,
-    /// A delay that only counts if a value from these times shows that the program has trained after the extra files.
+    /// A delay that only counts if a value from these times shows that the program has trained
+    /// after the extra files.
     unconfirmed: Option<(Duration, Range<Duration>)>,
     /// Without an objective, the time of the last line.
     pub last_value: Duration,
@@ -41,7 +45,8 @@ impl ExtraFileDelays {
             self.add_delay(delay);
             return;
         }
-        // The extra files are nearer to this checkpoint. If the program writes them before the checkpoint, the delay is an epoch.
+        // The extra files are nearer to this checkpoint. If the program writes them before the
+        // checkpoint, the delay is an epoch.
         if now > extra.end + SAME_SAVE {
             self.unconfirmed = Some((delay, extra.end + SAME_SAVE..now + SAME_SAVE));
             self.add_value(self.last_value);
@@ -56,7 +61,8 @@ impl ExtraFileDelays {
         }
     }
 
-    /// The first checkpoint of a trial is complete. The next start must know the delay, which only the next save would confirm.
+    /// The first checkpoint of a trial is complete. The next start must know the delay, which only
+    /// the next save would confirm.
     pub fn add_first_delay(&mut self) {
         if let (Some(checkpoint_change), Some(extra)) =
             (self.last_checkpoint_change, &self.extra_changes)

@@ -10,8 +10,8 @@ use super::{REWRITE_PAUSE_MIN, SaveTracker};
 pub(super) struct EndedSave {
     pub timing: SaveTiming,
     pub is_copied: bool,
-    /// Set if the files were overwritten so soon that both writes may be one save. The save then only counts if a value came before
-    /// this time.
+    /// Set if the files were overwritten so soon that both writes may be one save. The save then
+    /// only counts if a value came before this time.
     pub overwritten: Option<Duration>,
 }
 
@@ -37,7 +37,8 @@ impl SaveTracker {
         self.before.clone_from(&self.current);
     }
 
-    /// The oldest save that has ended, once its position is known. A save that does not count has no pair.
+    /// The oldest save that has ended, once its position is known. A save that does not count has
+    /// no pair.
     pub fn take_pair(&mut self, now: Duration) -> Option<(SaveTiming, Option<CheckpointPairing>)> {
         let EndedSave {
             timing,
@@ -49,8 +50,9 @@ impl SaveTracker {
             .get(1)
             .map(|next| next.timing)
             .or_else(|| self.timing());
-        // A save waits for a validation in the background, but only until the next save is complete, since not every save is validated.
-        // Before the first value, a saver that is already at the next save may be just ahead of the callback that prints.
+        // A save waits for a validation in the background, but only until the next save is
+        // complete, since not every save is validated. Before the first value, a saver that is
+        // already at the next save may be just ahead of the callback that prints.
         let is_early = |(steps, _)| {
             steps > 0
                 && self
@@ -58,16 +60,19 @@ impl SaveTracker {
                     .validates_behind(steps)
                     .unwrap_or(next.is_some())
         };
+
         if self.ended.len() == 1
             && now < Duration::MAX
             && timing.steps_and_site.is_some_and(is_early)
         {
             return None;
         }
+
         let pairing = pair(&self.timeline, timing, next, now)?;
         if overwritten.is_some_and(|time| self.timeline.horizon(now) < time) {
             return None;
         }
+
         self.ended.pop_front();
         let has_value_before = |time| {
             self.timeline
@@ -76,7 +81,9 @@ impl SaveTracker {
                 .any(|value| (timing.end..time).contains(&value.time))
         };
         let counts = is_copied && overwritten.is_none_or(has_value_before);
-        // A save that does not count may be the beginning of the next save, and so must leave the preceding value to that save.
+
+        // A save that does not count may be the beginning of the next save, and so must leave the
+        // preceding value to that save.
         let is_separate = timing.steps_and_site.is_none()
             && next.is_some_and(|next| next.start >= timing.end + REWRITE_PAUSE_MIN);
         if counts
@@ -86,6 +93,7 @@ impl SaveTracker {
             self.timeline.add_pair(timing, &pairing);
             self.learn(timing, pairing.position);
         }
+
         Some((timing, counts.then_some(pairing)))
     }
 }

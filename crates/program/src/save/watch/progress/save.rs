@@ -16,18 +16,22 @@ pub(super) struct PendingSave {
     /// The first and the last change of the save's files.
     pub start: Duration,
     pub end: Duration,
-    /// Whether `start` and `end` come from the files. Otherwise both are scan times, which a busy machine may delay into the next epoch.
+    /// Whether `start` and `end` come from the files. Otherwise both are scan times, which a busy
+    /// machine may delay into the next epoch.
     pub has_times: bool,
-    /// Whether the program has done something else since `end`, so that changes of extra files no longer move `end`.
+    /// Whether the program has done something else since `end`, so that changes of extra files no
+    /// longer move `end`.
     pub has_paused: bool,
     /// When the files were first seen as they are now.
     pub seen: Duration,
     pub copy: SaveCopyState,
-    /// Set while the copy is whole, although extra files such as `best.pt` have changed since the copy was checked.
+    /// Set while the copy is whole, although extra files such as `best.pt` have changed since the
+    /// copy was checked.
     pub intact: Option<IntactCopy>,
     /// Whether the save looks finished and has been quiet, so that only the value is missing.
     pub is_settled: bool,
-    /// Whether the save was seen closed and like the previous save, while the program was still undisturbed.
+    /// Whether the save was seen closed and like the previous save, while the program was still
+    /// undisturbed.
     pub was_whole: bool,
     /// Whether a signal may have cut the save short.
     pub is_interrupted: bool,
@@ -38,8 +42,9 @@ impl PendingSave {
         self.parts.iter().any(|part| file.starts_with(part))
     }
 
-    /// Whether the save has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
-    /// process is seen to have it open. `before`: the files after the last save.
+    /// Whether the save has no content, or a file that has lost its content. Opening a large file
+    /// for writing empties it long before the process is seen to have it open. `before`: the files
+    /// after the last save.
     pub fn is_emptied(&self, before: &FingerprintsByPath, current: &FingerprintsByPath) -> bool {
         let mut files = current.iter().filter(|(path, _)| self.has(path));
         // An extra file may stay empty, so it only counts while it still has its old time.
@@ -52,7 +57,8 @@ impl PendingSave {
         files.all(|(_, fingerprint)| fingerprint.bytes == 0) || current.iter().any(is_opened)
     }
 
-    /// The new `end` and `has_paused` after a change. `in_parts` and `in_all`: the last change of the parts, and of all files.
+    /// The new `end` and `has_paused` after a change. `in_parts` and `in_all`: the last change of
+    /// the parts, and of all files.
     pub fn next_end(&self, in_parts: Duration, in_all: Duration) -> (Duration, bool) {
         // Without a copy, some file has been open all the time.
         let goes_on =
@@ -91,7 +97,8 @@ impl PendingSave {
         }
     }
 
-    /// Must be called if the save goes on after such a change. If a part of the save has changed, the copy is incomplete.
+    /// Must be called if the save goes on after such a change. If a part of the save has changed,
+    /// the copy is incomplete.
     pub fn check_parts(&mut self, old: &FingerprintsByPath, new: &FingerprintsByPath) {
         let mut paths = old.keys().chain(new.keys());
         if paths.any(|path| self.has(path) && old.get(path) != new.get(path)) {
@@ -100,7 +107,8 @@ impl PendingSave {
     }
 }
 
-/// Records a copy that is still whole, although extra files have changed since the copy was checked.
+/// Records a copy that is still whole, although extra files have changed since the copy was
+/// checked.
 pub(super) struct IntactCopy {
     /// When the parts were first seen as they are now.
     pub since: Duration,

@@ -11,8 +11,8 @@ const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
 /// The sizes of the files that a save has written, by their paths within the checkpoint.
 pub(super) type SaveFileSizes = BTreeMap<PathBuf, u64>;
 
-/// Whether a save has all files of the last save, and about the same size. Without a last save, only a single file or a folder with
-/// one of `LAST_FILES` looks finished.
+/// Whether a save has all files of the last save, and about the same size. Without a last save,
+/// only a single file or a folder with one of `LAST_FILES` looks finished.
 pub(super) fn look_finished(sizes: &SaveFileSizes, last: Option<&SaveFileSizes>) -> bool {
     let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
     let total = |sizes: &SaveFileSizes| sizes.values().sum::<u64>();
@@ -24,7 +24,8 @@ pub(super) fn look_finished(sizes: &SaveFileSizes, last: Option<&SaveFileSizes>)
     LAST_FILES.into_iter().any(has) || last.map_or(has(""), is_like)
 }
 
-/// The files of the other parts are listed under the number of the part, since the part's name may differ in the next save.
+/// The files of the other parts are listed under the number of the part, since the part's name may
+/// differ in the next save.
 pub(super) fn sizes(
     before: &FingerprintsByPath,
     after: &FingerprintsByPath,

@@ -6,13 +6,16 @@ use super::*;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its place.
+/// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its
+/// place.
 ///
-/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next
-/// running mean, `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a scan, `signal` is
-/// SIGTERM, and `exit` an end with exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and
-/// `late` a value from 150 ms ago. `best` is an extra file. `restored` makes the files so far the checkpoint from which the program
-/// continues. `open` and `closed` say whether a file is open for writing. `stale` lists the files now for the next scan.
+/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times,
+/// `value` is an evaluation, `again` its next running mean, `epoch` a printed epoch, a number waits
+/// for so many milliseconds, `blind` lets a second pass without a scan, `signal` is SIGTERM, and
+/// `exit` an end with exit code 0, `crash` another one. `start` is the start of the program,
+/// `hurry` the order to stop, and `late` a value from 150 ms ago. `best` is an extra file.
+/// `restored` makes the files so far the checkpoint from which the program continues. `open` and
+/// `closed` say whether a file is open for writing. `stale` lists the files now for the next scan.
 #[track_caller]
 pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
     let timeline = || {
@@ -21,6 +24,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
         timeline.read_until = Duration::MAX;
         timeline
     };
+
     let mut progress =
         SaveTracker::new(FingerprintsByPath::new(), None, timeline()).with_processes(2);
     let mut files = FingerprintsByPath::new();
@@ -54,6 +58,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
                 );
             }
         };
+
     for word in story.split_whitespace() {
         now += Duration::from_millis(1);
         if let Some((name, bytes)) = word.split_once(['=', '+']) {
@@ -114,8 +119,10 @@ pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
             let complete = progress.finish(word == "exit");
             show(&mut progress, complete, &copy, Duration::MAX);
         } else {
-            let tops = files.keys().filter(|path| !path.ends_with("best"));
-            let tops = tops.map(|path| path.iter().take(1).collect());
+            let tops = files
+                .keys()
+                .filter(|path| !path.ends_with("best"))
+                .map(|path| path.iter().take(1).collect());
             let listing = CheckpointListing {
                 checkpoints: tops.collect(),
                 files: stale.take().unwrap_or_else(|| files.clone()),
@@ -135,6 +142,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
             }
         }
     }
+
     show(&mut progress, None, &copy, Duration::MAX);
     assert_eq!(found, expected, "{story}");
     progress

@@ -1,0 +1,43 @@
+//! Refuses to delete what a deployment needs. `http/datasets.rs` does that for datasets and feature
+//! views.
+
+use bonfire_domain::SweepId;
+use bonfire_domain::leader::retraining::Retraining;
+use bonfire_records::{self as runs, RunsError, Write};
+
+use crate::api::commands::CommandError;
+use crate::api::context::Context;
+use crate::api::documents::sweep_name;
+use crate::tracking::runs::Runs;
+
+/// Checks a write to the registry or to the files of runs.
+pub(crate) async fn check_write(database: &Runs, write: &Write) -> Result<(), RunsError> {
+    let write = write.clone();
+    database
+        .read(move |db| runs::check_not_needed(db, &write))
+        .await
+}
+
+/// Checks that a sweep, or a checkpoint of it, may be deleted: no retraining has yet to compare or
+/// register its model.
+pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), CommandError> {
+    let name = context
+        .app
+        .read_local(move |view| sweep_name(view.cluster, id))
+        .await?;
+    // A database that cannot be read must not keep users from freeing space.
+    let deployments = context.runs.read(runs::deployments).await;
+    for deployment in deployments.unwrap_or_default() {
+        if let Some(last) = Retraining::read_all(&deployment.retrainings).pop()
+            && !last.has_ended()
+            && last.version.is_none()
+            && last.sweep.iter().chain(&last.refit).any(|one| *one == name)
+        {
+            let deployment = deployment.name;
+            return Err(CommandError::InvalidRequest(format!(
+                "the deployment {deployment} needs the model of {name} for its retraining: wait until that has ended"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! What a spec that arrives as a user has written it can name: datasets of the fleet, but nothing
+//! on the user's machine. No I/O.
+
+use bonfire_domain::Digest;
+use bonfire_domain::cluster::Library;
+use bonfire_domain::spec::{Problem, Spec, nearest};
+
+/// The problems of settings for which the command line has to read rows, download files or ask its
+/// shell.
+pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut refuse = |path: &str, is_set: bool, why: &str| {
+        let message = format!("{why}: submit this spec with bonfire sweep submit");
+        problems.extend(is_set.then(|| Problem::at_path(path, message)));
+    };
+    let network = "the coordinator downloads no pretrained networks";
+    refuse("model.name", spec.model.is_pretrained(), network);
+    refuse("data.embed", spec.embeds_columns(), network);
+    let joins = spec.data.iter().any(|data| !data.join.is_empty());
+    refuse("data.join", joins, "the coordinator joins no feature views");
+
+    let Some(program) = &spec.program else {
+        return problems;
+    };
+
+    refuse(
+        "build",
+        program.build.is_some(),
+        "the coordinator builds nothing",
+    );
+    refuse(
+        "workdir",
+        program.here.is_some(),
+        "a request has no folder and no shell",
+    );
+    let is_uploaded = program.local_image().is_some_and(|i| !i.starts_with('/'));
+    refuse("image", is_uploaded, "this file must be uploaded");
+
+    for name in &program.env_names {
+        let message = format!("a request has no shell with a value for {name}: write {name}=VALUE");
+        problems.push(Problem::at_path("env", message));
+    }
+
+    problems
+}
+
+/// Adds their versions to the names of the datasets in a spec. Returns the version of the training
+/// rows, if the spec has data.
+///
+/// # Errors
+/// The datasets or versions that the fleet does not have.
+pub(super) fn name_versions(
+    spec: &mut Spec,
+    library: &Library,
+) -> Result<Option<Digest>, Vec<Problem>> {
+    if spec.awaits_rows() {
+        return Ok(None);
+    }
+    let Some(data) = &mut spec.data else {
+        return name_file_versions(spec, library).map(|()| None);
+    };
+    let mut training = None;
+    let mut problems = Vec::new();
+    match find(library, &data.dataset) {
+        Ok((name, version)) => {
+            data.dataset = format!("{name}@{}", version.short());
+            training = Some(version);
+        }
+        Err(message) => problems.push(Problem::at_path("data.dataset", message)),
+    }
+    match data.valid.as_deref().map(|valid| find(library, valid)) {
+        Some(Ok((name, version))) => data.valid = Some(format!("{name}@{}", version.hex())),
+        Some(Err(message)) => problems.push(Problem::at_path("data.valid", message)),
+        None => {}
+    }
+    if problems.is_empty() {
+        Ok(training)
+    } else {
+        Err(problems)
+    }
+}
+
+/// The same for `data.files`.
+fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
+    let mut versions = Vec::new();
+    let mut problems = Vec::new();
+    for source in spec.file_sources() {
+        match find(library, source.text) {
+            Ok((name, version)) => versions.push((
+                source.folder.to_owned(),
+                format!("{name}@{}", version.hex()),
+            )),
+            Err(message) => problems.push(Problem::at_path(source.key(), message)),
+        }
+    }
+    if let Some(program) = &mut spec.program {
+        program.data_files.extend(versions);
+    }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems)
+    }
+}
+
+/// Finds `NAME` or `NAME@VERSION`. The name must be complete, but the beginning of the version is
+/// enough.
+fn find(library: &Library, written: &str) -> Result<(String, Digest), String> {
+    let (name, prefix) = match written.split_once('@') {
+        Some((name, prefix)) => (name, Some(prefix)),
+        None => (written, None),
+    };
+    let Some(versions) = library.datasets().get(name) else {
+        let names = library.datasets().keys().map(String::as_str);
+        return Err(match nearest(name, names) {
+            Some(near) => format!("the fleet has no dataset with this name; did you mean {near}?"),
+            None => "the fleet has no dataset with this name, and the coordinator reads no files: add them with bonfire dataset add, and write the dataset's name here".to_owned(),
+        });
+    };
+    let version = match prefix {
+        None => versions.last(),
+        Some("") => None,
+        Some(prefix) => versions.iter().find(|v| v.hex().starts_with(prefix)),
+    };
+    let missing = || format!("dataset {name} has no such version; see /v1/datasets/{name}");
+    Ok((name.to_owned(), *version.ok_or_else(missing)?))
+}

@@ -1,0 +1,134 @@
+//! Finds blobs that this coordinator lacks, because it was not running or is new, and copies them
+//! from the others.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::{Cluster, Digest};
+use bonfire_store::LocalBlobs;
+
+use crate::app::App;
+use crate::blobs::references::References;
+use crate::replication::replicator::{BlobStore, Replicator};
+use crate::tracking::runs::Runs;
+
+/// Minimum time between two checks.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The time between two checks is at least this many times as long as a check, which takes long if
+/// there are many blobs.
+/// The time for copying does not count: after an hour of it, the next check would come two days
+/// later.
+const PAUSE_FACTOR: u32 = 50;
+
+/// The two blob stores of a coordinator: for the fleet, and for files of runs.
+#[derive(Clone)]
+pub(crate) struct BlobStores {
+    blobs: LocalBlobs,
+    runs: Runs,
+    /// With an object store, coordinators only keep segments of metrics.
+    has_object_store: bool,
+}
+
+/// Digests of blobs, and the paths at which to store them.
+type MissingBlobs = Vec<(Digest, PathBuf)>;
+type Missing = [(BlobStore, MissingBlobs); 2];
+
+fn missing_from(
+    store: &LocalBlobs,
+    referenced_digests: impl Iterator<Item = Digest>,
+) -> MissingBlobs {
+    let missing = referenced_digests.filter(|digest| store.size(*digest).is_none());
+    missing.map(|digest| (digest, store.path(digest))).collect()
+}
+
+impl BlobStores {
+    pub(crate) fn new(blobs: &LocalBlobs, runs: &Runs, has_object_store: bool) -> BlobStores {
+        BlobStores {
+            blobs: blobs.clone(),
+            runs: runs.clone(),
+            has_object_store,
+        }
+    }
+
+    /// Blobs that are in use but missing on this coordinator.
+    ///
+    /// # Errors
+    /// The database of runs cannot be read.
+    pub(crate) async fn missing(&self, cluster: Cluster) -> Result<Missing, String> {
+        let used = if self.has_object_store {
+            let segments = cluster.library().segments().values();
+            References {
+                segments: segments.map(|blob| blob.digest).collect(),
+                ..References::default()
+            }
+        } else {
+            let used = References::read(cluster, &self.runs).await;
+            used.map_err(|e| e.to_string())?
+        };
+        let blobs = self.blobs.clone();
+        let files = self.runs.files().clone();
+        let result = tokio::task::spawn_blocking(move || {
+            let of_fleet = used.segments.into_iter().chain(used.blobs);
+            [
+                (BlobStore::Fleet, missing_from(&blobs, of_fleet)),
+                (
+                    BlobStore::Runs,
+                    missing_from(&files, used.files.into_iter()),
+                ),
+            ]
+        });
+        result.await.map_err(|e| e.to_string())
+    }
+
+    /// Like [`BlobStores::missing`], for the current state.
+    pub(crate) async fn missing_now(&self, app: &App) -> Result<Missing, String> {
+        let cluster = app.snapshot().await.map_err(|e| e.to_string())?;
+        self.missing(cluster).await
+    }
+}
+
+/// Copies missing blobs. Returns those that could not be copied, like [`Replicator::fetch_blobs`].
+pub(crate) async fn fetch(missing: Missing, replicator: &Replicator) -> Vec<(Digest, usize)> {
+    let mut unavailable = Vec::new();
+    for (store, missing) in missing {
+        if !missing.is_empty() {
+            tracing::info!(
+                blobs = missing.len(),
+                "copying missing blobs from the other coordinators"
+            );
+        }
+        unavailable.extend(replicator.fetch_blobs(store, missing).await);
+    }
+    unavailable
+}
+
+/// The digests of all missing blobs.
+pub(crate) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
+    let all = missing.iter().flat_map(|(_, missing)| missing);
+    all.map(|(digest, _)| *digest).collect()
+}
+
+/// Regularly copies missing blobs. Never returns.
+///
+/// - `has_had_all`: is set when this coordinator only lacks blobs that all others lack, too.
+pub(crate) async fn fetch_missing_regularly(
+    stores: BlobStores,
+    app: App,
+    replicator: Replicator,
+    has_had_all: Arc<AtomicBool>,
+) {
+    loop {
+        let start = Instant::now();
+        let missing = stores.missing_now(&app).await;
+        let pause = PAUSE.max(start.elapsed() * PAUSE_FACTOR);
+        // Errors are ignored, because the next check tries again.
+        if let Ok(missing) = missing {
+            let unavailable = fetch(missing, &replicator).await;
+            let is_lost = |(_, lacking): &(Digest, usize)| *lacking == replicator.peer_count();
+            has_had_all.fetch_or(unavailable.iter().all(is_lost), Ordering::Relaxed);
+        }
+        tokio::time::sleep(pause).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads the outputs that are listed in manifests, and whose bytes are in chunks.
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::outputs::{FileManifest, ManifestFile, Span};
+
+use super::Blobs;
+use super::store::Area;
+
+/// Manifests with this many files together stay in memory.
+const CACHED_FILES_MAX: usize = 500_000;
+
+/// The manifests that were read last, newest first, with their files in the order of the digests.
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Manifests(Arc<Mutex<VecDeque<Cached>>>);
+
+type Cached = (Digest, Arc<FileManifest>);
+
+impl Blobs {
+    pub(crate) async fn manifest(&self, blob: BlobRef) -> io::Result<Arc<FileManifest>> {
+        if let Some(cached) = self.cached_manifest(blob.digest) {
+            return Ok(cached);
+        }
+        let bytes = self.read_span((blob.digest, 0..blob.bytes)).await?;
+        let decode = move || {
+            let mut manifest =
+                FileManifest::decode(&bytes).filter(|_| Digest::of(&bytes) == blob.digest)?;
+            manifest.files.sort_by_key(|file| file.content.digest);
+            Some(Arc::new(manifest))
+        };
+        let manifest = tokio::task::spawn_blocking(decode).await?;
+        let manifest = manifest.ok_or_else(|| {
+            io::Error::other(format!(
+                "the list of files {} is damaged",
+                blob.digest.short()
+            ))
+        })?;
+        let mut cache = self
+            .manifests
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut files = 0;
+        cache.push_front((blob.digest, Arc::clone(&manifest)));
+        cache.retain(|(_, manifest)| {
+            files += manifest.files.len();
+            files <= CACHED_FILES_MAX
+        });
+        Ok(manifest)
+    }
+
+    fn cached_manifest(&self, digest: Digest) -> Option<Arc<FileManifest>> {
+        let cache = self
+            .manifests
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        Some(Arc::clone(
+            &cache.iter().find(|(known, _)| *known == digest)?.1,
+        ))
+    }
+
+    /// The file with this content in one of the manifests. Manifests that cannot be read are passed
+    /// over.
+    pub(crate) async fn find_packed(
+        &self,
+        content: Digest,
+        mut manifests: Vec<BlobRef>,
+    ) -> Option<(Arc<FileManifest>, ManifestFile)> {
+        // A client has usually just read the trial's document, so the right manifest is in memory.
+        manifests.sort_by_cached_key(|blob| self.cached_manifest(blob.digest).is_none());
+        for blob in manifests {
+            if let Ok(manifest) = self.manifest(blob).await
+                && let Ok(at) = manifest
+                    .files
+                    .binary_search_by_key(&content, |file| file.content.digest)
+            {
+                let file = manifest.files[at].clone();
+                return Some((manifest, file));
+            }
+        }
+        None
+    }
+
+    /// Does not check the bytes: whoever has the whole file compares its digest.
+    pub(crate) async fn read_span(&self, (digest, range): Span) -> io::Result<Vec<u8>> {
+        let Some(store) = &self.store else {
+            let file = self.local.file(digest).map_err(io::Error::other)?;
+            let read = move || {
+                let mut bytes = vec![0; (range.end - range.start) as usize];
+                file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+            };
+            return tokio::task::spawn_blocking(read).await?;
+        };
+        let copy = store
+            .find(Area::Blobs, digest)
+            .await
+            .map_err(io::Error::other)?
+            .ok_or_else(|| {
+                io::Error::other(format!("there is no blob {} in the store", digest.short()))
+            })?;
+        let mut reader = store.reader(Area::Blobs, copy, range);
+        let mut bytes = Vec::new();
+        while let Some(more) = reader.next().await.map_err(io::Error::other)? {
+            bytes.extend_from_slice(&more);
+        }
+        Ok(bytes)
+    }
+}

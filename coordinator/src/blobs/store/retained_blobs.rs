@@ -1,0 +1,263 @@
+//! Lists of blobs that stay in the store for a time although the fleet may not need them, because a
+//! backup names them.
+//!
+//! A list is the object `backups/MILLISECONDS.RANDOM`. While a backup is made, an object with the
+//! ending `.begun` keeps everything. `coordinator backup` needs no credentials: it writes both into
+//! the data directory, and a coordinator moves them to the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bonfire_domain::Digest;
+use bonfire_proto::bodies::BackupSpace;
+
+use super::client::Client;
+use super::{Area, Attachment, Store, StoreFault};
+use crate::access::tokens::system_time;
+use crate::blobs::references::{BlobUsers, References};
+use crate::config::data_dir::{create_private_dir, give_to_owner, io_error, write_private};
+use crate::config::error::StartError;
+
+/// The folder with the lists, in a store and in a data directory.
+pub(crate) const FOLDER: &str = "backups";
+const BEGUN: &str = ".begun";
+/// A backup that has no list after this time was killed.
+const BEGUN_MS_MAX: u64 = 3_600_000;
+const PUBLISH_PAUSE: Duration = Duration::from_millis(250);
+
+/// Lists that were read, by name. They never change.
+pub(super) type Lists = BTreeMap<String, Arc<References>>;
+
+/// What must not be deleted now.
+#[derive(Default)]
+pub(super) struct Kept {
+    /// A backup is being made, so everything must stay.
+    pub(super) is_all: bool,
+    pub(super) lists: Lists,
+    /// Names of the objects that no longer count.
+    pub(super) expired: Vec<String>,
+}
+
+/// A name for a new list.
+pub(crate) fn new_name() -> io::Result<String> {
+    let random = getrandom::u64().map_err(|e| io::Error::other(e.to_string()))?;
+    Ok(format!("{}.{random:016x}", system_time().0))
+}
+
+/// When a list was made, in milliseconds since 1970. `None` for other names.
+fn time_of(name: &str) -> Option<u64> {
+    let (time, random) = name.strip_suffix(BEGUN).unwrap_or(name).split_once('.')?;
+    u64::from_str_radix(random, 16).ok()?;
+    time.parse().ok()
+}
+
+/// Writes a list into a data directory. `None`: the backup has begun.
+pub(crate) fn write(data: &Path, name: &str, list: Option<&References>) -> Result<(), StartError> {
+    let folder = data.join(FOLDER);
+    create_private_dir(&folder)?;
+    if let Ok(opened) = std::fs::File::open(&folder) {
+        give_to_owner(&opened, &folder);
+    }
+    let path = folder.join(format!("{name}{}", if list.is_some() { "" } else { BEGUN }));
+    let text = serde_json::to_vec(&list).map_err(|e| io_error(&path, e.into()))?;
+    write_private(&path, &text)
+}
+
+/// The names of the lists in a data directory that are not in the store yet.
+pub(crate) fn pending(data: &Path) -> io::Result<BTreeSet<String>> {
+    let entries = match std::fs::read_dir(data.join(FOLDER)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries?,
+    };
+    let mut names = BTreeSet::new();
+    for entry in entries {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        // Files that are still being written end with `.new`.
+        names.extend(time_of(&name).map(|_| name.clone()));
+    }
+    Ok(names)
+}
+
+/// When the backup was made from which a directory was unpacked. 0 for backups of earlier versions.
+pub(super) fn time_of_backup(data: &Path) -> u64 {
+    let names = pending(data).unwrap_or_default();
+    names.iter().filter_map(|n| time_of(n)).max().unwrap_or(0)
+}
+
+/// Moves the lists of a data directory to the store.
+pub(super) async fn publish(data: &Path, client: &Client) -> Result<(), StoreFault> {
+    for name in pending(data).map_err(StoreFault::unavailable)? {
+        let path = data.join(FOLDER).join(&name);
+        let text = match tokio::fs::read(&path).await {
+            // Another task has moved it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            text => text.map_err(StoreFault::unavailable)?,
+        };
+        client.put(&format!("{FOLDER}/{name}"), text.into()).await?;
+        let _ = std::fs::remove_file(path); // if this fails, it is written again
+    }
+    Ok(())
+}
+
+/// Moves lists to the store as they appear, also on a coordinator that does not lead. Never
+/// returns.
+pub(crate) async fn publish_regularly(attachment: Option<Attachment>) {
+    loop {
+        if let Some(attachment) = &attachment
+            && let Some(client) = &attachment.client
+        {
+            // The leader reports it if the store is away.
+            let _ = publish(&attachment.data, client).await;
+        }
+        tokio::time::sleep(PUBLISH_PAUSE).await;
+    }
+}
+
+/// Keeps the complete blobs of a store that are not in `known`. The previous owner of the prefix
+/// may have acknowledged them.
+pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<(), StoreFault> {
+    let mut unknown = References::default();
+    for area in Area::ALL {
+        for (digest, copies) in client.list_copies(area).await? {
+            if copies.complete(area).is_some() && !known.has(area, &digest) {
+                unknown.insert(area, digest);
+            }
+        }
+    }
+    if unknown == References::default() {
+        return Ok(());
+    }
+    let name = new_name().map_err(StoreFault::unavailable)?;
+    let text = serde_json::to_vec(&unknown).map_err(StoreFault::unavailable)?;
+    client.put(&format!("{FOLDER}/{name}"), text.into()).await
+}
+
+impl Kept {
+    /// Reads the lists of a store that are younger than `keep_ms`. Those in `cached` are not
+    /// downloaded again.
+    pub(super) async fn read(
+        client: &Client,
+        keep_ms: u64,
+        cached: &Lists,
+    ) -> Result<Kept, StoreFault> {
+        let objects = client.list(&format!("{FOLDER}/")).await?;
+        let names: BTreeSet<String> = objects.into_iter().map(|object| object.name).collect();
+        let now = system_time().0;
+        let mut kept = Kept::default();
+        for name in &names {
+            let Some(time) = time_of(&name[FOLDER.len() + 1..]) else {
+                continue;
+            };
+            let age_ms = now.saturating_sub(time);
+            match (name.strip_suffix(BEGUN), cached.get(name)) {
+                _ if age_ms >= keep_ms => kept.expired.push(name.clone()),
+                (Some(list), _) if names.contains(list) || age_ms >= BEGUN_MS_MAX => {
+                    kept.expired.push(name.clone());
+                }
+                (Some(_), _) => kept.is_all = true,
+                (None, Some(list)) => drop(kept.lists.insert(name.clone(), list.clone())),
+                (None, None) => {
+                    let Some(text) = client.get(name).await? else {
+                        continue;
+                    };
+                    let list = serde_json::from_slice(&text).map_err(|error| {
+                        let address = &client.address;
+                        StoreFault::unavailable(format!(
+                            "{address}/{name} is damaged ({error}), so nothing is deleted: remove this object"
+                        ))
+                    })?;
+                    kept.lists.insert(name.clone(), Arc::new(list));
+                }
+            }
+        }
+
+        Ok(kept)
+    }
+
+    pub(super) fn has(&self, area: Area, digest: &Digest) -> bool {
+        self.is_all || self.lists.values().any(|list| list.has(area, digest))
+    }
+
+    /// Removes the lists that were made up to a time, and returns them.
+    pub(super) fn take_until(&mut self, time: u64) -> Kept {
+        let is_old = |name: &String| time_of(&name[FOLDER.len() + 1..]) <= Some(time);
+        let all = std::mem::take(&mut self.lists).into_iter();
+        let (lists, newer) = all.partition(|(name, _)| is_old(name));
+        self.lists = newer;
+        Kept {
+            lists,
+            ..Kept::default()
+        }
+    }
+}
+
+impl Store {
+    /// What backups keep. Call this after finding that the fleet does not need a blob, so that no
+    /// later backup names it.
+    pub(super) async fn kept(&self, users: &BlobUsers) -> Result<Kept, StoreFault> {
+        let client = self.client().await?;
+        publish(&users.data, client).await?;
+        let cached = self.known().lists.clone();
+        let kept = Kept::read(client, users.backup_keep_ms, &cached).await?;
+        self.known().lists = kept.lists.clone();
+        Ok(kept)
+    }
+
+    /// The space that backups take. Those up to the time `give_up` no longer keep their blobs,
+    /// unless this is a dry run.
+    pub(crate) async fn backup_space(
+        &self,
+        users: &BlobUsers,
+        give_up: Option<u64>,
+        is_dry_run: bool,
+    ) -> Result<BackupSpace, StoreFault> {
+        if !is_dry_run {
+            self.allow_writes();
+        }
+
+        let mut staying = self.kept(users).await?;
+        staying.is_all = false;
+        if staying.lists.is_empty() {
+            return Ok(BackupSpace::default());
+        }
+
+        let going = give_up.map_or_else(Kept::default, |time| staying.take_until(time));
+        let cluster = users
+            .app
+            .snapshot()
+            .await
+            .map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster, &users.runs)
+            .await
+            .map_err(StoreFault::unavailable)?;
+        let mut space = BackupSpace {
+            count: staying.lists.len(),
+            ..BackupSpace::default()
+        };
+
+        for area in Area::ALL {
+            for (digest, copies) in self.list(area).await? {
+                let unused = copies.complete(area).filter(|_| !used.has(area, &digest));
+                let bytes = unused.map_or(0, |copy| copy.bytes);
+                if staying.has(area, &digest) {
+                    space.bytes += bytes;
+                } else if going.has(area, &digest) {
+                    space.freed_bytes += bytes;
+                }
+            }
+        }
+
+        if !is_dry_run {
+            let names = going
+                .lists
+                .into_keys()
+                .flat_map(|name| [format!("{name}{BEGUN}"), name]);
+            self.delete(Area::Blobs, &[], names.collect()).await?;
+        }
+
+        Ok(space)
+    }
+}

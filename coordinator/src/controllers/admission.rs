@@ -1,0 +1,83 @@
+//! Calls [`bonfire_domain::admission`] with the manifests and the workers of this fleet.
+
+use bonfire_domain::Digest;
+use bonfire_domain::admission::{Admitted, KnownData, Stage, Workers, data_files_problems};
+use bonfire_domain::dataset::{DatasetManifest, parse_version};
+use bonfire_domain::placement::smallest_gpu;
+use bonfire_domain::spec::{Problem, Spec};
+use tokio::task::spawn_blocking;
+
+use crate::app::{App, AppError};
+use crate::controllers::pools::PoolsHandle;
+
+/// Checks a spec before a command with it is proposed. The inner error has all its problems.
+///
+/// - `dataset`: the version of its training rows. If there is no such version, the command is
+///   refused when it is applied.
+pub(crate) async fn admit(
+    app: &App,
+    pools: &PoolsHandle,
+    spec: Spec,
+    stage: Stage,
+    dataset: Option<Digest>,
+) -> Result<Result<Admitted, Vec<Problem>>, AppError> {
+    let valid = spec
+        .data
+        .as_ref()
+        .and_then(|data| data.valid.as_deref())
+        .and_then(parse_version);
+    let has_pools = !pools.documents().is_empty();
+
+    let read = app.read_local(move |view| {
+        let text = |version: Option<Digest>| view.cluster.library().version_text(version?);
+        let workers = view.cluster.workers().map(|worker| &worker.info);
+        let away = view
+            .leader
+            .iter()
+            .flat_map(|leader| leader.unreachable_workers(view.cluster));
+        let all: Vec<_> = workers.chain(away).collect();
+        let sizes = all.iter().map(|info| (info.memory, info.numerics.as_str()));
+        let gpus = all
+            .iter()
+            .filter_map(|w| smallest_gpu(&spec, &w.labels, w.memory, &w.slots));
+        let workers = Workers::new(sizes, has_pools).with_gpus(gpus);
+        let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
+        let problems = data_files_problems(&spec, view.cluster.library());
+        (spec, problems, manifests, workers)
+    });
+    let (spec, problems, manifests, workers) = read.await?;
+
+    if !problems.is_empty() {
+        return Ok(Err(problems));
+    }
+
+    // A wide table takes seconds.
+    let admitted = spawn_blocking(move || {
+        let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();
+        let [training, valid] = manifests.map(parse);
+        let data = training
+            .as_ref()
+            .map(|one| KnownData::of(one, valid.as_ref()));
+        bonfire_domain::admission::admit(&spec, &stage, data, &workers)
+    });
+
+    match admitted.await {
+        Ok(admitted) => Ok(admitted),
+        // Only a spec that no client has checked can cause this, such as one with a batch of no
+        // rows.
+        Err(error) if error.is_panic() => {
+            let message = "the spec has impossible values: check it with bonfire validate";
+            Ok(Err(vec![Problem::at_path("", message)]))
+        }
+        Err(_) => Err(AppError::Stopping),
+    }
+}
+
+/// One problem a line.
+pub(crate) fn describe(problems: &[Problem]) -> String {
+    problems
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n")
+}

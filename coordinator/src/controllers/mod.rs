@@ -1,0 +1,10 @@
+//! What only the leader does, mostly in the background.
+
+pub(crate) mod admission;
+pub(crate) mod deployments;
+pub(crate) mod holds;
+pub(crate) mod membership;
+pub(crate) mod notifications;
+pub(crate) mod pools;
+pub(crate) mod replicas;
+pub(crate) mod retraining;

@@ -1,0 +1,370 @@
+//! Sends notifications to the URLs in specs when a sweep ends, fails or has a new best trial.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bonfire_domain::cluster::{Revision, Sweep, SweepState, TrialState};
+use bonfire_domain::spec::Notify;
+use bonfire_domain::{SweepId, view};
+use bonfire_proto::backoff::Pauses;
+use bonfire_web::Client;
+use bytes::Bytes;
+use http::{Uri, header};
+use ring::hmac;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::app::{App, AppError, View};
+
+/// Timeout for the response to a notification.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of attempts to deliver a notification, and the pauses between them.
+const ATTEMPTS: u32 = 6;
+const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
+/// Time before the sweeps are read again if the main loop is busy.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum time for delivering the last notifications before the coordinator ends.
+const LAST_MAX: Duration = Duration::from_secs(5);
+const SIGNATURE_HEADER: &str = "x-bonfire-signature";
+
+/// The state of a sweep, and its best value.
+type SweepStatus = (SweepState, Option<f64>);
+type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
+/// The receiver and the content of a message.
+type Message = (Notify, Value);
+
+/// What has happened since an earlier revision.
+struct Changes {
+    revision: Revision,
+    /// `None` for a deleted sweep.
+    statuses: Vec<(SweepId, Option<SweepStatus>)>,
+    messages: Vec<(SweepId, Message)>,
+}
+
+/// Creates an HTTP client. Logs the error if that fails.
+pub(crate) fn client() -> Option<Client> {
+    bonfire_web::client()
+        .inspect_err(|error| tracing::warn!(%error, "cannot send notifications"))
+        .ok()
+}
+
+/// Watches all sweeps until the coordinator stops. Events from before the call are not reported.
+pub(crate) async fn follow(app: App, stop: CancellationToken) {
+    let Some(http) = client() else {
+        return;
+    };
+
+    let mut changes = app.changes();
+    let mut seen = None;
+    let mut is_stopping = false;
+    let mut statuses = Arc::new(SweepStatuses::new());
+    let sending = TaskTracker::new();
+
+    // Each sweep has its own queue, so that a slow receiver does not delay the messages of other
+    // sweeps.
+    let mut queues: BTreeMap<SweepId, mpsc::UnboundedSender<Message>> = BTreeMap::new();
+    // Also reads at the end, because `bonfire run` stops the coordinator when its sweep has ended.
+    loop {
+        let before = Arc::clone(&statuses);
+        // At the end, the other coordinators may not answer any more.
+        let read = app.read_local(move |view| compare(view, seen, &before));
+        match read.await {
+            Ok(found) => {
+                seen = Some(found.revision);
+                let statuses = Arc::make_mut(&mut statuses);
+                for (sweep, status) in found.statuses {
+                    if let Some(status) = status {
+                        statuses.insert(sweep, status);
+                    } else {
+                        statuses.remove(&sweep);
+                        queues.remove(&sweep);
+                    }
+                }
+                for (sweep, message) in found.messages {
+                    let queue = queues.entry(sweep).or_insert_with(|| {
+                        let (sender, receiver) = mpsc::unbounded_channel();
+                        sending.spawn(deliver(http.clone(), receiver));
+                        sender
+                    });
+                    // Only fails if the task has panicked.
+                    let _ = queue.send(message);
+                }
+            }
+            Err(AppError::Busy) => {
+                tokio::time::sleep(BUSY_PAUSE).await;
+                continue;
+            }
+            Err(_) => return,
+        }
+
+        if is_stopping {
+            break;
+        }
+
+        is_stopping = tokio::select! {
+            () = stop.cancelled() => true,
+            Ok(()) = changes.changed() => false,
+        };
+    }
+
+    drop(queues); // ends the tasks after their last messages
+    sending.close();
+    let _ = tokio::time::timeout(LAST_MAX, sending.wait()).await;
+}
+
+/// Sends the messages of a sweep in order. If several better trials are found while a message is
+/// being sent, only the last is reported.
+async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
+    let is_best = |(_, body): &Message| body["event"] == "best";
+    let mut messages = Vec::new();
+    while queue.recv_many(&mut messages, usize::MAX).await > 0 {
+        messages.reverse();
+        messages.dedup_by(|earlier, later| is_best(earlier) && is_best(later));
+        for (notify, body) in messages.drain(..).rev() {
+            send(http.clone(), notify, body).await;
+        }
+    }
+}
+
+/// The new statuses of sweeps whose spec asks for notifications, and the notifications about what
+/// has changed after `seen`.
+fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) -> Changes {
+    let mut statuses = Vec::new();
+    let mut messages = Vec::new();
+    for id in view.cluster.changed_sweeps(seen) {
+        let Some(sweep) = view.cluster.sweep(id) else {
+            statuses.push((id, None));
+            continue;
+        };
+        let notify = &sweep.spec.tracking.notify;
+        if notify.is_off() {
+            continue;
+        }
+        let status = (sweep.state.clone(), sweep.best.map(|(value, _)| value));
+        if seen.is_some() {
+            for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
+                let row = view::sweep_row(sweep, view.time.wall);
+                messages.push((
+                    sweep.id,
+                    (notify.clone(), body(event, &row, last_error(sweep))),
+                ));
+            }
+        }
+        statuses.push((id, Some(status)));
+    }
+    Changes {
+        revision: view.cluster.revision(),
+        statuses,
+        messages,
+    }
+}
+
+/// The events that have happened between two statuses of a sweep.
+fn events(
+    previous: Option<&SweepStatus>,
+    (state, best): &SweepStatus,
+) -> impl Iterator<Item = &'static str> + use<> {
+    let has_ended = state.is_terminal() && previous.map(|(state, _)| state) != Some(state);
+    let has_failed = has_ended && *state == SweepState::Failed;
+    let is_better = best.is_some() && previous.and_then(|(_, best)| *best) != *best;
+    let all = [
+        ("best", is_better),
+        ("failed", has_failed),
+        ("ended", has_ended),
+    ];
+    all.into_iter()
+        .filter_map(|(event, has_happened)| has_happened.then_some(event))
+}
+
+/// The content of a notification.
+fn body(event: &str, row: &view::SweepRow, error: Option<String>) -> Value {
+    json!({
+        "text": summary(event, row, error.as_deref()),
+        "owner": row.owner,
+        "error": error,
+        "event": event,
+        "sweep": row.sweep,
+        "state": row.state,
+        "reason": row.reason,
+        "objective": row.objective,
+        "best": row.best,
+        "counts": row.counts,
+        "seconds": row.seconds,
+        "tags": row.tags,
+    })
+}
+
+/// Why the newest failed trial of an ended sweep has failed.
+fn last_error(sweep: &Sweep) -> Option<String> {
+    if !sweep.state.is_terminal() || sweep.count(TrialState::Failed) == 0 {
+        return None;
+    }
+    let trials = sweep.trials();
+    let failed = trials
+        .iter()
+        .rfind(|trial| trial.state == TrialState::Failed)?;
+    let why = failed.why()?;
+    Some(format!(
+        "{}: {}",
+        sweep.label_of(failed.number),
+        why.lines().next()?
+    ))
+}
+
+/// The message for a chat.
+fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
+    let mut text = row.sweep.clone();
+    text.extend(row.owner.iter().map(|owner| format!(" of {owner}")));
+    text += &match event {
+        "best" => " has a new best trial".to_owned(),
+        "failed" => " has failed".to_owned(),
+        _ => format!(" has ended as {}", row.state),
+    };
+    text.extend(row.reason.iter().map(|reason| format!(" ({reason})")));
+    text.extend(
+        row.best
+            .iter()
+            .map(|best| format!("\n{}: {} {}", best.trial, row.objective.metric, best.value)),
+    );
+    text.extend(error.map(|error| format!("\n{error}")));
+    text
+}
+
+/// The signature of a notification: HMAC-SHA256 in hexadecimal digits.
+fn sign(key: &str, body: &[u8]) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+    let signature = hmac::sign(&key, body);
+    format!("sha256={}", bonfire_domain::hex(signature.as_ref()))
+}
+
+/// Sends a notification. Tries again if that fails.
+pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
+    // Slack reads `<!channel>` and `<URL|words>` as markup, and the text may quote what a program
+    // has printed.
+    if let Some(Value::String(text)) = body.get_mut("text") {
+        *text = text
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
+    }
+
+    let bytes = Bytes::from(body.to_string());
+    let mut signature = None;
+    if !notify.secret.is_empty() {
+        let Ok(key) = std::env::var(&notify.secret) else {
+            let name = &notify.secret;
+            tracing::warn!(
+                name,
+                "the environment variable that notify.secret names is not set: the notification is not sent"
+            );
+            return;
+        };
+        signature = Some(sign(&key, &bytes));
+    }
+
+    let mut problem = String::new();
+    for attempt in 0..ATTEMPTS {
+        if attempt > 0 {
+            tokio::time::sleep(PAUSES.nth(attempt - 1)).await;
+        }
+        let mut request = http
+            .post(&notify.url)
+            .timeout(RESPONSE_TIMEOUT)
+            .header(header::CONTENT_TYPE, "application/json");
+        if let Some(signature) = &signature {
+            request = request.header(SIGNATURE_HEADER, signature);
+        }
+        problem = match request.body(bytes.clone()).send().await {
+            Ok(response) if response.status().is_success() => return,
+            Ok(response) => format!("the server responded with {}", response.status()),
+            Err(error) if error.is_builder() => {
+                tracing::warn!(error = bonfire_web::reason(&error), "notify.url is invalid");
+                return;
+            }
+            Err(error) => bonfire_web::reason(&error),
+        };
+    }
+
+    let host = host(&notify.url);
+    tracing::warn!(host, problem, "a notification could not be delivered");
+}
+
+/// The host of a URL. The rest may contain a secret, as in the URLs of chat services, and must not
+/// be logged.
+fn host(url: &str) -> String {
+    let url = url.parse::<Uri>().ok();
+    let host = url.as_ref().and_then(Uri::host);
+    host.unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[track_caller]
+    fn check(before: Option<SweepStatus>, now: SweepStatus, expected: &[&str]) {
+        let found: Vec<_> = events(before.as_ref(), &now).collect();
+        assert_eq!(found, expected, "{before:?} {now:?}");
+    }
+
+    #[test]
+    fn each_event_is_reported_once() {
+        let running = |best| (SweepState::Running, best);
+        check(None, running(None), &[]);
+        check(Some(running(None)), running(Some(0.5)), &["best"]);
+        check(Some(running(Some(0.5))), running(Some(0.5)), &[]);
+        let failed = (SweepState::Failed, None);
+        check(Some(running(None)), failed.clone(), &["failed", "ended"]);
+        check(Some(failed.clone()), failed, &[]);
+        let done = (SweepState::Completed, Some(0.7));
+        check(Some(running(Some(0.5))), done, &["best", "ended"]);
+    }
+
+    #[tokio::test]
+    async fn messages_arrive_in_order_without_outdated_values() {
+        let (received, mut bodies) = mpsc::unbounded_channel();
+        let router = axum::Router::new().fallback(move |body: String| {
+            received.send(body).unwrap();
+            async {}
+        });
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", server.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(server, router).await });
+        let notify = Notify {
+            url,
+            ..Notify::default()
+        };
+        let (queue, messages) = mpsc::unbounded_channel();
+        for (event, best) in [("best", 3), ("best", 2), ("ended", 2), ("best", 1)] {
+            let body = json!({ "event": event, "best": best });
+            queue.send((notify.clone(), body)).unwrap();
+        }
+        drop(queue);
+        deliver(client().unwrap(), messages).await;
+        for (event, best) in [("best", 2), ("ended", 2), ("best", 1)] {
+            let expected = json!({ "event": event, "best": best });
+            assert_eq!(bodies.try_recv().unwrap(), expected.to_string());
+        }
+        assert!(bodies.try_recv().is_err());
+    }
+
+    #[test]
+    fn only_the_host_of_a_url_is_logged() {
+        let url = "https://me:password@example.org:8443/hooks/secret?key=secret";
+        assert_eq!(host(url), "example.org");
+        assert_eq!(host("no url"), "");
+    }
+
+    #[test]
+    fn signatures_match_the_standard() {
+        // RFC 4231, test case 2.
+        let found = sign("Jefe", b"what do ya want for nothing?");
+        let expected = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
+        assert_eq!(found, expected);
+    }
+}

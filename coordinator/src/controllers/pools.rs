@@ -1,0 +1,336 @@
+//! Carries out what the leader's pools decide ([`bonfire_domain::leader::pool`]): stores the tokens
+//! of jobs, and runs the cluster's programs.
+
+mod command;
+mod kubernetes;
+mod process;
+mod site;
+mod slurm;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::Now;
+use bonfire_domain::leader;
+use bonfire_domain::leader::pool::{ClusterError, JobState, Pools, Reply, Request};
+use bonfire_domain::messages::order::Order;
+use bonfire_domain::model::allocation::JOB_LABEL;
+use bonfire_domain::view::PoolDocument;
+use bonfire_proto::Token;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio_util::sync::CancellationToken;
+
+use crate::access::tokens::jobs::{self, JobChanges};
+use crate::access::tokens::{Tokens, system_time};
+use crate::app::{App, Input};
+use crate::config::pools::PoolConfig;
+use crate::replication::group::Coordinators;
+use crate::replication::replicator::Replicator;
+use site::Site;
+
+/// Time between two decisions.
+const ROUND: Duration = Duration::from_millis(500);
+/// Time between two looks for jobs that other coordinators have stored. A new leader of several
+/// also waits this long before it decides.
+const ADOPT_PAUSE: Duration = Duration::from_secs(3);
+
+/// The pools, for handlers. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct PoolsHandle {
+    documents: watch::Receiver<Vec<PoolDocument>>,
+    controls: mpsc::Sender<Control>,
+}
+
+/// The other side of a [`PoolsHandle`].
+pub(crate) struct Channels {
+    documents: watch::Sender<Vec<PoolDocument>>,
+    controls: mpsc::Receiver<Control>,
+}
+
+#[derive(Debug)]
+enum Control {
+    Resume(String),
+    /// The sender is dropped when the documents show it.
+    Release(tokio::sync::oneshot::Sender<()>),
+}
+
+impl PoolsHandle {
+    pub(crate) fn new(configs: &[PoolConfig]) -> (PoolsHandle, Channels) {
+        let first = Pools::new(configs.iter().map(|config| config.settings.clone()), 0);
+        let (sender, documents) = watch::channel(first.documents(Now(0)));
+        let (controls, receiver) = mpsc::channel(16);
+        let channels = Channels {
+            documents: sender,
+            controls: receiver,
+        };
+        (
+            PoolsHandle {
+                documents,
+                controls,
+            },
+            channels,
+        )
+    }
+
+    pub(crate) fn documents(&self) -> Vec<PoolDocument> {
+        self.documents.borrow().clone()
+    }
+
+    /// Ends the pause of a pool. Returns whether there is one with this name.
+    pub(crate) fn resume(&self, name: &str) -> bool {
+        let exists = self.documents.borrow().iter().any(|pool| pool.pool == name);
+        exists
+            && self
+                .controls
+                .try_send(Control::Resume(name.to_owned()))
+                .is_ok()
+    }
+
+    /// Ends all jobs, and waits until they are gone. Returns those that are left after `timeout`.
+    pub(crate) async fn release(&self, timeout: Duration) -> Vec<String> {
+        let mut documents = self.documents.clone();
+        let released = async {
+            let (sender, received) = tokio::sync::oneshot::channel();
+            // Without pools, nothing receives it.
+            let _ = self.controls.send(Control::Release(sender)).await;
+            let _ = received.await;
+            let is_empty =
+                |pools: &Vec<PoolDocument>| pools.iter().all(|pool| pool.jobs.is_empty());
+            let _ = documents.wait_for(is_empty).await;
+        };
+        let _ = tokio::time::timeout(timeout, released).await;
+        let jobs = self.documents().into_iter().flat_map(|pool| pool.jobs);
+        jobs.map(|job| job.job).collect()
+    }
+}
+
+/// Parameters of [`run`].
+pub(crate) struct PoolsParts {
+    pub(crate) app: App,
+    pub(crate) tokens: Tokens,
+    /// The data directory.
+    pub(crate) data: Arc<Path>,
+    /// The address on which this coordinator listens.
+    pub(crate) address: SocketAddr,
+    /// The group of coordinators, if there are several.
+    pub(crate) nodes: Option<Coordinators>,
+    pub(crate) replicator: Option<Replicator>,
+}
+
+/// Runs the pools until the coordinator stops or no longer leads. Jobs go on then, and the next
+/// leader finds them.
+pub(crate) async fn run(
+    parts: PoolsParts,
+    configs: Vec<PoolConfig>,
+    channels: Channels,
+    stop: CancellationToken,
+) {
+    if configs.is_empty() {
+        return;
+    }
+    let seed = getrandom::u64().unwrap_or(system_time().0);
+    let site = |config| Arc::new(Site::new(config, &parts));
+    let driver = Driver {
+        pools: Pools::new(configs.iter().map(|config| config.settings.clone()), seed),
+        sites: configs.into_iter().map(site).collect(),
+        parts,
+        calls: JoinSet::new(),
+        inherited: BTreeSet::new(),
+        began: Instant::now(),
+    };
+    stop.run_until_cancelled(driver.run(channels)).await;
+}
+
+struct Driver {
+    pools: Pools,
+    sites: Vec<Arc<Site>>,
+    parts: PoolsParts,
+    /// Requests to clusters, each with the position of its pool.
+    calls: JoinSet<(usize, Reply)>,
+    /// Jobs that came with a copy of a data directory. They may work for the original.
+    inherited: BTreeSet<String>,
+    began: Instant,
+}
+
+impl Driver {
+    async fn run(mut self, mut channels: Channels) {
+        if self.parts.nodes.is_some() {
+            tokio::time::sleep(ADOPT_PAUSE).await;
+        }
+
+        let mut rounds = tokio::time::interval(ROUND);
+        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut adopted: Option<Instant> = None;
+        loop {
+            rounds.tick().await;
+            if adopted.is_none_or(|at| at.elapsed() >= ADOPT_PAUSE) && self.adopt().await {
+                adopted = Some(Instant::now());
+            }
+            let mut waiting = Vec::new();
+            while let Ok(control) = channels.controls.try_recv() {
+                match control {
+                    Control::Resume(name) => self.pools.resume(&name),
+                    Control::Release(sender) => {
+                        self.pools.release();
+                        waiting.push(sender);
+                    }
+                }
+            }
+            while let Some(Ok((pool, reply))) = self.calls.try_join_next() {
+                self.receive(pool, reply);
+            }
+            // Without the stored jobs, they would be asked for again.
+            if adopted.is_some() {
+                self.decide().await;
+            }
+            channels
+                .documents
+                .send_replace(self.pools.documents(self.now()));
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Takes over the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs it.
+    async fn adopt(&mut self) -> bool {
+        let data = self.parts.data.clone();
+        let read = spawn_blocking(move || (jobs::stored(&data), jobs::inherited(&data)));
+        let Ok((Ok(stored), Ok(inherited))) = read.await else {
+            return false;
+        };
+        self.inherited = inherited;
+        for (job, has_joined) in stored {
+            self.pools.adopt(self.now(), &job, has_joined);
+        }
+        true
+    }
+
+    fn receive(&mut self, pool: usize, reply: Reply) {
+        if let Reply::Listed(Ok(jobs)) = &reply {
+            for (job, state) in jobs {
+                if let JobState::Evicted(eviction) = state {
+                    let job = job.clone();
+                    let eviction = eviction.clone();
+                    // If the queue is full, this eviction does not count.
+                    let input = leader::Input::JobEvicted { job, eviction };
+                    let _ = self.parts.app.try_send(Input::Leader(input));
+                }
+            }
+        }
+        if let Some(problem) = self.pools.receive(self.now(), pool, reply) {
+            tracing::warn!(pool = self.sites[pool].config.settings.name, "{problem}");
+        }
+    }
+
+    async fn decide(&mut self) {
+        let app = &self.parts.app;
+        let read = app.read(|view| {
+            let connected = view.cluster.workers().filter(|w| view.is_connected(w.id()));
+            let jobs = connected.filter_map(|worker| worker.info.labels.get(JOB_LABEL).cloned());
+            Some((
+                view.leader?.situation(view.cluster),
+                jobs.collect::<Vec<_>>(),
+            ))
+        });
+
+        let Ok(Some((situation, connected))) = read.await else {
+            return;
+        };
+
+        let decision = self.pools.decide(self.now(), &situation);
+        for worker in decision.keep {
+            // The next round repeats it.
+            let _ = app.try_send(Input::Order {
+                worker,
+                order: Order::Stay,
+            });
+        }
+
+        let mut changes = JobChanges::default();
+        let mut starting = Vec::new();
+        let own = connected
+            .into_iter()
+            .filter(|job| self.inherited.remove(job));
+        changes.joined.extend(own);
+
+        for (pool, request) in decision.requests {
+            let site = self.sites[pool].clone();
+            match request {
+                Request::List => {
+                    self.calls
+                        .spawn(async move { (pool, Reply::Listed(site.list().await)) });
+                }
+                Request::Stop { job, .. } if self.inherited.contains(&job) => {
+                    tracing::warn!(
+                        job,
+                        "this job is left alone, because it was started from another copy of the data directory: if that fleet has ended, stop the job yourself"
+                    );
+                    let last_lines = String::new();
+                    let result = Ok(());
+                    self.calls.spawn(async move {
+                        (
+                            pool,
+                            Reply::Stopped {
+                                job,
+                                last_lines,
+                                result,
+                            },
+                        )
+                    });
+                }
+                Request::Stop { job, has_failed } => {
+                    self.calls
+                        .spawn(async move { (pool, site.stop(job, has_failed).await) });
+                }
+                Request::Start { job } => {
+                    changes.created.push(job.clone());
+                    starting.push((pool, job));
+                }
+                Request::MarkJoined { job } => drop(changes.joined.insert(job)),
+                Request::Forget { job } => drop(changes.gone.insert(job)),
+            }
+        }
+
+        let tokens = self.store(changes).await;
+        for (number, (pool, job)) in starting.into_iter().enumerate() {
+            let site = self.sites[pool].clone();
+            let token = tokens
+                .as_ref()
+                .map(|tokens| tokens[number].clone())
+                .map_err(|error| ClusterError::Broken(error.clone()));
+            self.calls.spawn(async move {
+                let result = async { site.start(&job, &token?).await }.await;
+                (pool, Reply::Started { job, result })
+            });
+        }
+    }
+
+    /// Stores changes of tokens, and returns the new ones. If a token cannot be revoked, its job is
+    /// adopted again, and forgotten later.
+    async fn store(&self, changes: JobChanges) -> Result<Vec<Token>, String> {
+        if changes.created.is_empty() && changes.joined.is_empty() && changes.gone.is_empty() {
+            return Ok(Vec::new());
+        }
+        let data = self.parts.data.clone();
+        let stored = spawn_blocking(move || jobs::store(&data, &changes, system_time())).await;
+        let stored = stored.map_err(|e| e.to_string())?;
+        let stored = stored.map_err(|e| format!("its token cannot be stored: {e}"))?;
+        let (tokens, named): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
+        if let Some(replicator) = self.parts.replicator.as_ref().filter(|_| !named.is_empty())
+            && !replicator.copy_tokens(&named).await
+        {
+            return Err("too few of the coordinators respond to store its token".to_owned());
+        }
+        let authority = self.parts.tokens.fleet().authority().map(str::to_owned);
+        Ok(tokens
+            .into_iter()
+            .map(|token| token.with_authority(authority.clone()))
+            .collect())
+    }
+}

@@ -1,0 +1,393 @@
+//! Jobs on Kubernetes, through `kubectl`. Each is a Job with one pod, and a Secret of the same name
+//! with its token.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bonfire_domain::leader::pool::{ClusterError, JobState};
+use bonfire_domain::model::allocation::{Eviction, POD_CPUS, POD_MEMORY, POD_SHM};
+use serde_json::{Value, json};
+
+use super::process::{NO_ANSWER, command, last_lines, run};
+use super::site::{MARK, NewJob};
+use crate::config::pools::kinds::Kubernetes;
+
+/// Labels of all objects of a job.
+const POOL: &str = "bonfire-pool";
+const JOB: &str = "bonfire-job";
+/// The time that a worker has for saving, and a margin.
+const GRACE_SECONDS: u32 = 130;
+/// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
+const KEPT_SECONDS: u32 = 3_600;
+/// The kubelet's reason for ending a pod that exceeds a limit, or whose node is full. A drain or a
+/// preemption deletes the pod instead.
+const EVICTED: &str = "Evicted";
+/// Parts of the errors of an API server that restarts or is overloaded.
+const BUSY: [&str; 14] = [
+    NO_ANSWER,
+    "was refused",
+    "connection refused",
+    "connection reset",
+    "no route to host",
+    "i/o timeout",
+    "TLS handshake timeout",
+    "unexpected EOF",
+    "context deadline exceeded",
+    "Client.Timeout",
+    "etcdserver:",
+    "(ServiceUnavailable)",
+    "(TooManyRequests)",
+    "(Timeout)",
+];
+/// Where `kubectl` looks if it has no configuration.
+const UNCONFIGURED: &str = "localhost:8080";
+
+impl Kubernetes {
+    /// The first of `cpu` and `memory` for which the worker has neither a limit nor a request.
+    pub(super) fn unrequested(&self) -> Option<&'static str> {
+        let container = &self.template["spec"]["containers"][0];
+        let mut resources = ["cpu", "memory"].into_iter();
+        resources.find(|resource| asked_as(container, resource).is_none())
+    }
+
+    async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
+        let mut kubectl = command("kubectl");
+        kubectl.args(
+            self.namespace
+                .iter()
+                .map(|name| format!("--namespace={name}")),
+        );
+        kubectl.args(arguments);
+        run(kubectl, input).await
+    }
+
+    async fn get(&self, kinds: &str, selector: &str) -> Result<Vec<Value>, String> {
+        let text = self
+            .kubectl(&["get", kinds, selector, "--output=json"], "")
+            .await?;
+        let mut list: Value =
+            serde_json::from_str(&text).map_err(|e| format!("kubectl get {kinds}: {e}"))?;
+        Ok(list["items"]
+            .as_array_mut()
+            .map(std::mem::take)
+            .unwrap_or_default())
+    }
+
+    pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), ClusterError> {
+        let objects = objects(&self.template, job).to_string();
+        // For its own validation, `kubectl` would download the schemas each time.
+        self.kubectl(&["create", "--validate=false", "--filename=-"], &objects)
+            .await
+            .map(drop)
+            .map_err(classify)
+    }
+
+    pub(super) async fn list(
+        &self,
+        pool: &str,
+    ) -> Result<BTreeMap<String, JobState>, ClusterError> {
+        let mut objects = self
+            .get("jobs,pods", &format!("--selector={POOL}={pool}"))
+            .await
+            .map_err(classify)?;
+        let states = read_list(&objects);
+        // Only events say why a Job gets no pod, for example because of a quota. And a pod whose
+        // worker has ended well may not show that it was evicted.
+        let is_waiting = states
+            .values()
+            .any(|state| *state == JobState::Queued(None));
+        let is_over = states.values().any(JobState::is_over);
+        for (is_needed, reason) in [(is_waiting, "FailedCreate"), (is_over, EVICTED)] {
+            if is_needed {
+                let selector = format!("--field-selector=reason={reason}");
+                objects.extend(self.get("events", &selector).await.map_err(classify)?);
+            }
+        }
+        Ok(read_list(&objects))
+    }
+
+    pub(super) async fn last_lines(&self, job: &str) -> Option<String> {
+        let pods = self
+            .get("pods", &format!("--selector={JOB}={job}"))
+            .await
+            .ok()?;
+        let mut containers = pods.iter().flat_map(|pod| {
+            let worker = worker_state(pod, &self.template);
+            worker.into_iter().chain(container_states(pod))
+        });
+        let message = containers.find_map(|state| state["terminated"]["message"].as_str())?;
+        Some(last_lines(message.as_bytes()))
+    }
+
+    pub(super) async fn stop(&self, job: &str) -> Result<(), String> {
+        let delete = async |kind: &str, cascade: &str| {
+            let name = format!("{kind}/{MARK}{job}");
+            self.kubectl(
+                &[
+                    "delete",
+                    &name,
+                    cascade,
+                    "--ignore-not-found",
+                    "--wait=false",
+                ],
+                "",
+            )
+            .await
+        };
+        // The Job stays in the list until its pod is gone.
+        delete("job", "--cascade=foreground").await?;
+        delete("secret", "--cascade=background").await.map(drop)
+    }
+}
+
+fn classify(error: String) -> ClusterError {
+    if error.contains("exceeded quota") {
+        ClusterError::Full(error)
+    } else if BUSY.iter().any(|part| error.contains(part)) && !error.contains(UNCONFIGURED) {
+        ClusterError::Busy(error)
+    } else {
+        ClusterError::Broken(error)
+    }
+}
+
+/// The Secret and the Job.
+fn objects(template: &Value, job: &NewJob<'_>) -> Value {
+    let name = format!("{MARK}{}", job.name);
+    let pool = job.name.rsplit_once('-').map(|(pool, _)| pool);
+    let mut pod = template.clone();
+    pod["metadata"]["labels"][POOL] = json!(pool);
+    pod["metadata"]["labels"][JOB] = json!(job.name);
+
+    // Queues such as Kueue read the labels of the Job.
+    let metadata = json!({ "name": name, "labels": pod["metadata"]["labels"] });
+    let spec = &mut pod["spec"];
+    spec["restartPolicy"] = json!("Never");
+    if spec["terminationGracePeriodSeconds"].is_null() {
+        spec["terminationGracePeriodSeconds"] = json!(GRACE_SECONDS);
+    }
+
+    let mut variables = pod_variables(spec, job.memory);
+    let container = &mut spec["containers"][0];
+    // Kubernetes would replace `$(NAME)` by a variable.
+    container["command"] = job
+        .worker
+        .iter()
+        .map(|word| word.replace('$', "$$"))
+        .collect();
+
+    // The status of a pod that has failed then has its last lines.
+    container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
+    variables.extend(container["env"].as_array().into_iter().flatten().cloned());
+    variables.push(json!({ "name": "BONFIRE_TOKEN", "valueFrom": { "secretKeyRef": { "name": name, "key": "token" } } }));
+    container["env"] = variables.into();
+    let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": { "token": job.token.text() } });
+    let spec =
+        json!({ "backoffLimit": 0, "ttlSecondsAfterFinished": KEPT_SECONDS, "template": pod });
+    let job =
+        json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec });
+    json!({ "apiVersion": "v1", "kind": "List", "items": [secret, job] })
+}
+
+/// Tells the worker what its pod has asked for: without a limit, it only sees the whole node. The
+/// template can replace these variables.
+///
+/// - `offered`: `offers.memory`, for a pod that asks for no memory.
+fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
+    let container = &spec["containers"][0];
+    let variable = |name: &str, resource: &str, default: Option<u64>| match asked_as(
+        container, resource,
+    ) {
+        Some(kind) => {
+            json!({ "name": name, "valueFrom": { "resourceFieldRef": { "resource": format!("{kind}.{resource}") } } })
+        }
+        None => json!({ "name": name, "value": default.unwrap_or(0).to_string() }),
+    };
+    let mut variables = vec![
+        variable(POD_CPUS, "cpu", None),
+        variable(POD_MEMORY, "memory", offered),
+    ];
+    if has_own_shared_memory(spec) {
+        variables.push(json!({ "name": POD_SHM, "value": "/dev/shm" }));
+    }
+    variables
+}
+
+/// Where a container says how much of a resource it may use.
+fn asked_as(container: &Value, resource: &str) -> Option<&'static str> {
+    let mut kinds = ["limits", "requests"].into_iter();
+    kinds.find(|kind| !container["resources"][*kind][resource].is_null())
+}
+
+/// Whether nothing but the worker's container uses its `/dev/shm`.
+fn has_own_shared_memory(spec: &Value) -> bool {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let mounts = list(&spec["containers"][0]["volumeMounts"]);
+    let is_on_it = |mount: &&Value| {
+        let path = mount["mountPath"].as_str().unwrap_or_default();
+        Path::new("/dev/shm").starts_with(path) || Path::new(path).starts_with("/dev/shm")
+    };
+    let is_of_pod = |mount: &Value| {
+        let mut volumes = list(&spec["volumes"]).into_iter();
+        volumes.any(|volume| volume["name"] == mount["name"] && volume["emptyDir"].is_object())
+    };
+    let is_sidecar = |container: &Value| container["restartPolicy"] == "Always";
+    spec["hostIPC"] != true
+        && !list(&spec["initContainers"]).iter().any(is_sidecar)
+        && list(&spec["containers"]).len() == 1
+        && mounts.iter().filter(is_on_it).all(is_of_pod)
+}
+
+/// `objects`: Jobs, their pods, and events.
+fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
+    let of_kind = |kind: &'static str| objects.iter().filter(move |object| object["kind"] == kind);
+    let pods: BTreeMap<_, _> = of_kind("Pod").map(|pod| (job_name(pod), pod)).collect();
+    let events: BTreeMap<_, _> = of_kind("Event")
+        .map(|event| {
+            (
+                event["involvedObject"]["name"].as_str(),
+                event["message"].as_str(),
+            )
+        })
+        .collect();
+
+    let read = |job: &Value| {
+        let name = job_name(job);
+        let full_name = job["metadata"]["name"].as_str();
+        let state = match pods.get(&name) {
+            Some(pod) => {
+                let template = &job["spec"]["template"];
+                let state = pod_state(pod, template);
+                let event = events.get(&pod["metadata"]["name"].as_str()).copied();
+                let reason = eviction(pod, template, event.flatten());
+                reason
+                    .filter(|_| state.is_over())
+                    .map_or(state, JobState::Evicted)
+            }
+            // Somebody has deleted the pod.
+            None if ["Failed", "Complete"]
+                .iter()
+                .any(|kind| condition(job, kind, "True").is_some()) =>
+            {
+                JobState::Ended
+            }
+            None if job["spec"]["suspend"] == true => {
+                JobState::Queued(Some("the Job is suspended".to_owned()))
+            }
+            // Without the name of the pod, equal reasons are shown once.
+            None => JobState::Queued(events.get(&full_name).copied().flatten().map(|message| {
+                message
+                    .split_once("is forbidden: ")
+                    .map_or(message, |(_, reason)| reason)
+                    .to_owned()
+            })),
+        };
+        Some((name?.to_owned(), state))
+    };
+    of_kind("Job").filter_map(read).collect()
+}
+
+fn job_name(object: &Value) -> Option<&str> {
+    object["metadata"]["labels"][JOB].as_str()
+}
+
+/// Why the kubelet has ended a pod, if that was for disk, memory or time. `event`: the message of
+/// the pod's event `Evicted`.
+fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Eviction> {
+    // Autoscalers such as Karpenter write this event, too, when they drain a node. Unlike the
+    // kubelet, they delete the pod.
+    let event = event.filter(|_| pod["metadata"]["deletionTimestamp"].is_null());
+    let status = &pod["status"];
+    let is_for_use = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
+    if let Some(message) = status["message"].as_str().filter(|_| is_for_use).or(event) {
+        return Some(Eviction {
+            reason: format!("its pod was evicted: {}", message.trim()),
+            // The kubelet's messages for the limits of a container, a pod and a volume have both
+            // words; those for a full node do not.
+            is_over_limit: message.contains("exceed") && message.contains("limit"),
+        });
+    }
+    // The reason alone is also given if the kernel has only killed a trial, and the worker ends
+    // much later.
+    let end = &worker_state(pod, template)?["terminated"];
+    (end["reason"] == "OOMKilled" && end["exitCode"] == 137).then(|| Eviction {
+        reason: "its pod ran out of memory (OOMKilled)".to_owned(),
+        is_over_limit: true,
+    })
+}
+
+/// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's
+/// container counts first.
+fn pod_state(pod: &Value, template: &Value) -> JobState {
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let status = &pod["status"];
+    let worker = worker_state(pod, template);
+    let is_taken_away = condition(pod, "DisruptionTarget", "True").is_some()
+        || !pod["metadata"]["deletionTimestamp"].is_null();
+    let states = || worker.into_iter().chain(container_states(pod));
+    let exit_code = |state: &Value| state["terminated"]["exitCode"].as_i64();
+    let phase = match (status["phase"].as_str(), worker.and_then(exit_code)) {
+        (Some("Failed"), _) => "Failed",
+        (_, Some(0)) => "Succeeded",
+        (_, Some(_)) => "Failed",
+        _ if worker.is_some_and(|state| state["running"].is_object()) => "Running",
+        _ if worker.is_some_and(|state| state["waiting"].is_object()) => "Pending",
+        (phase, None) => phase.unwrap_or_default(),
+    };
+
+    let waits_for =
+        |state: &Value| text(&state["waiting"]["message"]).or(text(&state["waiting"]["reason"]));
+    match phase {
+        "Running" => JobState::Running,
+        "Succeeded" => JobState::Ended,
+        "Failed" if is_taken_away => JobState::Ended,
+        "Failed" => {
+            let code = states()
+                .filter_map(exit_code)
+                .find(|code| *code != 0)
+                .map(|code| format!("its container has ended with exit code {code}"));
+            JobState::Failed(
+                text(&status["message"])
+                    .or(code)
+                    .unwrap_or_else(|| "its pod has failed".to_owned()),
+            )
+        }
+        _ => {
+            // Unlike an image that cannot be pulled, this never heals.
+            let invalid = states().find(|state| state["waiting"]["reason"] == "InvalidImageName");
+            match (
+                invalid.and_then(waits_for),
+                condition(pod, "PodScheduled", "False"),
+            ) {
+                (Some(reason), _) => JobState::Failed(reason),
+                (None, Some(condition)) => JobState::Queued(text(&condition["message"])),
+                (None, None) => JobState::Queued(container_states(pod).find_map(waits_for)),
+            }
+        }
+    }
+}
+
+/// The worker has the first container of the template. In the pod, an injected sidecar may come
+/// before it.
+fn worker_state<'a>(pod: &'a Value, template: &Value) -> Option<&'a Value> {
+    let name = &template["spec"]["containers"][0]["name"];
+    let mut containers = pod["status"]["containerStatuses"].as_array()?.iter();
+    Some(&containers.find(|container| container["name"] == *name)?["state"])
+}
+
+fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
+    let mut conditions = object["status"]["conditions"].as_array()?.iter();
+    conditions.find(|condition| condition["type"] == kind && condition["status"] == status)
+}
+
+fn container_states(pod: &Value) -> impl Iterator<Item = &Value> {
+    let lists =
+        ["initContainerStatuses", "containerStatuses"].map(|key| pod["status"][key].as_array());
+    lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|container| &container["state"])
+}
+
+#[cfg(test)]
+mod tests;

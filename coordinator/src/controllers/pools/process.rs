@@ -1,0 +1,148 @@
+//! Runs the programs of a cluster, and reads what jobs have written.
+
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+/// Time for a program of a cluster to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// The end of the error for a program that takes longer.
+pub(super) const NO_ANSWER: &str = "has not answered within a minute";
+/// The part of an output that is shown.
+const LAST_LINES: usize = 10;
+const LAST_BYTES: usize = 2_000;
+/// Slurm's variables that say how to reach it. The others describe the job in which the coordinator
+/// runs.
+const SLURM_SETTINGS: [&str; 4] = [
+    "SLURM_CONF",
+    "SLURM_CONF_SERVER",
+    "SLURM_CLUSTERS",
+    "SLURM_JWT",
+];
+
+/// A command without the variables that a job must not inherit, such as the fleet's own token.
+pub(super) fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    let is_in_job = std::env::var_os("SLURM_JOB_ID").is_some();
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let is_of_job = (name.starts_with("SLURM_") && !SLURM_SETTINGS.contains(&&*name))
+            || name.ends_with("_VISIBLE_DEVICES");
+        if name.starts_with("BONFIRE_TOKEN")
+            || name == "BONFIRE_COORDINATOR"
+            || (is_in_job && is_of_job)
+        {
+            command.env_remove(&*name);
+        }
+    }
+    // In a group of its own, it is not ended by the Ctrl-C that pauses `run`.
+    command
+        .stdin(Stdio::null())
+        .process_group(0)
+        .kill_on_drop(true);
+    command
+}
+
+/// Runs a program with this input, and returns its output.
+///
+/// # Errors
+/// What it has written to stderr, or why it cannot run.
+pub(super) async fn run(mut command: Command, input: &str) -> Result<String, String> {
+    let name = command
+        .as_std()
+        .get_program()
+        .to_string_lossy()
+        .into_owned();
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let cannot_run = |e| format!("cannot run {name} on the coordinator's machine: {e}");
+    let mut child = command.spawn().map_err(cannot_run)?;
+    let stdin = child.stdin.take();
+    let write = async {
+        if let Some(mut stdin) = stdin {
+            // A program that does not read its input says why.
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+    };
+    let both = async { tokio::join!(write, child.wait_with_output()).1 };
+    let output = tokio::time::timeout(ANSWER_MAX, both)
+        .await
+        .map_err(|_| format!("{name} {NO_ANSWER}"))?
+        .map_err(cannot_run)?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+
+    Err(match last_lines(&output.stderr).replace('\n', "; ") {
+        text if text.is_empty() => format!("{name} has ended with {}", output.status),
+        text if text.starts_with(&name) => text,
+        text => format!("{name}: {text}"),
+    })
+}
+
+pub(super) fn last_lines(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&output[output.len().saturating_sub(LAST_BYTES)..]);
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
+    lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+}
+
+/// `None` if the file cannot be read.
+pub(super) fn last_lines_of(path: &Path) -> Option<String> {
+    let mut file = File::open(path).ok()?;
+    let mut bytes = Vec::new();
+    let start = file
+        .metadata()
+        .ok()?
+        .len()
+        .saturating_sub(LAST_BYTES as u64);
+    file.seek(SeekFrom::Start(start)).ok()?;
+    file.take(LAST_BYTES as u64).read_to_end(&mut bytes).ok()?;
+    Some(last_lines(&bytes))
+}
+
+/// A command line from which a shell gets exactly these words.
+pub(super) fn shell_line(words: &[String]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
+    let quote = |word: &String| {
+        if !word.is_empty() && word.chars().all(is_plain) {
+            word.clone()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
+    };
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn words_stay_text_in_a_shell() {
+        let words = ["printf", "[%s]", "a b", "it's", "$(id)", "", "*"].map(str::to_owned);
+        let output = run(command("sh"), &shell_line(&words)).await;
+        assert_eq!(output.unwrap(), "[a b][it's][$(id)][][*]");
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_program() {
+        let failed = run(command("sh"), "echo one >&2; echo two >&2; exit 3").await;
+        assert_eq!(failed.unwrap_err(), "sh: one; two");
+        let missing = run(command("no-such-program"), "").await.unwrap_err();
+        assert!(
+            missing.starts_with("cannot run no-such-program"),
+            "{missing}"
+        );
+    }
+}

@@ -1,0 +1,183 @@
+//! Jobs on Slurm, through `sbatch`, `squeue` and `scancel`. They are found by their names.
+
+use std::collections::BTreeMap;
+
+use bonfire_domain::leader::pool::{ClusterError, JobState};
+use tokio::process::Command;
+
+use super::process::{NO_ANSWER, command, run, shell_line};
+use super::site::{MARK, NewJob};
+use crate::config::pools::kinds::Slurm;
+
+/// Parts of the names of the limits on submitted jobs, such as `QOSMaxSubmitJobPerUserLimit`. The
+/// sentence after the name is the same for limits that waiting does not cure, such as that on a
+/// job's time.
+const FULL: [&str; 2] = ["MaxSubmit", "GrpSubmit"];
+/// Parts of the errors of a controller that restarts, hands over to its backup, or is overloaded.
+const BUSY: [&str; 9] = [
+    NO_ANSWER,
+    "Unable to contact slurm controller",
+    "Socket timed out",
+    "Zero Bytes were transmitted",
+    "Communication connection failure",
+    "Connection reset by peer",
+    "standby mode",
+    "temporarily",
+    "try again",
+];
+
+impl Slurm {
+    pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), ClusterError> {
+        if std::env::var_os("SBATCH_CLUSTERS").is_some_and(|value| !value.is_empty()) {
+            let text =
+                "SBATCH_CLUSTERS would send jobs where squeue and scancel do not look: unset it";
+            return Err(ClusterError::Broken(text.to_owned()));
+        }
+        // Other variables, such as SBATCH_ACCOUNT, are the user's defaults.
+        let mut sbatch = command("sbatch");
+        sbatch
+            .env_remove("SBATCH_WAIT")
+            .env_remove("SBATCH_ARRAY_INX");
+        // Of options that are given twice, the last one counts. In the name of a file, `%` begins a
+        // pattern.
+        sbatch.arg(format!(
+            "--output={}",
+            job.log.to_string_lossy().replace('%', "%%")
+        ));
+        sbatch.args(&self.options);
+        sbatch.args([&format!("--job-name={MARK}{}", job.name), "--no-requeue"]);
+        run(sbatch, &self.script(job))
+            .await
+            .map(drop)
+            .map_err(classify)
+    }
+
+    /// Slurm shows a script only to its owner and to administrators. The token is set last, so that
+    /// `set -x` in `setup` cannot print it.
+    fn script(&self, job: &NewJob<'_>) -> String {
+        format!(
+            r#"#!/bin/bash
+if [ "${{SLURM_JOB_NUM_NODES:-1}}" != 1 ]; then
+  echo "each job of a pool has one node: remove --nodes or --ntasks from its options, and raise max" >&2
+  exit 2
+fi
+set -e
+{}
+set +xv
+export BONFIRE_TOKEN={}
+exec {}
+"#,
+            self.setup,
+            job.token.text(),
+            shell_line(&job.worker)
+        )
+    }
+}
+
+fn classify(error: String) -> ClusterError {
+    let has = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
+    match (has(&FULL), has(&BUSY)) {
+        (true, _) => ClusterError::Full(error),
+        (_, true) => ClusterError::Busy(error),
+        _ => ClusterError::Broken(error),
+    }
+}
+
+/// `squeue` or `scancel`, without the variables with which users make it see only some jobs, such
+/// as `SCANCEL_PARTITION`.
+fn unfiltered(program: &str) -> Command {
+    let mut command = command(program);
+    let prefix = format!("{}_", program.to_uppercase());
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(&prefix) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+pub(super) async fn list() -> Result<BTreeMap<String, JobState>, ClusterError> {
+    let mut squeue = unfiltered("squeue");
+    squeue.args([
+        "--me",
+        "--all",
+        "--noheader",
+        "--states=all",
+        "--format=%j|%T|%r",
+    ]);
+    Ok(read_list(&run(squeue, "").await.map_err(classify)?))
+}
+
+pub(super) async fn stop(job: &str) -> Result<(), String> {
+    let mut scancel = unfiltered("scancel");
+    scancel.arg(format!("--name={MARK}{job}"));
+    run(scancel, "").await.map(drop)
+}
+
+fn read_list(text: &str) -> BTreeMap<String, JobState> {
+    let read = |line: &str| {
+        let mut fields = line.trim().strip_prefix(MARK)?.splitn(3, '|');
+        let job = fields.next()?;
+        let state = fields.next()?;
+        let reason = fields.next()?;
+        let reason = (reason != "None").then(|| reason.to_owned());
+        let state = match state {
+            "RUNNING" | "COMPLETING" | "SIGNALING" | "STAGE_OUT" | "RESIZING" => JobState::Running,
+            "COMPLETED" | "CANCELLED" | "PREEMPTED" | "NODE_FAIL" | "REVOKED" => JobState::Ended,
+            "FAILED" | "TIMEOUT" | "OUT_OF_MEMORY" | "BOOT_FAIL" | "DEADLINE" => {
+                JobState::Failed(match reason {
+                    Some(reason) => format!("Slurm says {state} ({reason})"),
+                    None => format!("Slurm says {state}"),
+                })
+            }
+            "PENDING" => JobState::Queued(reason),
+            other => JobState::Queued(reason.or_else(|| Some(other.to_owned()))),
+        };
+        Some((job.to_owned(), state))
+    };
+    text.lines().filter_map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_and_silence_are_no_lasting_faults() {
+        let policy =
+            "Job violates accounting/QOS policy (job submit limit, user's size and/or time limits)";
+        let check = |text: &str, kind: fn(String) -> ClusterError| {
+            assert_eq!(classify(text.to_owned()), kind(text.to_owned()));
+        };
+        for limit in ["QOSMaxSubmitJobPerUserLimit", "AssocGrpSubmitJobsLimit"] {
+            check(&format!("{limit}; {policy}"), ClusterError::Full);
+        }
+        let too_long = format!("QOSMaxWallDurationPerJobLimit; {policy}");
+        check(&too_long, ClusterError::Broken);
+        check("Invalid partition name specified", ClusterError::Broken);
+        for text in [
+            "slurm_load_jobs error: Unable to contact slurm controller (connect failure)",
+            "Batch job submission failed: Socket timed out on send/recv operation",
+            "sbatch has not answered within a minute",
+        ] {
+            check(text, ClusterError::Busy);
+        }
+    }
+
+    #[test]
+    fn preemption_is_no_failure_and_reasons_are_passed_on() {
+        let text = "bonfire-a-1|PENDING|QOSMaxGRESPerUser\nbonfire-a-2|RUNNING|None\nthesis|RUNNING|None\n\
+                    bonfire-a-3|PREEMPTED|None\nbonfire-a-4|FAILED|NonZeroExitCode\nbonfire-a-5|CONFIGURING|None\n";
+        let expected = [
+            JobState::Queued(Some("QOSMaxGRESPerUser".into())),
+            JobState::Running,
+            JobState::Ended,
+            JobState::Failed("Slurm says FAILED (NonZeroExitCode)".into()),
+            JobState::Queued(Some("CONFIGURING".into())),
+        ];
+        assert_eq!(
+            read_list(text),
+            (1..).map(|n| format!("a-{n}")).zip(expected).collect()
+        );
+    }
+}

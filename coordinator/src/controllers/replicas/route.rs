@@ -1,0 +1,206 @@
+//! Chooses the server for a request, and decides when another one gets it too. No I/O; times are in
+//! milliseconds.
+//!
+//! A server hangs in one of two ways. If its process or machine is frozen, it no longer reports. If
+//! only its model hangs, or the way to it is cut, it reports, but takes far longer than requests of
+//! that size have. A request that is merely slow shows neither.
+
+use std::collections::BTreeMap;
+
+use super::Replica;
+
+/// A server that has not reported for this long has missed a report.
+const QUIET_MS: u64 = 2_500;
+/// A request is late after this time, and after this many times the longest recent answer.
+const LATE_MS_MIN: u64 = 5_000;
+const LATE_FACTOR: u64 = 4;
+/// How long the longest answer counts as recent.
+const RECENT_MS: u64 = 600_000;
+/// How long other servers are preferred to one that was late with a request that another one has
+/// answered.
+const AVOIDED_MS: u64 = 10_000;
+
+/// The servers that have got one request.
+pub(crate) struct Route {
+    pub(super) deployment: String,
+    bytes: usize,
+    asked: Vec<Asked>,
+}
+
+struct Asked {
+    address: String,
+    at: u64,
+    /// It has neither responded nor failed.
+    is_open: bool,
+    is_late: bool,
+}
+
+impl Route {
+    /// - `bytes`: the size of the request's body.
+    pub(crate) fn new(deployment: &str, bytes: usize) -> Route {
+        Route {
+            deployment: deployment.to_owned(),
+            bytes,
+            asked: Vec::new(),
+        }
+    }
+
+    /// Records that a server has responded or failed.
+    pub(crate) fn close(&mut self, address: &str) {
+        for asked in self.asked.iter_mut().filter(|one| one.address == address) {
+            asked.is_open = false;
+        }
+    }
+}
+
+/// What the requests to a deployment have shown.
+#[derive(Default)]
+pub(super) struct Traffic {
+    turn: usize,
+    /// The time that the longest recent answer took, and when it came.
+    longest: (u64, u64),
+    /// The size of the largest request that was answered.
+    bytes_max: Option<usize>,
+    /// Servers by their address, each with the time until which it is avoided.
+    avoided: BTreeMap<String, u64>,
+}
+
+impl Traffic {
+    /// - `heard`: the running servers, each with the time of its last report.
+    pub(super) fn next(
+        &mut self,
+        route: &mut Route,
+        heard: Vec<(Replica, u64)>,
+        now: u64,
+    ) -> Option<Replica> {
+        let reports = |address: &str| {
+            let mut recent = heard.iter().filter(|(_, at)| at + QUIET_MS > now);
+            recent.any(|(replica, _)| replica.address == address)
+        };
+
+        // Only the first server can be late. If all are overloaded, further copies of each request
+        // would make that worse.
+        if let [first] = &mut route.asked[..] {
+            first.is_late = self
+                .patience(route.bytes)
+                .is_some_and(|ms| first.at + ms <= now);
+        }
+
+        let open = || route.asked.iter().filter(|asked| asked.is_open);
+        if open().any(|asked| reports(&asked.address) && !asked.is_late) {
+            return None;
+        }
+
+        self.avoided.retain(|_, until| *until > now);
+        let is_new = |one: &&Replica| route.asked.iter().all(|a| a.address != one.address);
+        let others = heard.iter().map(|(replica, _)| replica).filter(is_new);
+        let (sound, doubtful): (Vec<&Replica>, Vec<&Replica>) = others
+            .partition(|one| reports(&one.address) && !self.avoided.contains_key(&one.address));
+
+        // A server in doubt is better than none, but no better than one that has the request
+        // already.
+        let choice = if sound.is_empty() && open().next().is_none() {
+            doubtful
+        } else {
+            sound
+        };
+        let chosen = choice[self.turn.checked_rem(choice.len())?].clone();
+        self.turn = self.turn.wrapping_add(1);
+
+        route.asked.push(Asked {
+            address: chosen.address.clone(),
+            at: now,
+            is_open: true,
+            is_late: false,
+        });
+
+        Some(chosen)
+    }
+
+    /// The time after which a request is late. `None` if nothing of about its size has been
+    /// answered, so that it may take any time.
+    fn patience(&self, bytes: usize) -> Option<u64> {
+        let is_usual = bytes <= 2 * self.bytes_max?;
+        is_usual.then(|| LATE_MS_MIN.max(LATE_FACTOR * self.longest.0))
+    }
+
+    pub(super) fn record_answer(&mut self, route: &Route, address: &str, now: u64) {
+        for asked in &route.asked {
+            if asked.address == address {
+                let took = now.saturating_sub(asked.at);
+                let (longest, at) = self.longest;
+                if took >= longest || at + RECENT_MS <= now {
+                    self.longest = (took, now);
+                }
+                self.bytes_max = self.bytes_max.max(Some(route.bytes));
+            } else if asked.is_open && asked.is_late {
+                self.avoided.insert(asked.address.clone(), now + AVOIDED_MS);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::replica;
+    use super::*;
+
+    /// The next server out of a, b and c; empty if there is none. Those in `frozen` have last
+    /// reported at the time 0.
+    fn next(traffic: &mut Traffic, route: &mut Route, frozen: &str, now: u64) -> String {
+        let heard = |name| {
+            (
+                replica(name, false),
+                if frozen.contains(name) { 0 } else { now },
+            )
+        };
+        let chosen = traffic.next(route, ["a", "b", "c"].map(heard).into(), now);
+        chosen.map(|one| one.address).unwrap_or_default()
+    }
+
+    /// A deployment that has answered 100 bytes in this time, and a request that server a has got
+    /// at the time 0.
+    fn asked(took: u64, bytes: usize) -> (Traffic, Route) {
+        let mut traffic = Traffic::default();
+        let mut first = Route::new("d", 100);
+        let address = next(&mut traffic, &mut first, "", 0);
+        traffic.record_answer(&first, &address, took);
+        traffic.turn = 0;
+        let mut route = Route::new("d", bytes);
+        assert_eq!(next(&mut traffic, &mut route, "", 0), "a");
+        (traffic, route)
+    }
+
+    #[test]
+    fn a_request_goes_on_if_its_server_hangs_but_not_if_it_is_slow() {
+        for (took, bytes, frozen, now, goes_on) in [
+            (10, 100, "a", 2_000, false),
+            (10, 9_000, "a", 2_500, true),
+            (10, 100, "abc", 4_000, false),
+            (10, 100, "", 4_900, false),
+            (10, 200, "", 5_000, true),
+            (10, 9_000, "", 39_000, false),
+            (8_000, 100, "", 31_000, false),
+        ] {
+            let (mut traffic, mut route) = asked(took, bytes);
+            let found = next(&mut traffic, &mut route, frozen, now);
+            assert_eq!(!found.is_empty(), goes_on, "{took} {bytes} {frozen} {now}");
+        }
+    }
+
+    #[test]
+    fn a_late_request_is_copied_once_and_its_server_is_avoided_for_a_while() {
+        let (mut traffic, mut route) = asked(10, 100);
+        let second = next(&mut traffic, &mut route, "", 5_000);
+        assert_eq!(next(&mut traffic, &mut route, "", 20_000), "");
+        traffic.record_answer(&route, &second, 20_000);
+        for (frozen, now, gets_requests) in [
+            ("", 29_000, false),
+            ("a", 30_000, false),
+            ("", 30_000, true),
+        ] {
+            let first = |_| next(&mut traffic, &mut Route::new("d", 100), frozen, now);
+            assert_eq!((0..3).map(first).any(|name| name == "a"), gets_requests);
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Takes the steps of all retrainings. [`bonfire_domain::leader::retraining`] decides; this module
+//! proposes its commands and stores its records.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bonfire_domain::admission::Stage;
+use bonfire_domain::leader::retraining::{
+    self, DeploymentSituation, Package, Retraining, RetrainingStep, RolloutSettings, decide,
+    remove_job,
+};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::effect::Refusal;
+use bonfire_domain::model::origin::Origin;
+use bonfire_domain::spec::Spec;
+use bonfire_records::{
+    Deployment, ModelWrite, Pair, Retrain, RetrainEffect, RolloutState, RolloutWrite, RunsError,
+    ServingWrite, Write, WriteResult,
+};
+use rusqlite::Connection;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::app::{App, AppError};
+use crate::controllers::admission::{admit, describe};
+use crate::controllers::pools::PoolsHandle;
+use crate::observe::clock::Clock;
+use crate::tracking::runs::Runs;
+
+/// Time between two rounds in which there was nothing to do.
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// A deployment as the database had it at one moment.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    pub(crate) deployment: Deployment,
+    pub(crate) retrainings: Vec<Retraining>,
+    served: Option<i64>,
+    is_newest_served: bool,
+    pub(crate) rollout: Option<retraining::Rollout>,
+}
+
+impl Stored {
+    pub(crate) fn read(db: &Connection, deployment: Deployment) -> Result<Stored, RunsError> {
+        let rollout = match bonfire_records::rollout(db, &deployment.model) {
+            Err(RunsError::Refused(_)) => None,
+            found => Some(found?),
+        };
+        let serves_newest =
+            |one: &Deployment| one.model == deployment.model && one.spec.selector().is_none();
+        let is_newest_served = bonfire_records::deployments(db)?.iter().any(serves_newest);
+        Ok(Stored {
+            is_newest_served,
+            retrainings: Retraining::read_all(&deployment.retrainings),
+            served: deployment.version(db)?,
+            rollout: rollout.map(|rollout| {
+                let last = rollout.events.last().map_or("", |event| &event.what);
+                let end = match rollout.state.name() {
+                    state if state == last => format!("the new version was {state}"),
+                    state => format!("the new version was {state}: {last}"),
+                };
+                retraining::Rollout {
+                    version: rollout.version,
+                    is_promoted: rollout.state == RolloutState::Promoted,
+                    end: (!rollout.is_open()).then_some(end),
+                }
+            }),
+            deployment,
+        })
+    }
+
+    /// A new retraining; `None` if one has not ended.
+    pub(crate) fn wanted(&self, cause: &str, time: i64) -> Option<Retraining> {
+        Retraining::wanted(&self.retrainings, cause, self.served, time)
+    }
+
+    /// Stores a new or changed retraining. Returns false if the retrainings have changed since they
+    /// were read.
+    pub(crate) async fn write(
+        &self,
+        runs: &Runs,
+        retraining: Retraining,
+        with: Option<RetrainEffect>,
+    ) -> Result<bool, RunsError> {
+        let deployment = &self.deployment.name;
+        let number = retraining.number;
+        let state = retraining.state;
+        let reason = retraining.reason.clone();
+        let is_in_vain = retraining.has_ended() && !retraining.replaced;
+        let all = retraining.after(&self.retrainings);
+        let write = ServingWrite::Retrain {
+            deployment: deployment.clone(),
+            revision: self.deployment.revision,
+            retrainings: all.iter().map(|one| json!(one)).collect(),
+            with: with.map(Box::new),
+        };
+        let is_stored = runs.write(Write::Serving(write)).await? != WriteResult::Nothing;
+        if is_stored && is_in_vain {
+            tracing::warn!(
+                deployment,
+                number,
+                reason,
+                "a retraining has not replaced the model"
+            );
+        } else if is_stored {
+            tracing::info!(deployment, number, ?state, "a retraining has taken a step");
+        }
+        Ok(is_stored)
+    }
+}
+
+/// The sweep of the retraining that has not ended, as the key `retraining` of a deployment's
+/// document has it.
+pub(crate) fn current_sweep(deployment: &Deployment) -> Option<String> {
+    let last = Retraining::read_all(&deployment.retrainings).pop()?;
+    let is_training = !last.has_ended() && last.version.is_none();
+    last.sweep.filter(|_| is_training)
+}
+
+/// The handles of the leader that retraining needs.
+pub(crate) struct Retrainer {
+    pub(crate) app: App,
+    pub(crate) runs: Runs,
+    pub(crate) clock: Clock,
+    pub(crate) pools: PoolsHandle,
+}
+
+impl Retrainer {
+    /// Runs until the coordinator stops or no longer leads. The next leader goes on from the
+    /// records.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let rounds = async {
+            let mut is_first = true;
+            loop {
+                match self.round(is_first).await {
+                    Ok(true) => continue,
+                    Ok(false) => is_first = false,
+                    Err(error) => tracing::debug!(%error, "cannot look after the retrainings now"),
+                }
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        };
+        stop.run_until_cancelled(rounds).await;
+    }
+
+    /// Takes the next step of each deployment. Returns whether there was any.
+    ///
+    /// - `adopts`: whether to continue searches that an earlier version has started. Later ones
+    ///   belong to a running command of that version.
+    async fn round(&self, adopts: bool) -> Outcome<bool> {
+        // The workers of a command such as `run` are for its own sweep.
+        if self.app.read_local(|view| view.is_for_command).await? {
+            return Ok(false);
+        }
+        let read = self.runs.read(|db| {
+            let mut all = bonfire_records::deployments(db)?;
+            all.retain(|one| !one.retrainings.is_empty() || !one.retraining.is_empty());
+            all.into_iter().map(|one| Stored::read(db, one)).collect()
+        });
+        let all: Vec<Stored> = read.await?;
+        let mut has_acted = false;
+        for stored in all {
+            let sweep = &stored.deployment.retraining;
+            let wanted = stored.wanted("command", self.clock.milliseconds());
+            has_acted |= match wanted.filter(|_| adopts && !sweep.is_empty()) {
+                Some(wanted) => stored.write(&self.runs, wanted.adopt(sweep), None).await?,
+                None => self.advance(&stored).await?,
+            };
+        }
+        Ok(has_acted)
+    }
+
+    /// Takes the next step of one deployment. Returns whether there was any.
+    async fn advance(&self, stored: &Stored) -> Outcome<bool> {
+        let Some(last) = stored.retrainings.last() else {
+            return Ok(false);
+        };
+
+        let (removal, step) = self.decide(stored.clone()).await?;
+        let has_removed = match removal {
+            Some(command) => self.propose(command).await?.is_ok(),
+            None => false,
+        };
+        let time = self.clock.milliseconds();
+        let model = stored.deployment.model.clone();
+
+        let (retraining, with) = match step {
+            None => return Ok(has_removed),
+            Some(RetrainingStep::Resume(command)) => {
+                return Ok(self.propose(command).await?.is_ok());
+            }
+            Some(RetrainingStep::Submit(command)) => match self.submit(command, stored).await? {
+                Ok(()) => return Ok(true),
+                Err(reason) => (last.end(reason, time), None),
+            },
+            Some(RetrainingStep::Store(next)) => (next, None),
+            Some(RetrainingStep::Register(next, package)) => {
+                (next, Some(register(model, package, time)))
+            }
+            Some(RetrainingStep::RollOut(next, settings)) => {
+                (next, Some(roll_out(model, settings, time)))
+            }
+        };
+
+        Ok(match stored.write(&self.runs, retraining, with).await {
+            Err(RunsError::Refused(refusal)) => {
+                let ended = last.end(refusal.message, time);
+                stored.write(&self.runs, ended, None).await?
+            }
+            written => written?,
+        })
+    }
+
+    /// The command that removes a finished job, and the step of the last retraining.
+    async fn decide(
+        &self,
+        stored: Stored,
+    ) -> Result<(Option<Command>, Option<RetrainingStep>), AppError> {
+        let spec = Retrain::read(stored.deployment.retrain.as_ref()).spec;
+        let origin = Origin {
+            git: None,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            system: format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
+        };
+        let decided = self.app.read_local(move |view| {
+            let now = DeploymentSituation {
+                cluster: view.cluster,
+                name: &stored.deployment.name,
+                deployment: &stored.deployment.spec,
+                spec: spec.as_deref(),
+                served: stored.served,
+                is_newest_served: stored.is_newest_served,
+                rollout: stored.rollout.as_ref(),
+                origin: &origin,
+                at: view.time.wall,
+            };
+            let all = &stored.retrainings;
+            let removal = all.iter().find_map(|one| remove_job(one, &now));
+            (removal, all.last().and_then(|last| decide(last, &now)))
+        });
+        decided.await
+    }
+
+    /// Admits and proposes a search, a refit or a job. The inner error says why it is refused.
+    ///
+    /// Its spec counts as a change of the one that the user has applied. So a problem that only the
+    /// newest rows bring, such as a new class with a single row, does not keep a model from being
+    /// retrained if its trials can run.
+    async fn submit(
+        &self,
+        command: Command,
+        stored: &Stored,
+    ) -> Result<Result<(), String>, AppError> {
+        let applied = Retrain::read(stored.deployment.retrain.as_ref()).spec;
+        if let Command::SubmitSweep { spec, dataset, .. } = &command
+            && let Ok(spec) = Spec::from_canonical(spec)
+            && let Some(Ok(applied)) = applied.as_deref().map(Spec::from_canonical)
+        {
+            let stage = Stage::Changed(Arc::new(applied));
+            if let Err(problems) = admit(&self.app, &self.pools, spec, stage, *dataset).await? {
+                return Ok(Err(describe(&problems)));
+            }
+        }
+        Ok(match self.propose(command).await? {
+            // If the name is taken, the next round tries another one.
+            Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
+            Err(refusal) => Err(refusal.to_string()),
+        })
+    }
+
+    async fn propose(&self, command: Command) -> Result<Result<(), Refusal>, AppError> {
+        match self.app.propose(command).await {
+            Ok(_) => Ok(Ok(())),
+            Err(AppError::Refused(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn register(model: String, package: Package, time: i64) -> RetrainEffect {
+    let tags = package.tags.into_iter();
+    RetrainEffect::Register(ModelWrite::CreateVersion {
+        name: model,
+        source: package.source,
+        run: package.run,
+        description: String::new(),
+        tags: tags.map(|(key, value)| Pair { key, value }).collect(),
+        time,
+    })
+}
+
+fn roll_out(model: String, settings: RolloutSettings, time: i64) -> RetrainEffect {
+    RetrainEffect::RollOut(RolloutWrite::Start {
+        model,
+        alias: settings.alias,
+        version: settings.version,
+        steps: settings.steps,
+        shadow: settings.shadow,
+        differ: f64::from(settings.differ) / 100.0,
+        step_time_ms: settings.step_time_ms.map(u64::cast_signed),
+        time,
+        user: String::new(),
+    })
+}

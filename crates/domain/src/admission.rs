@@ -1,0 +1,311 @@
+//! Decides whether a sweep may run with a spec, and completes the spec from its data.
+//!
+//! The coordinator calls [`admit`] before it proposes a command, and never while it applies one: a
+//! log must give the same state with the rules of a later version. Clients call it to show problems
+//! at their positions in a file. It only knows the statistics of columns, so findings that need
+//! rows, such as a column that gives the label away, are left to clients.
+
+pub mod change;
+mod data_files;
+pub mod fit;
+pub mod leftover_checkpoints;
+mod memory;
+pub mod paths;
+mod secrets;
+#[cfg(test)]
+mod tests;
+pub mod user_limits;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::dataset::{Column, DatasetManifest};
+use crate::meaning::Categories;
+use crate::model::arguments::argument_warnings;
+use crate::numerics::precision_note;
+use crate::spec::{Problem, Spec, normalisation_notice, warnings};
+use crate::validate::{
+    Rows, complete, name_positive, notices, unused_notices, valid_notices, validate,
+    validate_validation_rows,
+};
+pub use data_files::{ROWS_AS_FILES, data_files_problems};
+pub use memory::describe_memory;
+pub use secrets::secret_warnings;
+
+/// Where a spec comes from. That decides what is filled in, and which problems count.
+#[derive(Clone, Debug)]
+pub enum Stage {
+    /// A user has written it. The settings that depend on the data are filled in.
+    Written,
+    /// A client has completed it, and it stays as it is. What is missing, such as the positive
+    /// class, is unknown to the client's release, which could neither resume the sweep nor use its
+    /// models if that were added.
+    Completed,
+    /// It replaces this stored spec, and stays as it is. Only the problems that it brings count.
+    Changed(Arc<Spec>),
+}
+
+/// What is known about the rows of a spec.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownData<'a> {
+    pub training: Table<'a>,
+    /// The version of `data.valid`.
+    pub valid: Option<&'a DatasetManifest>,
+    /// The features of `data.join` are not among the columns yet, so the columns that the spec
+    /// names cannot be checked.
+    pub awaits_join: bool,
+}
+
+/// The training rows.
+#[derive(Clone, Copy, Debug)]
+pub enum Table<'a> {
+    Version(&'a DatasetManifest),
+    /// The columns of files that are not imported yet.
+    Files(&'a [Column], Rows),
+}
+
+/// The workers that may run a sweep. The default stands for unknown ones.
+#[derive(Clone, Debug, Default)]
+pub struct Workers {
+    /// The memory of the largest one, if that of all is known.
+    memory_bytes_max: Option<u64>,
+    /// Their numerics classes.
+    classes: Vec<String>,
+    /// The memory of the smallest GPU that the sweep can get.
+    gpu_bytes_min: Option<u64>,
+}
+
+/// A spec with which a sweep may run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Admitted {
+    pub spec: Spec,
+    pub notices: Notices,
+}
+
+/// What a user should know about a spec, one sentence each.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notices {
+    /// Probable mistakes.
+    pub warnings: Vec<String>,
+    /// What is assumed about the data and the workers.
+    pub notes: Vec<String>,
+}
+
+impl<'a> KnownData<'a> {
+    /// The versions that a sweep trains and validates on.
+    pub fn of(training: &'a DatasetManifest, valid: Option<&'a DatasetManifest>) -> KnownData<'a> {
+        KnownData {
+            training: Table::Version(training),
+            valid,
+            awaits_join: false,
+        }
+    }
+
+    fn statistics(&self) -> (&'a [Column], Rows) {
+        match self.training {
+            Table::Version(manifest) => (&manifest.columns, Rows::All(manifest.rows)),
+            Table::Files(columns, rows) => (columns, rows),
+        }
+    }
+}
+
+impl Workers {
+    /// - `workers`: the memory of each in bytes, 0 if it is unknown, and its numerics class.
+    /// - `has_pools`: whether pools may bring any other workers.
+    pub fn new<'a>(workers: impl Iterator<Item = (u64, &'a str)>, has_pools: bool) -> Workers {
+        if has_pools {
+            return Workers::default();
+        }
+        let (sizes, classes): (Vec<u64>, Vec<&str>) = workers.unzip();
+        Workers {
+            memory_bytes_max: sizes.iter().copied().max().filter(|_| !sizes.contains(&0)),
+            classes: classes.into_iter().map(str::to_owned).collect(),
+            gpu_bytes_min: None,
+        }
+    }
+
+    /// - `sizes`: the memory of the GPUs that the sweep can get, from
+    ///   [`crate::placement::smallest_gpu`].
+    #[must_use]
+    pub fn with_gpus(self, sizes: impl Iterator<Item = u64>) -> Workers {
+        Workers {
+            gpu_bytes_min: sizes.min(),
+            ..self
+        }
+    }
+}
+
+/// Checks a spec against its data and the workers, and completes it if a user has written it.
+///
+/// - `spec`: valid in itself, as [`crate::spec::check`] returns it.
+/// - `data`: `None` if the spec has none, or nothing is known about it.
+///
+/// # Errors
+/// All problems, each with the path of its field. [`crate::spec::place`] adds their positions in a
+/// text.
+pub fn admit(
+    spec: &Spec,
+    stage: &Stage,
+    data: Option<KnownData<'_>>,
+    workers: &Workers,
+) -> Result<Admitted, Vec<Problem>> {
+    let (mut problems, mut warnings) = judge(spec, data, workers);
+    let mut notes = Vec::new();
+    let mut admitted = spec.clone();
+    match (stage, data) {
+        (Stage::Written, Some(data)) if problems.is_empty() => {
+            let (columns, rows) = data.statistics();
+            admitted = completed(spec, columns, rows.count());
+            notes = notes_about(spec, &admitted, data, workers);
+        }
+        (Stage::Written, _) => {}
+        // A refit or a retraining may still name a column that is gone. These two settings then
+        // have no effect on its trials.
+        (Stage::Completed, _) => problems.retain(|problem| {
+            !problem.path.starts_with("data.drop[") && !problem.path.starts_with("data.types.")
+        }),
+        (Stage::Changed(stored), _) => {
+            let (known_problems, mut known_warnings) = judge(stored, data, workers);
+            // The virtual shards may have changed, so this note about the data counts as a warning
+            // here.
+            let small_shards = |spec| normalisation_notice(spec, data?.statistics().1.count());
+            warnings.extend(small_shards(spec));
+            known_warnings.extend(small_shards(stored));
+            // With other workers, all warnings are repeated, since the user may expect them to be
+            // solved.
+            if stored.has_same_placement(spec) {
+                warnings.retain(|warning| !known_warnings.contains(warning));
+            }
+            // A field that was wrong before may now be wrong with other numbers, such as a model
+            // that is smaller but still too large. The change has not brought that, but the user
+            // should learn of it.
+            problems.retain(|problem| !known_problems.contains(problem));
+            let was_wrong = |new: &mut Problem| known_problems.iter().any(|p| p.path == new.path);
+            warnings.extend(problems.extract_if(.., was_wrong).map(|p| p.to_string()));
+        }
+    }
+
+    if problems.is_empty() {
+        Ok(Admitted {
+            spec: admitted,
+            notices: Notices { warnings, notes },
+        })
+    } else {
+        Err(problems)
+    }
+}
+
+/// A written spec as [`admit`] completes it, whether or not it has problems.
+pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
+    let mut spec = complete(spec, columns, rows);
+    name_positive(&mut spec, columns);
+    spec
+}
+
+/// The warnings of [`admit`] that need neither data nor workers.
+pub fn own_warnings(spec: &Spec) -> Vec<String> {
+    let mut found: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
+    found.extend(argument_warnings(spec).iter().map(ToString::to_string));
+    if let Some(program) = &spec.program {
+        found.extend(secret_warnings(program, |_| false));
+    }
+    found
+}
+
+/// The problems and the warnings of a spec.
+fn judge(
+    spec: &Spec,
+    data: Option<KnownData<'_>>,
+    workers: &Workers,
+) -> (Vec<Problem>, Vec<String>) {
+    let mut warnings = own_warnings(spec);
+    let mut problems = Vec::new();
+    let Some(data) = data else {
+        return (problems, warnings);
+    };
+
+    let training = match data.training {
+        Table::Version(manifest) => Some(manifest),
+        Table::Files(..) => None,
+    };
+    for (key, manifest) in [("data.dataset", training), ("data.valid", data.valid)] {
+        if manifest.is_some_and(|manifest| manifest.tree.is_some()) {
+            let message = "this dataset has unchanged files, and no rows; a program gets them with data.files";
+            return (vec![Problem::at_path(key, message)], warnings);
+        }
+    }
+
+    let (columns, rows) = data.statistics();
+    let completed = complete(spec, columns, rows.count());
+    if !data.awaits_join {
+        problems = validate(&completed, columns, rows)
+            .err()
+            .unwrap_or_default();
+    }
+
+    if let Some(valid) = data.valid {
+        let rows = Rows::All(valid.rows);
+        let checked = validate_validation_rows(&completed, columns, &valid.columns, rows);
+        problems.extend(checked.err().unwrap_or_default());
+    }
+
+    match memory::check(spec, columns, rows.count(), workers.memory_bytes_max) {
+        Ok(warning) => warnings.extend(warning),
+        Err(problem) => problems.push(problem),
+    }
+
+    warnings.extend(memory::gpu_warning(
+        spec,
+        columns,
+        rows.count(),
+        workers.gpu_bytes_min,
+    ));
+    (problems, warnings)
+}
+
+/// The notes for a spec as it was written. Those about the columns of `data.valid` come last,
+/// because there may be very many.
+fn notes_about(
+    written: &Spec,
+    completed: &Spec,
+    data: KnownData<'_>,
+    workers: &Workers,
+) -> Vec<String> {
+    let (columns, rows) = data.statistics();
+    let classes: Vec<_> = workers.classes.iter().map(String::as_str).collect();
+    let mut notes: Vec<_> = precision_note(written, &classes).into_iter().collect();
+    if let Some(valid) = data.valid {
+        notes.extend(valid_label_notes(completed, valid));
+    }
+    notes.extend(unused_notices(written, columns, rows.count()));
+    notes.extend(notices(written, columns, rows.count()));
+    if let (Table::Version(training), Some(valid)) = (data.training, data.valid) {
+        notes.extend(valid_notices(written, training, valid));
+    }
+    notes
+}
+
+/// Notes about the labels of `data.valid`: rows without one, and a positive class without rows.
+fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
+    let name = completed.data.as_ref().and_then(|data| data.label.as_ref());
+    let Some(label) = valid.columns.iter().find(|c| Some(&c.name) == name) else {
+        return Vec::new();
+    };
+    let mut notes = Vec::new();
+    if label.nulls > 0 {
+        notes.push(format!(
+            "data.valid: the label {:?} is empty in {} of {} rows; such rows are left out",
+            label.name, label.nulls, valid.rows
+        ));
+    }
+    let classes = Categories::new(label.top.iter().map(|(class, _)| class));
+    let lists_all = label.distinct == Some(label.top.len() as u64);
+    let is_missing = |class: &&str| lists_all && classes.find(class).is_none();
+    if let Some(positive) = completed.positive().filter(is_missing) {
+        notes.push(format!(
+            "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"
+        ));
+    }
+    notes
+}

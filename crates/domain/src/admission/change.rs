@@ -1,0 +1,211 @@
+//! Plans what a user changes in a stored sweep: edits, resumes and forks, and several of them that
+//! belong together.
+//!
+//! Each step is a command of its own. So that a refused step does not leave the earlier ones
+//! behind, all are first tried on a copy of the state.
+
+use std::sync::Arc;
+
+use bonfire_search::Assignment;
+
+use crate::cluster::{Cluster, Sweep, SweepState, check_program_parameters, plan_edit};
+use crate::id::{LogIndex, SweepId, WallMs};
+use crate::messages::command::{Command, SweepAction, TrialAction};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::describe_edit;
+use crate::spec::{Limits, Spec};
+use crate::view::selector::{self, SelectError};
+
+/// Maximum length of an edit in the history of a sweep.
+const EDIT_CHARS_MAX: usize = 2_000;
+
+/// A part of a change.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ChangeStep {
+    /// Settings by their paths, as in `--set`.
+    Edit(Vec<(String, String)>),
+    Sweep(SweepAction),
+    Trial {
+        number: u32,
+        action: TrialAction,
+    },
+    Fork {
+        request: u64,
+        parent: u32,
+        /// The step of the checkpoint; `None` for the latest.
+        step: Option<u64>,
+        /// Those that differ from the parameters of the parent.
+        parameters: Assignment,
+    },
+}
+
+/// How to begin a change.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ChangePlan {
+    /// The command of the first step; `None` for an edit that changes nothing. The others are
+    /// planned anew when it is applied.
+    pub command: Option<Command>,
+    /// If the first step is an edit: one line for each changed setting.
+    pub changes: Vec<String>,
+    /// The specs that the steps give to the sweep or to a trial, each after the stored one that it
+    /// replaces. [`crate::admission`] must accept them. A step that leaves its spec as it is, such
+    /// as a plain resume, has none.
+    pub specs: Vec<(Arc<Spec>, Spec)>,
+}
+
+/// Why a change is not possible.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    /// What is wrong with a setting or a parameter, one problem a line.
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Select(#[from] SelectError),
+    #[error("{refusal}")]
+    Refused { refusal: Refusal, is_edit: bool },
+}
+
+/// Plans the first of some steps, after trying all of them.
+///
+/// - `cluster`: a copy of the state. A single step is not tried, because a refused command changes
+///   nothing. So the sweep's [`Cluster::excerpt`] is enough for it.
+///
+/// # Errors
+/// One of the steps is invalid, or would be refused.
+pub fn plan(
+    mut cluster: Cluster,
+    id: SweepId,
+    steps: &[ChangeStep],
+    at: WallMs,
+) -> Result<ChangePlan, PlanError> {
+    let stored = Arc::clone(&find(&cluster, id)?.spec);
+    let mut first: Option<ChangePlan> = None;
+    for step in steps {
+        let mut planned = plan_step(&cluster, id, &stored, step, at)?;
+        planned.specs.retain(|(old, new)| **old != *new);
+        if let Some(command) = planned.command.clone().filter(|_| steps.len() > 1) {
+            let is_edit = matches!(step, ChangeStep::Edit(_));
+            let tried = try_command(&mut cluster, command);
+            tried.map_err(|refusal| PlanError::Refused { refusal, is_edit })?;
+        }
+        match &mut first {
+            Some(first) => first.specs.extend(planned.specs),
+            None => first = Some(planned),
+        }
+    }
+    Ok(first.unwrap_or_default())
+}
+
+/// Applies a command to a copy of the state.
+///
+/// # Errors
+/// The log would refuse it now.
+pub fn try_command(copy: &mut Cluster, command: Command) -> Result<(), Refusal> {
+    let index = LogIndex(copy.applied().0 + 1);
+    for effect in copy.apply(index, command) {
+        if let Effect::Refused(refusal) = effect {
+            return Err(refusal);
+        }
+    }
+    Ok(())
+}
+
+fn find(cluster: &Cluster, id: SweepId) -> Result<&Sweep, PlanError> {
+    cluster.sweep(id).ok_or(PlanError::Refused {
+        refusal: Refusal::NoSuchSweep,
+        is_edit: false,
+    })
+}
+
+/// - `stored`: the spec of the sweep before the first step.
+fn plan_step(
+    cluster: &Cluster,
+    id: SweepId,
+    stored: &Arc<Spec>,
+    step: &ChangeStep,
+    at: WallMs,
+) -> Result<ChangePlan, PlanError> {
+    let sweep = find(cluster, id)?;
+    let parameters_of = |number| sweep.trial(number).map(|trial| trial.parameters.clone());
+    // Invalid parameters give no specs. The command refuses them for a fork, and a stored trial has
+    // not brought them.
+    let trial_specs = |old: &Assignment, new: &Assignment| {
+        let old = stored.with_parameters(old).ok()?;
+        Some((Arc::new(old), sweep.spec.with_parameters(new).ok()?))
+    };
+
+    let mut plan = ChangePlan::default();
+    plan.command = match step {
+        ChangeStep::Edit(settings) => {
+            let edit = plan_edit(sweep, settings).map_err(PlanError::Invalid)?;
+            let edited = Spec::from_canonical(&edit.spec).ok();
+            plan.specs.extend(edited.map(|new| (stored.clone(), new)));
+            plan.changes.clone_from(&edit.changes);
+            let what = describe_edit(&edit.changes);
+            let what = what.chars().take(EDIT_CHARS_MAX).collect();
+            (!edit.changes.is_empty()).then(|| edit.command(id, what, at))
+        }
+        ChangeStep::Sweep(action) => {
+            let action = match action {
+                // A failed sweep continues with its current limits.
+                SweepAction::Resume if sweep.state == SweepState::Failed => SweepAction::Extend {
+                    limits: Limits::default(),
+                },
+                action => action.clone(),
+            };
+            if let SweepAction::Extend { limits } = action {
+                let raised = limits.raise(&sweep.spec).ok();
+                plan.specs.extend(raised.map(|new| (stored.clone(), new)));
+            }
+            let sweep = id;
+            Some(Command::ControlSweep { sweep, action, at })
+        }
+        ChangeStep::Trial { number, action } => {
+            let trial = sweep.id_of(*number);
+            let action = cluster.action_on_trial(trial, *action);
+            let mut specs = parameters_of(*number).and_then(|own| trial_specs(&own, &own));
+            if let (Some((_, new)), TrialAction::TrainTo { epochs }) = (&mut specs, action) {
+                new.train.epochs = epochs;
+            }
+            plan.specs.extend(specs);
+            Some(Command::ControlTrial { trial, action, at })
+        }
+        ChangeStep::Fork {
+            request,
+            parent,
+            step,
+            parameters: changed,
+        } => {
+            if let Some((key, why)) = sweep
+                .spec
+                .program
+                .as_ref()
+                .and_then(|program| program.why_only_one_trial(true))
+            {
+                return Err(PlanError::Invalid(format!("{key}: {why}")));
+            }
+            let at_step = step.map_or_else(String::new, |step| format!("@{step}"));
+            let checkpoint = format!("{}{at_step}", sweep.label_of(*parent));
+            let (parent, step) = selector::checkpoint(cluster, &checkpoint, false)?;
+            let inherited = parameters_of(parent.number).unwrap_or_default();
+            check_program_parameters(&sweep.spec, &inherited, changed)
+                .map_err(PlanError::Invalid)?;
+            let mut parameters = inherited.clone();
+            parameters.extend(changed.clone());
+            // A repeated request gets the trial of the first one, even if the workers have changed
+            // since.
+            if !sweep.requests.contains_key(request) {
+                plan.specs.extend(trial_specs(&inherited, &parameters));
+            }
+            Some(Command::Fork {
+                request: *request,
+                parent,
+                step,
+                parameters,
+                at,
+            })
+        }
+    };
+
+    Ok(plan)
+}

@@ -1,0 +1,127 @@
+//! Compares the memory that the trials of a spec need with what they can get.
+
+use crate::dataset::Column;
+use crate::spec::{Problem, Spec};
+use crate::validate::{complete, memory};
+
+/// A trial may need this many times its estimate, for example while a worker joins.
+const PEAK_FACTOR: f64 = 1.2;
+
+/// What a trial needs, such as `about 450.0 MiB of memory on each worker`. `None` if there is no
+/// estimate for the kind of model.
+pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<String> {
+    let (smallest, largest) = memory(spec, columns, rows)?;
+    let [least, most] = [smallest, largest].map(|trial| size_text(trial.bytes_expected));
+    let size = if least == most {
+        least
+    } else {
+        format!("{least} to {most}")
+    };
+    let holder = if spec.resources.gpu > 0.0 {
+        "GPU"
+    } else {
+        "worker"
+    };
+    let texts = longest_texts(spec, columns, rows);
+    Some(format!("about {size} of memory on each {holder}{texts}"))
+}
+
+/// Returns a warning if a trial may not fit into a GPU. It is never refused: its texts may be
+/// short, and larger GPUs may come.
+///
+/// - `gpu_bytes`: the memory of the smallest GPU that it can get, if one is known.
+pub(super) fn gpu_warning(
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+    gpu_bytes: Option<u64>,
+) -> Option<String> {
+    if spec.resources.gpu == 0.0 {
+        return None;
+    }
+    let (bytes, whose) = match gpu_bytes {
+        Some(bytes) => (bytes, "it can get a GPU with"),
+        None => (spec.resources.gpu_memory?, "resources.gpu_memory is"),
+    };
+    let (_, largest) = memory(spec, columns, rows)?;
+    let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    let fewer_rows = if spec.virtual_shards() < spec.data.as_ref()?.batch {
+        "train.virtual_shards to compute fewer rows at a time, or "
+    } else {
+        ""
+    };
+    (peak > bytes).then(|| {
+        format!(
+            "a trial may need up to {} of GPU memory{}, but {whose} {}; raise {fewer_rows}resources.gpu_memory to get larger GPUs",
+            size_text(peak),
+            longest_texts(spec, columns, rows),
+            size_text(bytes)
+        )
+    })
+}
+
+/// The condition of the estimate for a pretrained network of texts, whose batches are only as wide
+/// as their longest text.
+fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
+    let has_texts = || {
+        complete(spec, columns, rows)
+            .data
+            .is_some_and(|data| data.text.is_some())
+    };
+    if spec.model.trains_body() && has_texts() {
+        " if a text fills data.text.context"
+    } else {
+        ""
+    }
+}
+
+/// Returns a warning if a trial may not fit.
+///
+/// - `worker_bytes`: the memory of the largest worker.
+///
+/// # Errors
+/// No trial fits into `resources.memory`, or into the largest worker.
+pub(super) fn check(
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+    worker_bytes: Option<u64>,
+) -> Result<Option<String>, Problem> {
+    let of_spec = spec.resources.memory;
+    let limits = [
+        of_spec.map(|bytes| (bytes, "resources.memory is")),
+        worker_bytes.map(|bytes| (bytes, "the largest worker has")),
+    ];
+    let limit = limits.into_iter().flatten().min();
+    // On a GPU, the model is not in this memory.
+    let Some((bytes, whose)) = limit.filter(|_| spec.resources.gpu == 0.0) else {
+        return Ok(None);
+    };
+    let Some((smallest, largest)) = memory(spec, columns, rows) else {
+        return Ok(None);
+    };
+    let limit = format!("{whose} {}", size_text(bytes));
+    if smallest.bytes_min > bytes {
+        let message = format!(
+            "{} weights with their gradients and optimiser state need {} on each worker, but {limit}; use a smaller model or more memory",
+            smallest.parameters,
+            size_text(smallest.bytes_min)
+        );
+        return Err(Problem::at_path("model", message));
+    }
+    let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    Ok((peak > bytes).then(|| {
+        format!(
+            "a trial may need up to {} of memory, but {limit}; more train.virtual_shards need less for the rows of a batch, but more for the gradients",
+            size_text(peak)
+        )
+    }))
+}
+
+fn size_text(bytes: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    match units.into_iter().find(|(_, bits)| bytes >> bits > 0) {
+        Some((unit, bits)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes} B"),
+    }
+}

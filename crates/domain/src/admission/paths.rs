@@ -1,0 +1,45 @@
+//! Finds the paths that the command of a program names. Whoever packs its files checks that these
+//! are among them.
+
+use std::path::{Component, Path, PathBuf};
+
+/// The relative path of the script or program that a command starts.
+pub fn script_of(command: &[String]) -> Option<PathBuf> {
+    let words: Vec<&str> = command
+        .iter()
+        .flat_map(|argument| words(argument))
+        .collect();
+    // The paths after it are relative to another folder.
+    if words.contains(&"cd") {
+        return None;
+    }
+    let first = words.iter().find(|word| !word.is_empty());
+    let program = first.filter(|word| word.contains('/') && !word.starts_with('/'));
+    let word = program.or_else(|| words.iter().find(|word| is_script(word)))?;
+    relative_path(word).filter(|_| !word.contains('{'))
+}
+
+pub(super) fn is_script(name: &str) -> bool {
+    let ends = [".py", ".sh", ".R", ".jl"];
+    ends.iter().any(|end| name.ends_with(end))
+}
+
+/// Splits a line of a shell or a configuration file.
+pub fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(|c: char| c.is_whitespace() || "\"'=,;[]()<>".contains(c))
+}
+
+/// A text as a path below the working directory. Of a pattern such as `data/{name}.csv`, only the
+/// folder is known.
+pub fn relative_path(text: &str) -> Option<PathBuf> {
+    let text = match text.split_once(['{', '*', '%', '$']) {
+        Some((start, _)) => start.rsplit_once('/')?.0,
+        None => text,
+    };
+    let parts = Path::new(text).components();
+    let path: PathBuf = parts.filter(|part| *part != Component::CurDir).collect();
+    let is_below = path
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)));
+    (is_below && !path.as_os_str().is_empty()).then_some(path)
+}

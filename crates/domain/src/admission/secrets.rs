@@ -1,0 +1,94 @@
+//! Warns about variables in `env` that look like secrets. Their values are stored with the sweep.
+
+use crate::model::password;
+use crate::spec::Program;
+
+/// The last words in the names of secrets.
+const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
+/// Words before such an ending that show another meaning, as in `EOS_TOKEN`.
+const HARMLESS: &str = "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
+/// Any part of the names of secrets.
+const PARTS: &str =
+    "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
+/// Parts of values: the header for a token, and the signatures in addresses of Azure and S3.
+const SIGNS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
+/// The last words of names that say where a secret is.
+const REFERENCES: &str = "DIR FILE ID NAME PATH";
+
+/// A warning for each variable whose value looks like a secret. One that is still to be taken from
+/// a shell is judged by its name.
+///
+/// - `is_file`: whether a value is the path of a file, and so only says where a secret is. Only a
+///   client can know that.
+pub fn secret_warnings(program: &Program, is_file: fn(&str) -> bool) -> Vec<String> {
+    let written = program
+        .env
+        .keys()
+        .filter(|name| !program.env_names.contains(name));
+    let names = program.env_names.iter().chain(written);
+    let value = |name: &String| program.env.get(name).map(String::as_str);
+    let secrets = names.filter(|name| is_secret(name, value(name), is_file));
+    let warning = |name| {
+        format!(
+            "env: {name} looks like a secret, and its value would be stored with the sweep, where all readers of the fleet see it; write secrets: [{name}] instead, and set it in the environment of the workers"
+        )
+    };
+    secrets.map(warning).collect()
+}
+
+/// - `value`: `None` if the variable is not set.
+fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool {
+    match value {
+        Some(value) if password::hide_in(value) != value => true,
+        Some(value) if SIGNS.iter().any(|sign| value.contains(sign)) => true,
+        Some(value) if value.is_empty() || is_file(value) => false,
+        _ => is_name_of_secret(&name.to_ascii_uppercase()),
+    }
+}
+
+fn is_name_of_secret(name: &str) -> bool {
+    let mut words = name.rsplit('_');
+    let last = words.next();
+    let before = words.next();
+    let is_in = |list: &str, word: Option<&str>| list.split(' ').any(|known| Some(known) == word);
+    let has_ending = is_in(ENDINGS, last) && !is_in(HARMLESS, before) && name != "PWD";
+    let has_part = PARTS.split(' ').any(|part| name.contains(part));
+    has_ending || (has_part && !is_in(REFERENCES, last))
+}
+
+#[cfg(test)]
+mod tests {
+    fn is_secret(name: &str, value: Option<&str>) -> bool {
+        super::is_secret(name, value, |value| value == "/bin/sh")
+    }
+
+    #[test]
+    fn names_show_secrets() {
+        let secrets = "HF_TOKEN token WANDB_API_KEY OPENAI_API_KEY_2 PGPASSWORD MYSQL_PWD NATS_NKEY AWS_SECRET_ACCESS_KEY \
+                       CLIENT_SECRET DB_PW SENTRY_DSN SLACK_WEBHOOK_URL AZURE_STORAGE_CONNECTION_STRING";
+        for name in secrets.split(' ') {
+            assert!(is_secret(name, None), "{name}");
+        }
+        let others = "TOKENIZERS_PARALLELISM MAX_TOKENS EOS_TOKEN PUBLIC_KEY KEY_COLUMN MONKEY PWD DATA_DIR BONFIRE_TOKEN_FILE \
+                      PASSWORD_FILE AWS_ACCESS_KEY_ID";
+        for name in others.split(' ') {
+            assert!(!is_secret(name, Some("a")), "{name}");
+        }
+    }
+
+    #[test]
+    fn values_count_more_than_names() {
+        for (name, value, expected) in [
+            ("DATABASE_URL", "postgres://ann:pw@db/shop", true),
+            ("DATABASE_URL", "host=db password=pw", true),
+            ("DATABASE_URL", "postgres://ann@db:5432/shop", false),
+            ("GOOGLE_APPLICATION_CREDENTIALS", "/bin/sh", false),
+            ("AWS_SECRET_ACCESS_KEY", "/k7/no+file", true),
+            ("OTEL_HEADERS", "Authorization=Bearer k", true),
+            ("DATA_URL", "https://store/a?sv=1&sig=k", true),
+            ("HF_TOKEN", "", false),
+        ] {
+            assert_eq!(is_secret(name, Some(value)), expected, "{name}={value}");
+        }
+    }
+}

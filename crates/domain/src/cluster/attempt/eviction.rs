@@ -1,0 +1,82 @@
+//! Records why a cluster has ended the job of an attempt, and fails a trial that is evicted again
+//! and again without getting further.
+
+use crate::cluster::{AttemptRecord, Cluster, Trial, TrialState};
+use crate::id::{AttemptId, WallMs};
+use crate::messages::effect::Effect;
+use crate::model::allocation::Eviction;
+use crate::model::fault::{AttemptEnd, Failure, LostCause, failed};
+
+/// A trial fails at this many evictions since its last new checkpoint, if the last job exceeded its
+/// own limit. It would do so again.
+const OVER_LIMIT_MAX: usize = 3;
+/// The same after any other eviction. The trial may be innocent, but it may also fill each node's
+/// disk, or need more time than a job has.
+const EVICTIONS_MAX: usize = 10;
+
+impl Cluster {
+    /// See [`Command::Evict`](crate::messages::command::Command::Evict). Repeating it changes
+    /// nothing.
+    pub(in crate::cluster) fn record_eviction(
+        &mut self,
+        id: AttemptId,
+        eviction: &Eviction,
+        at: WallMs,
+    ) -> Option<Vec<Effect>> {
+        let attempt = id.attempt.without_member();
+        let is_open = |trial: &Trial| !trial.state.is_terminal() && !trial.is_current(attempt);
+        if !is_open(self.sweep(id.trial.sweep)?.live_trial(id.trial.number)?) {
+            return None;
+        }
+
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        let trial = sweep.live_mut(id.trial.number).ok()?;
+        let mut records = trial.history.iter_mut();
+        let record = records.find(|record| record.attempt.without_member() == attempt)?;
+        let (_, end) = record.ended.as_mut()?;
+
+        // Any other end has a reason of its own.
+        if !matches!(
+            end,
+            AttemptEnd::Yielded | AttemptEnd::Lost(LostCause::JobEnded)
+        ) {
+            return None;
+        }
+
+        let reason = &eviction.reason;
+        *end = failed(Failure::Evicted, reason);
+        let evictions_max = if eviction.is_over_limit {
+            OVER_LIMIT_MAX
+        } else {
+            EVICTIONS_MAX
+        };
+        let evictions = trial.evictions_without_progress();
+        // A trial that has started again meanwhile, or was paused, gets another chance.
+        if evictions < evictions_max || trial.state != TrialState::Pending {
+            return None;
+        }
+
+        let reason = format!(
+            "evicted {evictions} times without a new checkpoint: raise the resources in the pool's template, or save more often; the last time, {reason}"
+        );
+        trial.reason = Some(reason.into());
+        Some(self.transition(id.trial, TrialState::Failed, at))
+    }
+}
+
+impl Trial {
+    /// Whether one more eviction could fail it.
+    pub(crate) fn has_no_eviction_left(&self) -> bool {
+        self.evictions_without_progress() + 1 >= OVER_LIMIT_MAX
+    }
+
+    fn evictions_without_progress(&self) -> usize {
+        let step = self.last_checkpoint().map_or(0, |c| c.step);
+        let counts = |record: &&AttemptRecord| {
+            let end = record.ended.as_ref().map(|(_, end)| end);
+            record.from_step == step
+                && matches!(end, Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
+        };
+        self.history.iter().filter(counts).count()
+    }
+}

@@ -1,0 +1,49 @@
+//! Lets a script continue from an earlier checkpoint if it cannot load the newest one.
+//!
+//! No error message proves that a checkpoint is the cause, so the trial finds out by trying. The
+//! newest checkpoint is only removed after the script has failed with it twice, and has then
+//! trained and saved from the earlier one.
+
+use crate::cluster::trial::{AttemptRecord, Trial};
+use crate::model::checkpoint::Checkpoint;
+use crate::model::fault::{AttemptEnd, BEFORE_TRAINING};
+
+/// One failure may have a passing cause, such as a port that is in use.
+const FAILURES_MAX: usize = 2;
+
+impl Trial {
+    /// The checkpoint from which the next or the current attempt continues.
+    pub(crate) fn start_checkpoint(&self) -> Option<&Checkpoint> {
+        let skipped = usize::from(self.skips_newest());
+        self.checkpoints.iter().rev().nth(skipped)
+    }
+
+    pub(in crate::cluster) fn skips_newest(&self) -> bool {
+        self.failures_with_newest() == Some(FAILURES_MAX)
+    }
+
+    /// Whether the last failure is a part of this test, and so does not count for `retry.attempts`.
+    pub(in crate::cluster) fn is_testing_newest(&self) -> bool {
+        self.failures_with_newest()
+            .is_some_and(|count| count <= FAILURES_MAX)
+    }
+
+    /// `None` unless the last attempt that has ended is such a failure, and there is an earlier
+    /// checkpoint.
+    fn failures_with_newest(&self) -> Option<usize> {
+        let [.., _, newest] = &self.checkpoints[..] else {
+            return None;
+        };
+        let has_failed = |record: &&AttemptRecord| match &record.ended {
+            Some((_, AttemptEnd::Failed { detail, .. })) => {
+                record.from_step == newest.step && detail.contains(BEFORE_TRAINING)
+            }
+            _ => false,
+        };
+        let last = self.history.iter().rfind(|record| record.ended.is_some());
+        // The current attempt may already have saved a new checkpoint at the same step.
+        last.filter(has_failed)
+            .filter(|last| newest.attempt < last.attempt.without_member())?;
+        Some(self.history.iter().filter(has_failed).count())
+    }
+}

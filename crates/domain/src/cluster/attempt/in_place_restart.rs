@@ -1,0 +1,288 @@
+//! A trial in place starts again only when that is safe (I24, decision 0047).
+//!
+//! Attempt numbers fence events, but not the files in a user's folder. So an interrupted trial is
+//! paused while its old copy may still run, and also if it would begin from nothing over its own
+//! weights. Only the owner can overrule that.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Outcome, StrandedAttempt, Sweep, SweepState, Trial, TrialState};
+use crate::id::{AttemptId, SweepId, TrialId, WallMs, WorkerId};
+use crate::messages::command::SweepAction;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::{AWAITS_OWNER, PAUSED_IN_PLACE, RESTORED_IN_PLACE};
+use crate::spec::Program;
+
+/// What is known about the latest attempt of a trial in place. The next start removes it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Interruption {
+    /// The lost workers on which the attempt may still run, with their names.
+    stranded_on: BTreeMap<WorkerId, String>,
+    /// Lets any later leader give the attempt back to its worker.
+    attempt: Option<StrandedAttempt>,
+    /// Whether the owner has asked for a new start since.
+    is_restart_wanted: bool,
+    /// Whether the trial is paused for this interruption, and not at a rung or with its sweep.
+    pub is_paused: bool,
+}
+
+impl Cluster {
+    /// See [`Command::StrandInPlace`](crate::messages::command::Command::StrandInPlace).
+    pub(in crate::cluster) fn strand_in_place(&mut self, worker: WorkerId) -> Outcome {
+        let state = self.worker(worker).ok_or(Refusal::NoSuchWorker)?;
+        let name = state.info.name.clone();
+        let members: Vec<AttemptId> = state.holders().map(|(_, id)| id).collect();
+        // The program of a member that only uploads has ended.
+        for (_, id) in state.named.uploading.clone() {
+            self.interrupt_in_place(id);
+        }
+        for id in members {
+            let attempt = self.strand(id.without_member(), worker);
+            if let Some(interruption) = self.interrupt_in_place(id) {
+                interruption.attempt = attempt;
+                interruption.stranded_on.insert(worker, name.clone());
+            }
+        }
+        Ok(vec![])
+    }
+
+    pub(in crate::cluster) fn interrupt_in_place(
+        &mut self,
+        id: AttemptId,
+    ) -> Option<&mut Interruption> {
+        self.current(id)?;
+        let sweep = self
+            .sweep_mut(id.trial.sweep)
+            .ok()
+            .filter(|sweep| sweep.restarts_in_place())?;
+        Some(
+            sweep
+                .named
+                .interruptions
+                .entry(id.trial.number)
+                .or_default(),
+        )
+    }
+
+    /// See [`Command::ConfirmEnd`](crate::messages::command::Command::ConfirmEnd).
+    pub(in crate::cluster) fn confirm_end(
+        &mut self,
+        id: AttemptId,
+        worker: WorkerId,
+        at: WallMs,
+    ) -> Option<Vec<Effect>> {
+        self.trial(id.trial)
+            .filter(|trial| trial.attempt == id.attempt)?;
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        let interruption = sweep.named.interruptions.get_mut(&id.trial.number)?;
+        interruption.stranded_on.remove(&worker)?;
+        interruption.attempt = None;
+        // If another obstacle is left, the trial is paused again.
+        interruption
+            .is_paused
+            .then(|| self.transition(id.trial, TrialState::Pending, at))
+    }
+
+    /// Pauses the trials that a command has made ready, if they must not start. Every way back to
+    /// `pending` passes here.
+    pub(in crate::cluster) fn pause_unsafe_restarts(&mut self, effects: &[Effect]) {
+        for effect in effects {
+            if let Effect::TrialReady {
+                trial: TrialId { sweep, number },
+                ..
+            } = *effect
+                && self
+                    .sweep(sweep)
+                    .is_some_and(|sweep| sweep.must_pause(number))
+                && let Ok(sweep) = self.sweep_mut(sweep)
+            {
+                sweep.set_state(number, TrialState::Paused);
+                sweep
+                    .named
+                    .interruptions
+                    .entry(number)
+                    .or_default()
+                    .is_paused = true;
+            }
+        }
+    }
+
+    /// Since a backup, any trial of an open sweep may have run on any worker, even a trial that the
+    /// backup does not have.
+    pub(in crate::cluster) fn pause_restored_in_place(&mut self, at: WallMs) {
+        let is_open =
+            |sweep: &&Sweep| matches!(sweep.state, SweepState::Running | SweepState::Paused);
+        let ids: Vec<SweepId> = self
+            .sweeps()
+            .filter(is_open)
+            .filter(|sweep| sweep.spec.runs_in_place())
+            .map(|sweep| sweep.id)
+            .collect();
+        for id in ids {
+            if self.control_sweep(id, SweepAction::Pause, at).is_ok()
+                && let Ok(sweep) = self.sweep_mut(id)
+            {
+                sweep.reason = Some(format!("{RESTORED_IN_PLACE} {}", sweep.name));
+            }
+        }
+    }
+}
+
+impl Sweep {
+    /// An interactive job is never repeated.
+    pub(crate) fn restarts_in_place(&self) -> bool {
+        self.spec.runs_in_place() && self.spec.program.iter().all(|program| !program.console)
+    }
+
+    /// Whether a new attempt would begin from nothing in the folder of an earlier one, although the
+    /// spec has not asked for that.
+    pub(crate) fn would_overwrite(&self, trial: &Trial) -> bool {
+        trial.checkpoints.is_empty() && !self.spec.may_start_over()
+    }
+
+    fn must_pause(&self, number: u32) -> bool {
+        let pending = self
+            .live_trial(number)
+            .filter(|trial| trial.state == TrialState::Pending);
+        self.named
+            .interruptions
+            .get(&number)
+            .zip(pending)
+            .is_some_and(|(interruption, trial)| {
+                !interruption.stranded_on.is_empty()
+                    || (self.would_overwrite(trial) && !interruption.is_restart_wanted)
+            })
+    }
+
+    /// The owner resumes a trial. Only the reason of a paused trial has warned of an old copy, so
+    /// an ended trial still waits for that copy.
+    pub(in crate::cluster) fn allow_restart(&mut self, number: u32) {
+        if self.is_paused_in_place(number) {
+            self.named.interruptions.remove(&number);
+        } else if let Some(interruption) = self.named.interruptions.get_mut(&number) {
+            interruption.is_restart_wanted = true;
+        }
+    }
+
+    pub(in crate::cluster) fn is_paused_in_place(&self, number: u32) -> bool {
+        self.named
+            .interruptions
+            .get(&number)
+            .is_some_and(|interruption| interruption.is_paused)
+    }
+
+    fn paused_in_place(&self) -> impl Iterator<Item = (&u32, &Interruption)> {
+        self.named
+            .interruptions
+            .iter()
+            .filter(|(_, interruption)| interruption.is_paused)
+    }
+
+    /// The number of trials that keep the sweep from ending.
+    pub(crate) fn unfinished_count(&self) -> usize {
+        self.running.len() + self.waiting.len() + self.paused_in_place().count()
+    }
+
+    /// The attempts that lost workers may still run.
+    pub(crate) fn stranded_in_place(&self) -> impl Iterator<Item = (WorkerId, AttemptId)> {
+        self.named
+            .interruptions
+            .iter()
+            .flat_map(move |(number, interruption)| {
+                let workers = interruption.stranded_on.keys();
+                workers.filter_map(move |worker| {
+                    Some((*worker, self.attempt_of(self.trial(*number)?.as_ref())))
+                })
+            })
+    }
+
+    pub(crate) fn returnable_in_place(&self) -> impl Iterator<Item = &StrandedAttempt> {
+        self.named
+            .interruptions
+            .values()
+            .flat_map(|interruption| &interruption.attempt)
+    }
+
+    /// Why a new sweep must not run `new`, if a lost worker may still run the same job of this
+    /// sweep. A cancel does not reach that worker.
+    pub fn why_still_writing(&self, new: &Program) -> Option<String> {
+        let mut interruptions = self.named.interruptions.iter();
+        let (number, worker) = interruptions
+            .find_map(|(number, one)| Some((number, one.stranded_on.values().next()?)))?;
+        let old = self.spec.program.as_ref()?;
+        // With `{trial}` in its command, each job has its own files.
+        let is_same_job = old.here.as_ref()?.folder == new.here.as_ref()?.folder
+            && old.command == new.command
+            && old.why_only_one_trial(false).is_some();
+        let label = self.label_of(*number);
+        (is_same_job || old.shares_checkpoints_with(new)).then(|| {
+            format!(
+                "{label} may still run on the lost worker {worker}, and would write to the same files: wait until that worker is back. \
+                 If you are sure that the job has ended there, use bonfire trial resume {label}, or cancel and delete that sweep"
+            )
+        })
+    }
+
+    /// The reason of a sweep of which a trial is paused in place.
+    pub(crate) fn why_paused_in_place(&self) -> Option<String> {
+        let (number, _) = self.paused_in_place().next()?;
+        let reason = self.why_trial_paused_in_place(self.live_trial(*number)?)?;
+        let for_owner = self
+            .paused_in_place()
+            .filter(|(_, one)| one.stranded_on.is_empty())
+            .count();
+        let is_stuck = for_owner == self.unfinished_count()
+            && self.trials_left() == 0
+            && self.next_move().is_none();
+        let start = if is_stuck { AWAITS_OWNER } else { "" };
+        Some(format!("{start}trial {number} is {reason}"))
+    }
+
+    pub(crate) fn why_trial_paused_in_place(&self, trial: &Trial) -> Option<String> {
+        let interruption = self
+            .named
+            .interruptions
+            .get(&trial.number)
+            .filter(|one| one.is_paused)?;
+        let mut reason = PAUSED_IN_PLACE.to_owned();
+
+        if interruption.stranded_on.is_empty() {
+            let last = trial.history.last()?;
+            let cause = trial
+                .reason
+                .as_deref()
+                .unwrap_or("its worker was stopped or drained, or its slot was needed");
+            reason += &format!("the job was interrupted on {} ({cause}). ", last.worker);
+        } else {
+            let names: Vec<&str> = interruption
+                .stranded_on
+                .values()
+                .map(String::as_str)
+                .collect();
+            reason += &format!(
+                "the job may still run on the lost worker {}, and two copies would write to the same files. \
+                 Wait until that worker is back, or make sure that the job has ended there. ",
+                names.join(" and ")
+            );
+        }
+
+        if self.would_overwrite(trial) {
+            reason +=
+                "bonfire has no checkpoint of the job, so a new start may overwrite its results. ";
+        }
+
+        Some(format!(
+            "{reason}To start it again: bonfire trial resume {}",
+            self.label_of(trial.number)
+        ))
+    }
+
+    pub(crate) fn why_paused_by_restore(&self) -> Option<String> {
+        self.reason
+            .clone()
+            .filter(|reason| reason.starts_with(RESTORED_IN_PLACE))
+    }
+}

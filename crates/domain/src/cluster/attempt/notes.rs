@@ -1,0 +1,116 @@
+//! What is known about attempts besides their records, whose stored form cannot change: their GPUs,
+//! and which failures do not count.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{ATTEMPTS_KEPT, Cluster, Sweep};
+use crate::id::{Attempt, AttemptId, SweepId};
+use crate::model::fault::{AttemptEnd, Blame};
+use crate::model::place::Place;
+use crate::placement::CPU;
+
+/// By the number of the trial, oldest first. Copies of the state share them.
+pub(crate) type AttemptNotes = BTreeMap<u32, Arc<Vec<AttemptNote>>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptNote {
+    attempt: Attempt,
+    /// Of all members.
+    pub gpus: Vec<AttemptGpu>,
+    /// Why its failure does not count against `retry.attempts`.
+    pub excuse: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptGpu {
+    /// The name of the worker.
+    pub worker: String,
+    pub device: String,
+}
+
+impl Sweep {
+    pub fn attempt_note(&self, number: u32, attempt: Attempt) -> Option<&AttemptNote> {
+        let mut notes = self.attempt_notes.get(&number)?.iter();
+        notes.find(|note| note.attempt == attempt.without_member())
+    }
+
+    pub(in crate::cluster) fn is_excused(&self, number: u32, attempt: Attempt) -> bool {
+        let note = self.attempt_note(number, attempt);
+        note.is_some_and(|note| note.excuse.is_some())
+    }
+
+    fn attempt_note_mut(&mut self, id: AttemptId) -> &mut AttemptNote {
+        let attempt = id.attempt.without_member();
+        let notes = Arc::make_mut(self.attempt_notes.entry(id.trial.number).or_default());
+        notes.retain(|note| note.attempt.0 as usize + ATTEMPTS_KEPT > attempt.0 as usize);
+        let at = notes.partition_point(|note| note.attempt < attempt);
+        if notes.get(at).is_none_or(|note| note.attempt != attempt) {
+            let note = AttemptNote {
+                attempt,
+                ..AttemptNote::default()
+            };
+            notes.insert(at, note);
+        }
+        &mut notes[at]
+    }
+}
+
+impl Cluster {
+    /// Records the GPUs of a new member.
+    pub(in crate::cluster) fn note_gpus(&mut self, id: AttemptId, place: &Place) {
+        let Some(worker) = self.worker(place.worker).map(|state| &state.info) else {
+            return;
+        };
+        let gpu = |device: &str| AttemptGpu {
+            worker: worker.name.clone(),
+            device: device.to_owned(),
+        };
+        let devices = place.devices(worker).into_iter();
+        let mut gpus: Vec<AttemptGpu> = devices.filter(|one| *one != CPU).map(gpu).collect();
+        if !gpus.is_empty()
+            && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
+        {
+            let known = &mut sweep.attempt_note_mut(id).gpus;
+            gpus.retain(|gpu| !known.contains(gpu));
+            known.extend(gpus);
+        }
+    }
+
+    /// See [`Command::Excuse`](crate::messages::command::Command::Excuse). Repeating it changes
+    /// nothing.
+    pub(in crate::cluster) fn excuse(&mut self, id: AttemptId, reason: String) -> Option<()> {
+        let number = id.trial.number;
+        let attempt = id.attempt.without_member();
+        let sweep = self.sweep(id.trial.sweep)?;
+        let trial = sweep.live_trial(number)?;
+        let mut records = trial.history.iter();
+        let record = records.find(|record| record.attempt.without_member() == attempt)?;
+        if trial.state.is_terminal() || sweep.is_excused(number, attempt) {
+            return None;
+        }
+        let has_counted = !trial.is_current(attempt)
+            && matches!(&record.ended, Some((_, AttemptEnd::Failed { failure, .. })) if failure.fault().blame == Blame::User);
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        sweep.attempt_note_mut(id).excuse = Some(reason);
+        let trial = sweep.live_mut(number).ok()?;
+        trial.faults = trial.faults.saturating_sub(has_counted.into());
+        Some(())
+    }
+
+    /// The section of a snapshot.
+    pub(in crate::cluster) fn attempt_notes(&self) -> Vec<(SweepId, &AttemptNotes)> {
+        let sweeps = self.sweeps().filter(|s| !s.attempt_notes.is_empty());
+        sweeps.map(|s| (s.id, &s.attempt_notes)).collect()
+    }
+
+    pub(in crate::cluster) fn set_attempt_notes(&mut self, all: Vec<(SweepId, AttemptNotes)>) {
+        for (id, notes) in all {
+            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
+                sweep.attempt_notes = notes;
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Which slots the members of attempts hold. Adjacent ones follow from the first one and the spec;
+//! only others are stored.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::{Cluster, Outcome, Sweep, WorkerState};
+use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
+use crate::messages::effect::Refusal;
+use crate::model::place::Place;
+use crate::placement::slots_needed;
+
+type Scattered = BTreeMap<AttemptId, Vec<Slot>>;
+
+impl Cluster {
+    /// Each member on a worker, also those that wait behind another one.
+    pub fn places_on<'a>(
+        &'a self,
+        worker: &'a WorkerState,
+    ) -> impl Iterator<Item = (AttemptId, &'a Sweep, Place)> {
+        worker.holders().filter_map(move |(slot, id)| {
+            let sweep = self.sweep(id.trial.sweep)?;
+            Some((id, sweep, place_of(worker, Some(sweep), slot, id)))
+        })
+    }
+
+    /// The places of all members of an attempt, by their numbers.
+    pub fn places_of(&self, id: AttemptId) -> Vec<Place> {
+        let sweep = self.sweep(id.trial.sweep);
+        let place = |(id, first): (AttemptId, SlotId)| {
+            Some(place_of(self.worker(first.worker)?, sweep, first.slot, id))
+        };
+        self.fleet
+            .members(id)
+            .into_iter()
+            .filter_map(place)
+            .collect()
+    }
+
+    /// The place that a command means if it only names the first slot.
+    pub(in crate::cluster) fn adjacent_place(&self, trial: TrialId, first: SlotId) -> Place {
+        let SlotId { worker, slot } = first;
+        let slots = match self.worker(worker) {
+            Some(state) => adjacent_slots(state, self.sweep(trial.sweep), slot),
+            None => vec![slot],
+        };
+        Place { worker, slots }
+    }
+
+    pub(in crate::cluster) fn start_adjacent(
+        &mut self,
+        id: AttemptId,
+        firsts: &[SlotId],
+        at: WallMs,
+    ) -> Outcome {
+        let place = |first: &SlotId| self.adjacent_place(id.trial, *first);
+        let places: Vec<Place> = firsts.iter().map(place).collect();
+        self.start_attempt(id, &places, at)
+    }
+
+    pub(in crate::cluster) fn start_scattered(
+        &mut self,
+        id: AttemptId,
+        places: &[Place],
+        at: WallMs,
+    ) -> Outcome {
+        // Adjacent slots are not stored, so they must be those that the spec means. An edit may
+        // have changed that.
+        let is_outdated = |place: &Place| {
+            place.is_adjacent()
+                && self.worker(place.worker).is_some()
+                && *place != self.adjacent_place(id.trial, place.first())
+        };
+        if places.iter().any(is_outdated) {
+            return Err(Refusal::SpecChanged);
+        }
+        self.start_attempt(id, places, at)
+    }
+
+    /// Whether a member on `place` would need a slot that another attempt or member uses. An
+    /// attempt may only wait behind another one if both have a single slot and a single member.
+    /// `places`: those of all members.
+    pub(in crate::cluster) fn overlaps(
+        &self,
+        worker: &WorkerState,
+        trial: TrialId,
+        place: &Place,
+        places: &[Place],
+    ) -> bool {
+        let is_single = |sweep: Option<&Sweep>, place: &Place| {
+            place.slots.len() == 1 && sweep.is_none_or(|sweep| sweep.spec.resources.workers == 1)
+        };
+        let may_wait = is_single(self.sweep(trial.sweep), place);
+        let is_taken = worker.holders().any(|(first, id)| {
+            let sweep = self.sweep(id.trial.sweep);
+            let used = place_of(worker, sweep, first, id);
+            used.overlaps(place) && !(may_wait && is_single(sweep, &used))
+        });
+        let mut others = places.iter().filter(|other| other.first() != place.first());
+        is_taken || others.any(|other| other.overlaps(place))
+    }
+
+    /// The section of a snapshot.
+    pub(in crate::cluster) fn scattered(&self) -> Vec<(WorkerId, &Scattered)> {
+        let workers = self.workers().filter(|state| !state.scattered.is_empty());
+        workers.map(|w| (w.id(), &w.scattered)).collect()
+    }
+
+    pub(in crate::cluster) fn set_scattered(&mut self, all: Vec<(WorkerId, Scattered)>) {
+        for (worker, scattered) in all {
+            if let Some(state) = self.fleet.workers.get_mut(&worker) {
+                state.scattered = scattered;
+            }
+        }
+    }
+}
+
+fn place_of(worker: &WorkerState, sweep: Option<&Sweep>, first: Slot, id: AttemptId) -> Place {
+    let stored = worker.scattered.get(&id).cloned();
+    Place {
+        worker: worker.id(),
+        slots: stored.unwrap_or_else(|| adjacent_slots(worker, sweep, first)),
+    }
+}
+
+fn adjacent_slots(worker: &WorkerState, sweep: Option<&Sweep>, first: Slot) -> Vec<Slot> {
+    let first = usize::from(first.0);
+    let count = sweep.and_then(|sweep| slots_needed(&sweep.spec, &worker.info.slots, first));
+    let slots = first..first + count.unwrap_or(1);
+    slots.map(|slot| Slot(slot as u16)).collect()
+}

@@ -1,0 +1,109 @@
+//! Gives a worker that was lost, and is back, the attempts that it still runs.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Outcome, StopRequest, Sweep, SweepState, TrialState};
+use crate::id::{AttemptId, Digest, WallMs, WorkerId};
+use crate::messages::effect::Refusal;
+use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::place::Place;
+
+/// An attempt that ran only on a worker that was lost.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StrandedAttempt {
+    pub id: AttemptId,
+    pub members: Vec<(AttemptId, Place)>,
+    /// See [`Cluster::fixed_settings`].
+    settings: Digest,
+}
+
+impl Cluster {
+    /// Describes an attempt before its worker is removed, if the worker could get it back.
+    pub(crate) fn strand(&self, id: AttemptId, worker: WorkerId) -> Option<StrandedAttempt> {
+        let trial = self.current(id)?;
+        let ids = self.fleet.members(id).into_iter().map(|(id, _)| id);
+        let members: Vec<(AttemptId, Place)> = ids.zip(self.places_of(id)).collect();
+        let is_whole = members.iter().all(|(_, on)| on.worker == worker);
+        // A pause or a drain only wants the slot. A member that has ended before may have decided
+        // how the attempt ends.
+        let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
+        let settings = self.fixed_settings(id)?;
+        (is_whole && is_undecided).then_some(StrandedAttempt {
+            id,
+            members,
+            settings,
+        })
+    }
+
+    pub(crate) fn can_give_back(&self, stranded: &StrandedAttempt) -> bool {
+        self.can_resume(stranded.id) && self.fixed_settings(stranded.id) == Some(stranded.settings)
+    }
+
+    /// A fingerprint of what a user may change only while the trial does not run. It is stored, so
+    /// its parts never change.
+    fn fixed_settings(&self, id: AttemptId) -> Option<Digest> {
+        let spec = &self.sweep(id.trial.sweep)?.spec;
+        let parts = (
+            self.trial(id.trial)?.target_epoch,
+            spec.resources.workers,
+            spec.resources.workers_min,
+            spec.resources.gpu,
+            spec.resources.memory,
+            &spec.train.device,
+            spec.train.virtual_shards,
+        );
+        Some(Digest::of(&postcard::to_stdvec(&parts).ok()?))
+    }
+
+    /// Whether nothing has happened to a trial since this attempt was lost with its worker.
+    pub fn can_resume(&self, id: AttemptId) -> bool {
+        let is_open = |s: &&Sweep| matches!(s.state, SweepState::Running | SweepState::Paused);
+        let sweep = self.sweep(id.trial.sweep).filter(is_open);
+        let Some(trial) = sweep.and_then(|sweep| sweep.live_trial(id.trial.number)) else {
+            return false;
+        };
+        let end = trial.history.last().and_then(|last| last.ended.as_ref());
+        matches!(trial.state, TrialState::Pending | TrialState::Paused)
+            && trial.attempt == id.attempt.without_member()
+            && matches!(end, Some((_, AttemptEnd::Lost(LostCause::WorkerGone))))
+    }
+
+    /// Undoes the loss of an attempt. This is no new start, so its place may be closed. If its
+    /// trial may not run now, it is told to save and end.
+    pub(in crate::cluster) fn resume_attempt(
+        &mut self,
+        members: &[(AttemptId, Place)],
+        at: WallMs,
+    ) -> Outcome {
+        let (id, first) = members.first().ok_or(Refusal::NoSuchWorker)?;
+        if !self.can_resume(*id) {
+            return Err(Refusal::wrong_state("changed", "continue the attempt"));
+        }
+        let places: Vec<Place> = members.iter().map(|(_, place)| place.clone()).collect();
+        for place in &places {
+            self.check_free(id.trial, place, &places)?;
+        }
+        let sweep = self.sweep_mut(id.trial.sweep)?;
+        let may_run = sweep.state == SweepState::Running && sweep.parallel_left() > 0;
+        let trial = sweep.live_mut(id.trial.number)?;
+        trial.slot = Some(first.first());
+        trial.reason = None;
+        trial.lost = trial.lost.saturating_sub(1);
+        if let Some(record) = trial.history.last_mut() {
+            record.ended = None;
+        }
+        // A trial that was lost in a paused sweep is paused, and only a pending one may run.
+        sweep.set_state(id.trial.number, TrialState::Pending);
+        sweep.set_state(id.trial.number, TrialState::Running);
+        let stop = if may_run {
+            sweep.running_since.get_or_insert(at); // after `Command::StopClock`
+            None
+        } else {
+            sweep.stop_attempt(id.trial.number, StopRequest::Yield)
+        };
+        let occupy = |(id, place): &(AttemptId, Place)| self.fleet.occupy(place, *id);
+        Ok(members.iter().map(occupy).chain(stop).collect())
+    }
+}

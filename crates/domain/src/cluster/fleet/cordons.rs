@@ -1,0 +1,91 @@
+//! The workers and GPUs that users have closed or drained.
+
+use crate::cluster::{Cluster, Outcome, WorkerState};
+use crate::id::{AttemptId, Slot, WorkerId};
+use crate::messages::command::Admission;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::hold::Cordon;
+use crate::model::place::Place;
+
+impl Cluster {
+    /// Oldest first. Their workers may be away.
+    pub fn cordons(&self) -> &[Cordon] {
+        &self.fleet.cordons
+    }
+
+    /// Whether a member must leave its worker.
+    pub(crate) fn is_drained(&self, worker: &WorkerState, id: AttemptId) -> bool {
+        let has_member = |cordon: &Cordon| {
+            let mut places = self.places_on(worker);
+            places.any(|(other, _, place)| other == id && self.covers(cordon, &place))
+        };
+        let mut own = self.cordons().iter().filter(|c| c.worker == worker.id());
+        worker.admission == Admission::Draining || own.any(|c| c.drains && has_member(c))
+    }
+
+    /// Refuses a start that was proposed before its place was closed.
+    pub(in crate::cluster) fn check_open(&self, place: &Place) -> Result<(), Refusal> {
+        if self.cordons().iter().any(|one| self.covers(one, place)) {
+            Err(Refusal::SlotTaken)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn covers(&self, cordon: &Cordon, place: &Place) -> bool {
+        let is_covered = |state: &WorkerState| cordon.hold().covers(&place.devices(&state.info));
+        cordon.worker == place.worker && self.worker(place.worker).is_some_and(is_covered)
+    }
+
+    pub(in crate::cluster) fn close(&mut self, mut cordon: Cordon) -> Vec<Effect> {
+        let worker = cordon.worker;
+        let mut leaving: Vec<(Slot, AttemptId)> = Vec::new();
+        if let Some(state) = self.worker(worker) {
+            // An attempt that waits behind another one has not started yet, and must not start
+            // here.
+            let runs = |id: AttemptId| self.running_on(state).any(|(other, ..)| other == id);
+            for (id, _, place) in self.places_on(state) {
+                if self.covers(&cordon, &place)
+                    && self.current(id).is_some()
+                    && (cordon.drains || !runs(id))
+                {
+                    leaving.push((place.first().slot, id));
+                }
+            }
+        }
+        let earlier = self.remove_cordon(worker, cordon.device.as_deref());
+        if let Some(earlier) = earlier.filter(|_| cordon.reason.is_empty()) {
+            cordon.reason = earlier.reason;
+        }
+        self.fleet.cordons.push(cordon);
+        self.evict(worker, &leaving)
+    }
+
+    pub(in crate::cluster) fn reopen_worker(
+        &mut self,
+        worker: WorkerId,
+        device: Option<String>,
+    ) -> Outcome {
+        self.remove_cordon(worker, device.as_deref());
+        let mut effects = if device.is_none() && self.worker(worker).is_some() {
+            self.admit(worker, Admission::Open)?
+        } else {
+            Vec::new()
+        };
+        effects.push(Effect::Reopened { worker, device });
+        Ok(effects)
+    }
+
+    pub(in crate::cluster) fn keep_closed(&mut self, from: WorkerId, to: WorkerId, name: &str) {
+        for cordon in self.fleet.cordons.iter_mut().filter(|c| c.worker == from) {
+            cordon.worker = to;
+            cordon.name = name.to_owned();
+        }
+    }
+
+    fn remove_cordon(&mut self, worker: WorkerId, device: Option<&str>) -> Option<Cordon> {
+        let is_same = |one: &Cordon| one.worker == worker && one.device.as_deref() == device;
+        let at = self.fleet.cordons.iter().position(is_same)?;
+        Some(self.fleet.cordons.remove(at))
+    }
+}

@@ -1,0 +1,65 @@
+//! The GPU time of each user on each day, and the load during that time. Deleting a sweep changes
+//! nothing here.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::gpu_use::User;
+use crate::id::WallMs;
+use crate::model::gpu_time::{DAY_MS, Day, GpuTime};
+
+/// A meter is read every few minutes. A much longer span comes from a wrong clock, and must not
+/// fill the state with days.
+const SPAN_DAYS_MAX: u64 = 366;
+
+/// Copies of the state share the days.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct GpuDays(
+    #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
+    BTreeMap<Day, Arc<BTreeMap<User, GpuTime>>>,
+);
+
+impl GpuDays {
+    pub(crate) fn add(&mut self, day: Day, user: User, time: GpuTime) {
+        Arc::make_mut(self.0.entry(day).or_default())
+            .entry(user)
+            .or_default()
+            .add(time);
+    }
+
+    /// Divides a span of time among its days. `share`: in hundredths of a GPU.
+    pub(in crate::cluster) fn add_held(
+        &mut self,
+        user: &User,
+        share: u32,
+        since: WallMs,
+        until: WallMs,
+    ) {
+        let mut from = since.max(WallMs(until.0.saturating_sub(SPAN_DAYS_MAX * DAY_MS)));
+        while from < until {
+            let day = Day::of(from);
+            let to = until.min(Day(day.0 + 1).start());
+            let held = (to.0 - from.0) * u64::from(share);
+            self.add(
+                day,
+                user.clone(),
+                GpuTime {
+                    held,
+                    ..GpuTime::default()
+                },
+            );
+            from = to;
+        }
+    }
+
+    pub(crate) fn by_user(&self, days: RangeInclusive<Day>) -> BTreeMap<User, GpuTime> {
+        let mut sums = BTreeMap::<User, GpuTime>::new();
+        for (user, time) in self.0.range(days).flat_map(|(_, users)| users.iter()) {
+            sums.entry(user.clone()).or_default().add(*time);
+        }
+        sums
+    }
+}

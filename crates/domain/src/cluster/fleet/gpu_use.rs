@@ -1,0 +1,180 @@
+//! How long each user has had GPUs. The totals are part of the state, so they outlast restarts and
+//! deleted sweeps.
+//!
+//! Each worker has a meter with what runs there. After a command that may have changed this, the
+//! time since the last one is added to the totals. An attempt that waits behind another one has no
+//! GPU yet.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::gpu_days::GpuDays;
+use crate::cluster::{Cluster, Sweep, WorkerState};
+use crate::id::{AttemptId, WallMs, WorkerId};
+use crate::messages::command::Command;
+use crate::model::gpu_time::{MeasuredLoad, PER_GPU_HOUR};
+use crate::model::place::Place;
+use crate::placement::gpu_share;
+
+/// The owner of sweeps.
+pub(in crate::cluster) type User = Option<String>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::cluster) struct GpuUse {
+    /// Hundredths of a GPU, multiplied by milliseconds.
+    totals: BTreeMap<User, u64>,
+    /// Only for workers whose GPUs are in use.
+    meters: BTreeMap<WorkerId, Meter>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Meter {
+    since: WallMs,
+    /// In hundredths of a GPU.
+    shares: BTreeMap<User, u32>,
+}
+
+/// The GPUs of one user.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct UserGpus {
+    pub now: f64,
+    pub hours: f64,
+}
+
+impl Meter {
+    fn add_to_days(&self, days: &mut GpuDays, until: WallMs) {
+        for (user, share) in &self.shares {
+            days.add_held(user, *share, self.since, until);
+        }
+    }
+
+    fn add_to(&self, totals: &mut BTreeMap<User, u64>, until: WallMs) {
+        let ms = until.0.saturating_sub(self.since.0);
+        for (user, share) in &self.shares {
+            let total = totals.entry(user.clone()).or_default();
+            *total = total.saturating_add(ms.saturating_mul(u64::from(*share)));
+        }
+    }
+}
+
+impl GpuUse {
+    /// See [`Command::ShiftTimes`].
+    pub(in crate::cluster) fn shift(&mut self, by_ms: i64) {
+        for meter in self.meters.values_mut() {
+            meter.since.0 = meter.since.0.saturating_add_signed(by_ms);
+        }
+    }
+}
+
+/// The workers on which a command may start or end attempts, and its time.
+pub(in crate::cluster) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
+    Some(match command {
+        Command::StartAttempt { slot, at, .. } | Command::JoinAttempt { slot, at, .. } => {
+            (vec![slot.worker], *at)
+        }
+        Command::StartGroup { slots, at, .. } => {
+            (slots.iter().map(|slot| slot.worker).collect(), *at)
+        }
+        Command::StartScattered { places, at, .. } => {
+            (places.iter().map(|place| place.worker).collect(), *at)
+        }
+        Command::ResumeAttempt { members, at } => (vec![members.first()?.1.worker], *at),
+        Command::Report { worker, at, .. }
+        | Command::ReleaseSlot { worker, at, .. }
+        | Command::Lose { worker, at }
+        | Command::LoseMembers { worker, at, .. }
+        | Command::EndJob { worker, at } => (vec![*worker], *at),
+        _ => return None,
+    })
+}
+
+impl Cluster {
+    /// The GPUs of each user who has ever had one, up to `at`.
+    pub fn gpus_by_user(&self, at: WallMs) -> BTreeMap<Option<String>, UserGpus> {
+        let GpuUse { totals, meters } = &self.fleet.gpu_use;
+        let mut totals = totals.clone();
+        for meter in meters.values() {
+            meter.add_to(&mut totals, at);
+        }
+        let of_user = |(user, total): (User, u64)| {
+            let shares = meters.values().filter_map(|meter| meter.shares.get(&user));
+            let now = f64::from(shares.sum::<u32>()) / 100.0;
+            let hours = total as f64 / PER_GPU_HOUR;
+            (user, UserGpus { now, hours })
+        };
+        totals.into_iter().map(of_user).collect()
+    }
+
+    /// The GPU time of each day, up to `at`.
+    pub(crate) fn gpu_days(&self, at: WallMs) -> GpuDays {
+        let mut days = self.named.gpu_days.clone();
+        for meter in self.fleet.gpu_use.meters.values() {
+            meter.add_to_days(&mut days, at);
+        }
+        days
+    }
+
+    pub(crate) fn has_held_gpus(&self) -> bool {
+        !self.fleet.gpu_use.meters.is_empty()
+    }
+
+    pub(in crate::cluster) fn record_gpu_loads(&mut self, loads: Vec<MeasuredLoad>, at: WallMs) {
+        for load in loads {
+            self.named.gpu_days.add(load.day, load.user, load.time);
+        }
+        // An outage of the coordinator moves the start of each meter, which would take hours away
+        // from earlier days.
+        let workers: Vec<WorkerId> = self.fleet.gpu_use.meters.keys().copied().collect();
+        for worker in workers {
+            self.meter(worker, at);
+        }
+    }
+
+    /// The members that run on a worker, without those that wait behind another one.
+    pub fn running_on<'a>(
+        &'a self,
+        worker: &'a WorkerState,
+    ) -> impl Iterator<Item = (AttemptId, &'a Sweep, Place)> {
+        self.places_on(worker).filter(move |(id, _, place)| {
+            let queue = worker.slots.get(&place.first().slot);
+            queue.and_then(|queue| queue.first()) == Some(id)
+        })
+    }
+
+    /// Reads the meter of a worker, and sets it to what runs there now.
+    pub(in crate::cluster) fn meter(&mut self, id: WorkerId, at: WallMs) {
+        let has_gpus = |worker: &&WorkerState| worker.info.slots.iter().any(|s| s.device != "cpu");
+        let mut shares = BTreeMap::new();
+        let worker = self.worker(id).filter(has_gpus);
+        for (_, sweep, _) in worker.iter().flat_map(|worker| self.running_on(worker)) {
+            *shares.entry(sweep.owner().map(str::to_owned)).or_default() += gpu_share(&sweep.spec);
+        }
+        shares.retain(|_, share| *share > 0);
+        let GpuUse { totals, meters } = &mut self.fleet.gpu_use;
+        let mut since = at;
+        if let Some(meter) = meters.remove(&id) {
+            meter.add_to(totals, at);
+            meter.add_to_days(&mut self.named.gpu_days, at);
+            // No time counts twice if the clock of a new leader is behind.
+            since = since.max(meter.since);
+        }
+        if !shares.is_empty() {
+            meters.insert(id, Meter { since, shares });
+        }
+    }
+
+    /// Snapshots of earlier versions have no meters. These begin with the newest attempt of each
+    /// worker.
+    pub(in crate::cluster) fn start_meters(&mut self) {
+        let newest = |worker: &WorkerState| {
+            let records = worker
+                .attempts()
+                .filter_map(|(_, id)| self.current(id)?.history.last());
+            Some((worker.id(), records.map(|record| record.started).max()?))
+        };
+        for (worker, at) in self.workers().filter_map(newest).collect::<Vec<_>>() {
+            self.meter(worker, at);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The folder of a step's inputs, as the coordinator describes that folder to a worker.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Input, TrialFiles, check_artifact_name, list_names};
+use crate::dataset::BlobRef;
+use crate::id::Digest;
+use crate::model::checkpoint::Checkpoint;
+use crate::model::outputs::{FILES_MAX, FileManifest, Links, follow_links};
+
+/// The response to `POST /v1/inputs`: the content of the folder by path.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct InputFolder(pub BTreeMap<String, Content>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Content {
+    /// A file with these bytes of these blobs.
+    Spans(Vec<(BlobRef, Range<u64>)>),
+    Text(String),
+    /// A folder with the files of a program's checkpoint.
+    Checkpoint(Box<Checkpoint>),
+    /// A symbolic link with this target, which is not among the outputs.
+    Link(String),
+}
+
+type Manifests = BTreeMap<Digest, Arc<FileManifest>>;
+
+impl InputFolder {
+    /// `manifests`: those of all packed outputs among the inputs.
+    ///
+    /// # Errors
+    /// An input has no file.
+    pub fn of(
+        inputs: &BTreeMap<String, Input>,
+        manifests: &Manifests,
+    ) -> Result<InputFolder, String> {
+        let mut folder = InputFolder::default();
+        for (name, input) in inputs {
+            let all = input
+                .trials
+                .iter()
+                .flat_map(|trial| contents(trial, manifests));
+            let (chosen, others): (Vec<_>, Vec<_>) = all.partition(|(path, content)| {
+                is_within(path, &input.place)
+                    || (matches!(content, Content::Checkpoint(_) | Content::Link(_))
+                        && is_within(&input.place, path))
+            });
+            if chosen.is_empty() {
+                let others: Vec<String> = others
+                    .iter()
+                    .filter_map(|(path, _)| Some(path.split_once('/')?.1.to_owned()))
+                    .collect();
+                let problem = match input.place.split_once('/') {
+                    Some((_, path)) if !others.is_empty() => {
+                        format!("has no {path}, but {}", list_names(&others))
+                    }
+                    _ => "has stored no files".to_owned(),
+                };
+                return Err(format!("inputs.{name}: {} {problem}", input.origin));
+            }
+            folder.0.extend(chosen);
+        }
+        Ok(folder)
+    }
+
+    /// The size of the folder in bytes, if each entry takes `overhead` more than its content.
+    pub fn bytes(&self, overhead: u64) -> u64 {
+        let size = |content: &Content| match content {
+            Content::Spans(spans) => spans.iter().map(|(_, range)| range.end - range.start).sum(),
+            Content::Text(text) | Content::Link(text) => text.len() as u64,
+            Content::Checkpoint(checkpoint) => checkpoint.blobs().map(|blob| blob.bytes).sum(),
+        };
+        self.0
+            .values()
+            .map(|content| size(content) + overhead)
+            .sum()
+    }
+}
+
+fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)> {
+    let mut files = BTreeMap::new();
+    let mut links = Links::new();
+    for set in &trial.outputs {
+        files.extend(
+            set.entries
+                .iter()
+                .map(|(name, blob)| (name.clone(), Content::Spans(vec![(*blob, 0..blob.bytes)]))),
+        );
+
+        let Some(manifest) = set
+            .packed
+            .as_ref()
+            .and_then(|packed| manifests.get(&packed.manifest.digest))
+        else {
+            continue;
+        };
+
+        links.extend(manifest.links.clone());
+        let chunks: BTreeMap<Digest, BlobRef> = manifest
+            .chunks
+            .iter()
+            .map(|chunk| (chunk.digest, *chunk))
+            .collect();
+
+        // Nobody has checked the names in a manifest yet.
+        for file in manifest
+            .files
+            .iter()
+            .filter(|file| check_artifact_name(&file.name).is_ok())
+        {
+            let spans = manifest.spans(file.offset, file.content.bytes).into_iter();
+            files.insert(
+                file.name.clone(),
+                Content::Spans(
+                    spans
+                        .map(|(chunk, range)| (chunks[&chunk], range))
+                        .collect(),
+                ),
+            );
+        }
+    }
+
+    add_linked(&mut files, &links);
+    files.extend(trial.checkpoint.clone().map(|checkpoint| {
+        (
+            "checkpoint".to_owned(),
+            Content::Checkpoint(Box::new(checkpoint)),
+        )
+    }));
+
+    // A program that writes a file with this name expects its own file in the next step.
+    if let Some(json) = &trial.parameters {
+        files
+            .entry("parameters.json".to_owned())
+            .or_insert_with(|| Content::Text(format!("{json}\n")));
+    }
+
+    files
+        .into_iter()
+        .map(|(name, content)| (format!("{}{name}", trial.prefix), content))
+        .collect()
+}
+
+/// Gives each link a copy of its target, since an input may name the link alone. Without a stored
+/// target, such as a file on a shared disk, the link stays a link.
+fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
+    let mut followed: Vec<_> = links
+        .keys()
+        .filter(|name| check_artifact_name(name).is_ok())
+        .map(|name| {
+            (
+                name,
+                follow_links(links, name).filter(|target| !is_within(name, target)),
+            )
+        })
+        .collect();
+    // Links to folders come last, and the deepest of them first, so that the copy of a folder has
+    // the links in that folder.
+    followed.sort_by_cached_key(|(name, target)| {
+        let may_be_folder = target
+            .as_ref()
+            .is_some_and(|target| !files.contains_key(target));
+        (may_be_folder, std::cmp::Reverse(name.matches('/').count()))
+    });
+
+    let files_max = files.len() + FILES_MAX;
+    for (name, target) in followed {
+        let mut copies = Vec::new();
+        if let Some(target) = target.filter(|_| files.len() < files_max) {
+            // In the order of names, `0` follows `/`.
+            let below = files
+                .range(target.clone()..format!("{target}0"))
+                .filter(|(path, _)| is_within(path, &target));
+            copies.extend(below.map(|(path, content)| {
+                (format!("{name}{}", &path[target.len()..]), content.clone())
+            }));
+        }
+        if copies.is_empty() {
+            files
+                .entry(name.clone())
+                .or_insert_with(|| Content::Link(links[name].clone()));
+        }
+        files.extend(copies);
+    }
+}

@@ -1,0 +1,270 @@
+//! Chooses the files that a sweep hands over to a step: those of its best trial, or else of all its
+//! trials. No byte is copied.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use crate::id::{Attempt, Digest, SweepId};
+use crate::model::checkpoint::Checkpoint;
+use crate::model::outputs::FileSet;
+use crate::spec::{InputSource, TrialValue, parameters_json};
+
+/// An entry of `inputs`, as it was when the step became ready. Stored with postcard, so it never
+/// changes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Input {
+    /// The name of a sweep, of a trial, or of a checkpoint.
+    pub origin: String,
+    /// See [`InputSource::place`]. Other files are left out.
+    pub place: String,
+    /// Whether `origin` is the checkpoint of a built-in model, which the hand-over job exports.
+    pub is_exported: bool,
+    pub trials: Vec<TrialFiles>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TrialFiles {
+    /// What comes before the names of the files, such as `rows/3/`.
+    pub prefix: String,
+    /// A later file replaces an earlier file with the same name.
+    pub outputs: Vec<FileSet>,
+    pub checkpoint: Option<Checkpoint>,
+    /// As JSON, for a trial of a search.
+    pub parameters: Option<String>,
+}
+
+impl Input {
+    pub(in crate::cluster) fn digests(&self) -> Vec<Digest> {
+        let outputs = self
+            .trials
+            .iter()
+            .flat_map(|trial| &trial.outputs)
+            .flat_map(FileSet::blobs);
+        let checkpoints = self
+            .trials
+            .iter()
+            .flat_map(|trial| &trial.checkpoint)
+            .flat_map(Checkpoint::blobs);
+        outputs
+            .chain(checkpoints.copied())
+            .map(|blob| blob.digest)
+            .collect()
+    }
+
+    /// Its origin, and a digest of what the origin has handed over.
+    pub fn describe(&self) -> String {
+        let mut content: Vec<u8> = self.digests().iter().flat_map(|digest| digest.0).collect();
+        content.extend(
+            self.trials
+                .iter()
+                .flat_map(|trial| &trial.parameters)
+                .flat_map(|json| json.bytes()),
+        );
+        let path = self
+            .place
+            .split_once('/')
+            .map(|(_, path)| format!("{path} of "))
+            .unwrap_or_default();
+        format!("{path}{} ({})", self.origin, Digest::of(&content).short())
+    }
+}
+
+impl Sweep {
+    fn handed_trials(&self) -> std::ops::Range<u32> {
+        match self.best_trial() {
+            _ if !self.spec.has_objective() => 0..self.next,
+            Some((_, best)) => best..best + 1,
+            None => 0..0,
+        }
+    }
+
+    /// An edit may have taken the parameters of a trial out of the search.
+    fn is_in_space(&self, trial: &Trial) -> bool {
+        self.spec
+            .search
+            .iter()
+            .all(|search| search.space.contains(&trial.parameters))
+    }
+
+    fn handed_checkpoint<'a>(&self, trial: &'a Trial) -> Option<&'a Checkpoint> {
+        let step = if self.spec.has_objective() {
+            self.best_checkpoint(trial.number)?
+        } else {
+            trial.checkpoints.last()?.step
+        };
+        trial
+            .checkpoints
+            .iter()
+            .find(|checkpoint| checkpoint.step == step && checkpoint.manifest.is_some())
+    }
+
+    pub(in crate::cluster) fn hands_over_checkpoint(&self, number: u32, step: u64) -> bool {
+        let handed = || Some(self.handed_checkpoint(self.trial(number)?.as_ref())?.step);
+        self.handed_trials().contains(&number) && handed() == Some(step)
+    }
+
+    /// What the user of a follower should know about the files of a trial.
+    fn doubt_about(&self, trial: &Trial) -> Option<String> {
+        let is_mean = self.spec.objective.trial_value() == TrialValue::Mean
+            || self.spec.is_mean_over_instances();
+        let has_value =
+            self.handed_checkpoint(trial).and_then(|one| one.value) == self.value_of(trial);
+        let has_keep = self
+            .spec
+            .program
+            .iter()
+            .any(|program| program.keep.is_some());
+        let doubt = if self.spec.has_objective()
+            && !is_mean
+            && !trial.checkpoints.is_empty()
+            && !has_value
+        {
+            "that trial has no checkpoint of its best evaluation"
+        } else if trial.state == TrialState::Failed {
+            "that trial has the best value, but has failed afterwards"
+        } else if !self.is_in_space(trial) {
+            "that trial has the best value, but its parameters are no longer in the search"
+        } else if self.spec.runs_in_place() && has_keep && self.spec.step.file.is_none() {
+            "that trial ran in place, and has stored only those matches of keep that it has changed"
+        } else {
+            self.deleted_outputs(trial.number)?
+        };
+        Some(doubt.to_owned())
+    }
+}
+
+impl Cluster {
+    /// Also gives the step a warning for each doubtful input.
+    ///
+    /// # Errors
+    /// Why the step must go on waiting.
+    pub(in crate::cluster) fn inputs_from_predecessors(
+        &self,
+        step: &mut Sweep,
+    ) -> Result<BTreeMap<String, Input>, String> {
+        let mut inputs = BTreeMap::new();
+        for source in step.spec.step.sources() {
+            let sweep = self
+                .sweep_named(source.sweep)
+                .and_then(|id| self.sweep(id))
+                .ok_or_else(|| format!("{} was deleted", source.sweep))?;
+            let mut input = Input {
+                origin: sweep.name.clone(),
+                place: source.place(),
+                is_exported: sweep.spec.task.is_some(),
+                trials: Vec::new(),
+            };
+
+            let handed = sweep.handed_trials();
+            for trial in sweep.trials().iter().filter(|trial| {
+                handed.contains(&trial.number)
+                    && (sweep.spec.has_objective() || sweep.is_in_space(trial))
+            }) {
+                self.add_trial(&mut input, source, sweep, trial)?;
+                if let Some(doubt) = sweep.doubt_about(trial) {
+                    step.findings.add_warning(
+                        0,
+                        source.key(),
+                        format!(
+                            "{} comes from {}: {doubt}",
+                            source.key(),
+                            sweep.label_of(trial.number)
+                        ),
+                    );
+                }
+            }
+
+            inputs.insert(source.name.to_owned(), input);
+        }
+
+        Ok(inputs)
+    }
+
+    fn add_trial(
+        &self,
+        input: &mut Input,
+        source: InputSource<'_>,
+        sweep: &Sweep,
+        trial: &Trial,
+    ) -> Result<(), String> {
+        let label = sweep.label_of(trial.number);
+        let checkpoint = sweep.handed_checkpoint(trial);
+        if input.is_exported && checkpoint.is_none() {
+            return Err(format!("{label} has no checkpoint"));
+        }
+        let mut prefix = format!("{}/", source.name);
+        if sweep.spec.search.is_some() && !sweep.spec.has_objective() {
+            prefix += &format!("{}/", trial.number);
+        } else {
+            input.origin = checkpoint.map_or(label.clone(), |checkpoint| {
+                format!("{label}@{}", checkpoint.step)
+            });
+        }
+        let parameters = serde_json::to_string(&parameters_json(&trial.parameters)).ok();
+        input.trials.push(TrialFiles {
+            prefix,
+            outputs: self.final_outputs(sweep, trial)?,
+            checkpoint: checkpoint.filter(|_| !input.is_exported).cloned(),
+            parameters: parameters.filter(|_| sweep.spec.search.is_some()),
+        });
+        Ok(())
+    }
+
+    /// The job has written each model into a folder with the name of its input.
+    pub(in crate::cluster) fn inputs_with_exports(
+        &self,
+        step: &Sweep,
+        job: SweepId,
+    ) -> Result<BTreeMap<String, Input>, String> {
+        let (job, trial) = self
+            .sweep(job)
+            .and_then(|job| Some((job, job.trial(0)?)))
+            .ok_or("the job for its inputs has not run")?;
+        let mut inputs = step.inputs().clone();
+        for input in inputs.values_mut().filter(|input| input.is_exported) {
+            input.trials.push(TrialFiles {
+                prefix: String::new(),
+                outputs: self.final_outputs(job, &trial)?,
+                checkpoint: None,
+                parameters: None,
+            });
+        }
+        Ok(inputs)
+    }
+
+    /// The outputs since the trial has last begun from nothing. What a failed attempt has left
+    /// before that is no part of the result.
+    fn final_outputs(&self, sweep: &Sweep, trial: &Trial) -> Result<Vec<FileSet>, String> {
+        let fresh = trial.history.iter().rfind(|record| record.from_step == 0);
+        let first = fresh.map_or(Attempt::NONE, |record| record.attempt.without_member());
+        if let Some(note) = sweep.left_on_worker(trial.number, first) {
+            return Err(format!(
+                "outputs of {} are not stored: {note}",
+                sweep.label_of(trial.number)
+            ));
+        }
+        // Workers before version 0.4.0 attach their outputs.
+        let attached = self
+            .library
+            .artifacts(sweep.id_of(trial.number))
+            .into_iter()
+            .flatten()
+            .filter(|(_, file)| fresh.is_none_or(|record| record.started <= file.added));
+        let attached = FileSet {
+            entries: attached
+                .map(|(name, file)| (name.clone(), file.blob))
+                .collect(),
+            packed: None,
+        };
+        let delivered = sweep
+            .outputs(trial.number)
+            .iter()
+            .filter(|set| !set.is_late && set.attempt.without_member() >= first);
+        Ok(delivered
+            .map(|set| set.files.clone())
+            .chain([attached])
+            .collect())
+    }
+}

@@ -1,0 +1,347 @@
+//! Lets the steps of a pipeline wait for each other (I28).
+//!
+//! The command that completes the last predecessor of a step also starts that step, so no failover
+//! comes between the two. Only a client can import rows or export a built-in model. A step that
+//! needs either first waits for a *hand-over job*, which does that on a worker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::inputs::Input;
+use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
+use crate::id::{Digest, SweepId, TrialId, WallMs};
+use crate::messages::command::NewStep;
+use crate::messages::effect::{Effect, Refusal};
+use crate::spec::Spec;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct StepState {
+    stage: Stage,
+    /// Each with the time of its end, as soon as this step has taken its results.
+    predecessors: BTreeMap<SweepId, Option<WallMs>>,
+    followers: BTreeSet<SweepId>,
+    /// See [`NewStep::hand_over`].
+    hand_over: Option<String>,
+    /// The step has references of its own to these blobs, so it can be retried or repeated after
+    /// its predecessors are deleted.
+    #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
+    inputs: Arc<BTreeMap<String, Input>>,
+    /// Why the step cannot start, although its predecessors have succeeded.
+    obstacle: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Stage {
+    Waiting,
+    HandingOver(SweepId),
+    #[default]
+    Started,
+}
+
+impl StepState {
+    pub(in crate::cluster) fn digests(&self) -> Vec<Digest> {
+        self.inputs.values().flat_map(Input::digests).collect()
+    }
+}
+
+impl Sweep {
+    /// Whether it may not have trials yet, because of `after` or `inputs`.
+    pub fn awaits_steps(&self) -> bool {
+        self.named.step.stage != Stage::Started
+    }
+
+    /// With its hand-over job, if it has one. Some may have been deleted.
+    pub fn predecessors(&self) -> impl Iterator<Item = SweepId> {
+        self.named.step.predecessors.keys().copied()
+    }
+
+    pub fn followers(&self) -> impl Iterator<Item = SweepId> {
+        self.named.step.followers.iter().copied()
+    }
+
+    /// Empty until its predecessors have succeeded.
+    pub fn inputs(&self) -> &BTreeMap<String, Input> {
+        &self.named.step.inputs
+    }
+
+    /// The predecessors whose results it has not taken yet.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = SweepId> {
+        self.named
+            .step
+            .predecessors
+            .iter()
+            .filter(|(_, ended)| ended.is_none())
+            .map(|(id, _)| *id)
+    }
+
+    pub(crate) fn obstacle(&self) -> Option<&str> {
+        self.named.step.obstacle.as_deref()
+    }
+
+    /// Whether a predecessor has run again since this step has taken its results.
+    pub(crate) fn is_outdated_by(&self, predecessor: &Sweep) -> bool {
+        self.named
+            .step
+            .predecessors
+            .get(&predecessor.id)
+            .is_some_and(|seen| seen.is_some() && *seen != predecessor.ended)
+    }
+}
+
+impl Cluster {
+    /// These sweeps, and all sweeps that come before them.
+    pub fn with_ancestors(&self, sweeps: impl IntoIterator<Item = SweepId>) -> BTreeSet<SweepId> {
+        let mut found = BTreeSet::new();
+        let mut open: Vec<SweepId> = sweeps.into_iter().collect();
+        while let Some(id) = open.pop() {
+            if found.insert(id) {
+                open.extend(self.sweep(id).into_iter().flat_map(Sweep::predecessors));
+            }
+        }
+        found
+    }
+
+    pub(in crate::cluster) fn submit_steps(&mut self, steps: Vec<NewStep>, at: WallMs) -> Outcome {
+        let first = self.sweeps.next;
+        let mut effects = Vec::new();
+        for step in steps {
+            let id = SweepId(self.sweeps.next);
+            let created = self.create_sweep(step.request, step.name, &step.spec, step.dataset, at);
+            match self.record_origin(created, step.origin) {
+                Ok(created) => effects.extend(created),
+                Err(refusal) => {
+                    for created in first..id.0 {
+                        self.take_back(SweepId(created));
+                    }
+                    return Err(refusal);
+                }
+            }
+            // A repeated request creates no sweep.
+            if let Ok(sweep) = self.sweep_mut(id) {
+                sweep.named.step.hand_over = step.hand_over;
+            }
+        }
+        Ok(effects)
+    }
+
+    /// Removes a step of a refused submission. Its uploads stay, since the submission may be
+    /// repeated with other names.
+    fn take_back(&mut self, id: SweepId) {
+        let uploads = self
+            .sweep(id)
+            .map(|sweep| sweep.spec.blobs())
+            .unwrap_or_default();
+        self.delete_sweep(id);
+        self.library.blobs.spare(&uploads);
+    }
+
+    pub(in crate::cluster) fn new_step(&self, spec: &Spec) -> Result<StepState, Refusal> {
+        let find = |name: &str| {
+            self.sweep_named(name)
+                .and_then(|id| self.sweep(id))
+                .ok_or(Refusal::NoSuchSweep)
+        };
+        let mut step = StepState::default();
+        for (_, name) in spec.step.predecessors() {
+            step.predecessors.insert(find(name)?.id, None);
+            step.stage = Stage::Waiting;
+        }
+        if let Some(name) = spec
+            .step
+            .inputs_of
+            .as_ref()
+            .filter(|_| !spec.step.inputs.is_empty())
+        {
+            step.inputs = Arc::clone(&find(name)?.named.step.inputs);
+        }
+        Ok(step)
+    }
+
+    pub(in crate::cluster) fn link_step(&mut self, id: SweepId) {
+        let Some(step) = self
+            .sweeps
+            .all
+            .get(&id)
+            .map(|sweep| sweep.named.step.clone())
+        else {
+            return;
+        };
+        self.library.blobs.add_references(&step.digests());
+        for predecessor in step.predecessors.keys() {
+            if let Ok(sweep) = self.sweep_mut(*predecessor) {
+                sweep.named.step.followers.insert(id);
+            }
+        }
+    }
+
+    pub(in crate::cluster) fn unlink_step(&mut self, deleted: &Sweep) {
+        self.library.blobs.release(&deleted.named.step.digests());
+        for predecessor in deleted.predecessors() {
+            if let Ok(sweep) = self.sweep_mut(predecessor) {
+                sweep.named.step.followers.remove(&deleted.id);
+            }
+        }
+    }
+
+    /// Refuses if a follower that has not ended `needs` something of this sweep.
+    pub(in crate::cluster) fn check_not_needed(
+        &self,
+        id: SweepId,
+        needs: impl Fn(&Sweep) -> bool,
+    ) -> Result<(), Refusal> {
+        let mut followers = self
+            .sweep(id)
+            .into_iter()
+            .flat_map(Sweep::followers)
+            .filter_map(|id| self.sweep(id));
+        match followers.find(|follower| !follower.state.is_terminal() && needs(follower)) {
+            Some(follower) => Err(Refusal::NeededByStep {
+                follower: follower.name.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    pub(in crate::cluster) fn check_not_handed_over(
+        &self,
+        trial: TrialId,
+        step: u64,
+    ) -> Result<(), Refusal> {
+        let sweep = self.sweep(trial.sweep).ok_or(Refusal::NoSuchSweep)?;
+        self.check_not_needed(sweep.id, |follower| {
+            follower
+                .spec
+                .step
+                .sources()
+                .any(|source| source.sweep == sweep.name)
+                && sweep.hands_over_checkpoint(trial.number, step)
+        })
+    }
+
+    pub(in crate::cluster) fn set_step_rows(
+        &mut self,
+        id: SweepId,
+        before: Digest,
+        text: &str,
+        dataset: Digest,
+    ) -> Outcome {
+        self.library.check_versions([dataset])?;
+        let sweep = self.sweep_mut(id)?;
+        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
+            problem: error.to_string(),
+        })?;
+        let is_current =
+            Digest::of(sweep.spec_text.as_bytes()) == before && sweep.spec.awaits_rows();
+        if !is_current || spec.blobs() != sweep.spec.blobs() {
+            return Err(Refusal::SpecChanged);
+        }
+        sweep.set_spec(spec);
+        sweep.dataset = Some(dataset);
+        Ok(vec![Effect::SweepExtended { sweep: id }])
+    }
+
+    /// Looks only at the steps that a command may have made ready. `delivered`: the sweep for which
+    /// the command has stored outputs.
+    pub(in crate::cluster) fn start_ready_steps(
+        &mut self,
+        effects: &mut Vec<Effect>,
+        delivered: Option<SweepId>,
+    ) {
+        let followers = |id| {
+            self.sweeps
+                .all
+                .get(&id)
+                .filter(|sweep| sweep.state == SweepState::Completed)
+                .into_iter()
+                .flat_map(Sweep::followers)
+        };
+        let mut steps: BTreeSet<SweepId> = delivered.into_iter().flat_map(followers).collect();
+        for effect in effects.iter() {
+            match effect {
+                Effect::SweepEnded { sweep } => steps.extend(followers(*sweep)),
+                Effect::SweepCreated { sweep } | Effect::SweepExtended { sweep } => {
+                    steps.extend([sweep])
+                }
+                _ => {}
+            }
+        }
+        for id in steps {
+            let Some(step) = self.sweeps.all.get(&id).filter(|step| self.is_ready(step)) else {
+                continue;
+            };
+            let mut step = step.clone();
+            match self.advance(&mut step) {
+                Ok(created) => effects.extend(created),
+                Err(obstacle) => step.named.step.obstacle = Some(obstacle),
+            }
+            self.sweeps.insert(step, self.applied);
+        }
+    }
+
+    fn is_ready(&self, step: &Sweep) -> bool {
+        let has_succeeded = |id| {
+            self.sweep(id)
+                .is_some_and(|sweep| sweep.state == SweepState::Completed)
+        };
+        step.awaits_steps()
+            && matches!(step.state, SweepState::Running | SweepState::Paused)
+            && step.awaited().all(has_succeeded)
+    }
+
+    /// Takes the inputs of a ready step, and starts the step or its hand-over job.
+    fn advance(&mut self, step: &mut Sweep) -> Result<Vec<Effect>, String> {
+        let inputs = match step.named.step.stage {
+            Stage::HandingOver(_) if step.spec.awaits_rows() => {
+                return Err("its rows were not imported".to_owned());
+            }
+            Stage::HandingOver(job) => self.inputs_with_exports(step, job)?,
+            _ => self.inputs_from_predecessors(step)?,
+        };
+        let state = &mut step.named.step;
+        let earlier = state.digests();
+        state.inputs = Arc::new(inputs);
+        self.library.blobs.add_references(&state.digests());
+        self.library.blobs.release(&earlier);
+        for (id, ended) in &mut state.predecessors {
+            *ended = ended.or_else(|| self.sweep(*id)?.ended);
+        }
+        state.obstacle = None;
+        if let Some(spec) = state.hand_over.clone() {
+            return self
+                .create_hand_over(step, &spec)
+                .map_err(|refusal| format!("the job for its inputs cannot be created: {refusal}"));
+        }
+        state.stage = Stage::Started;
+        step.running_since = None; // its first attempt starts the clock
+        Ok(Vec::new())
+    }
+
+    fn create_hand_over(&mut self, step: &mut Sweep, spec: &str) -> Outcome {
+        // The job takes over the inputs that the state has for the step.
+        self.sweeps.insert(step.clone(), self.applied);
+        let id = SweepId(self.sweeps.next);
+        let state = &mut step.named.step;
+        let at = state
+            .predecessors
+            .values()
+            .flatten()
+            .fold(step.started, |latest, ended| latest.max(*ended));
+        let effects = self.create_sweep(
+            !step.request,
+            format!("inputs-of-{}", step.name),
+            spec,
+            None,
+            at,
+        )?;
+        let job = self.sweep_mut(id)?;
+        job.owner.clone_from(&step.owner);
+        job.named.step.followers.insert(step.id);
+        state.predecessors.insert(id, None);
+        state.hand_over = None;
+        state.stage = Stage::HandingOver(id);
+        Ok(effects)
+    }
+}

@@ -1,0 +1,8 @@
+//! The state of searches: repeats with other seeds, speculation, populations and imported trials.
+
+pub(super) mod confirmation;
+pub(super) mod events;
+pub(super) mod imported_trials;
+pub(super) mod pareto_front;
+pub(super) mod population;
+pub(super) mod speculation;

@@ -1,0 +1,212 @@
+//! `search.confirm`: repeats the best trials with other seeds, in rounds.
+//! [`crate::model::seed_comparison`] compares the results.
+//!
+//! Repeats are trials of the sweep. Sampler and scheduler do not learn from them, and they do not
+//! count towards `limit.trials`.
+
+use std::collections::BTreeMap;
+
+use bonfire_search::{Ending, Event};
+
+use crate::cluster::{Cluster, Outcome, Sweep, SweepState, Trial, TrialMetrics, TrialState};
+use crate::id::SweepId;
+use crate::messages::command::{Command, Repeat};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+use crate::model::seed_comparison::{CandidateComparison, Runs, compare};
+
+impl Sweep {
+    /// What a trial repeats, if it is a repeat.
+    pub fn repeat(&self, number: u32) -> Option<Repeat> {
+        self.steering.repeats.get(&number).copied()
+    }
+
+    /// Whether the search is over, and its best trials are being repeated or have been.
+    pub fn is_confirming(&self) -> bool {
+        !self.steering.candidates.is_empty()
+    }
+
+    /// The results of the repeats so far.
+    pub fn comparison(&self) -> Option<CandidateComparison> {
+        self.is_confirming()
+            .then(|| self.compare(&self.steering.candidates))?
+    }
+
+    /// The mean of the winner, and the trial with its model.
+    pub(in crate::cluster) fn confirmed_best(&self) -> Option<(f64, u32)> {
+        let (mean, winner) = self.comparison()?.winner()?;
+        Some((mean, self.model_of(winner)))
+    }
+
+    /// The trial with the model of a candidate: that one itself, or its first repeat if it was
+    /// stopped early or has lost its checkpoints or its large files.
+    pub(in crate::cluster) fn model_of(&self, candidate: u32) -> u32 {
+        let repeats = self
+            .steering
+            .repeats
+            .iter()
+            .filter(|(_, repeat)| repeat.of == candidate);
+        let is_complete = |number: &u32| {
+            self.trial(*number).is_some_and(|trial| {
+                trial.state == TrialState::Completed
+                    && trial.target_epoch >= self.last_target()
+                    && self.feasible_value(&trial).is_some()
+            })
+        };
+        let numbers = [candidate]
+            .into_iter()
+            .chain(repeats.map(|(number, _)| *number));
+        let complete = numbers.filter(is_complete);
+        let model = complete.min_by_key(|number| {
+            let lacks_files = !self.not_kept(*number).is_empty();
+            (self.has_dropped_checkpoints(*number), lacks_files)
+        });
+        model.unwrap_or(candidate)
+    }
+
+    /// The command for the next round, for a sweep that would otherwise be complete now.
+    pub fn next_repeats(&self) -> Option<Command> {
+        let is_reopened = self.exhausted == Some(Reason::Reopened);
+        let confirm = self
+            .spec
+            .confirm()
+            .filter(|_| !is_reopened || self.is_confirming())?;
+        // A trial that was retried or resumed since the last round may be among them now.
+        let trials = self.trials();
+        let trials = trials.iter().map(|trial| &**trial);
+        let candidates = self.best_candidates(trials, confirm.trials as usize);
+        let missing = self.compare(&candidates)?.missing.into_iter();
+        let repeats: Vec<Repeat> = missing
+            .map(|(of, round)| Repeat {
+                of,
+                seed: self.seed_of(round),
+            })
+            .collect();
+        // All candidates may have their repeats already, if the sweep was extended and found no
+        // better trial.
+        let is_needed = !repeats.is_empty() || candidates != self.steering.candidates;
+        is_needed.then_some(Command::Confirm {
+            sweep: self.id,
+            first: self.next,
+            candidates,
+            repeats,
+        })
+    }
+
+    /// The best trials that their parameters describe completely, which is not so for forks.
+    pub(in crate::cluster) fn best_candidates<'a>(
+        &self,
+        trials: impl Iterator<Item = &'a Trial>,
+        count: usize,
+    ) -> Vec<u32> {
+        let usable = trials.filter(|trial| {
+            let is_stopped = matches!(trial.state, TrialState::Failed | TrialState::Cancelled);
+            !is_stopped && trial.parent.is_none() && self.is_searched(trial)
+        });
+        let mut values: Vec<(f64, u32)> = usable
+            .filter_map(|trial| Some((self.feasible_value(trial)?, trial.number)))
+            .collect();
+        values.sort_by(|a, b| self.spec.objective.goal.order(a.0, b.0));
+        values
+            .iter()
+            .take(count)
+            .map(|(_, number)| *number)
+            .collect()
+    }
+
+    fn feasible_value(&self, trial: &Trial) -> Option<f64> {
+        let is_feasible = self
+            .metrics_of(trial.number)
+            .and_then(TrialMetrics::is_feasible);
+        self.value_of(trial)
+            .filter(|value| value.is_finite() && is_feasible != Some(false))
+    }
+
+    /// All candidates get the same seeds: those after the seed of the search.
+    pub(in crate::cluster) fn seed_of(&self, round: usize) -> u64 {
+        self.spec.train.seed.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
+    }
+
+    fn compare(&self, candidates: &[u32]) -> Option<CandidateComparison> {
+        let seeds = self.spec.confirm()?.seeds as usize;
+        let mut results = BTreeMap::new();
+        for (number, repeat) in &self.steering.repeats {
+            // Repeats from before the epochs were raised do not count.
+            if let Some(trial) = self.trial(*number)
+                && trial.state.is_terminal()
+                && trial.target_epoch >= self.last_target()
+            {
+                let is_complete = trial.state == TrialState::Completed;
+                let value = self.feasible_value(&trial).filter(|_| is_complete);
+                results.insert((repeat.of, repeat.seed), value);
+            }
+        }
+        let runs = |number: &u32| Runs {
+            number: *number,
+            values: (0..seeds)
+                .map_while(|round| results.get(&(*number, self.seed_of(round))).copied())
+                .collect(),
+        };
+        let runs: Vec<Runs> = candidates.iter().map(runs).collect();
+        Some(compare(self.spec.objective.goal, &runs, seeds))
+    }
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn confirm(
+        &mut self,
+        id: SweepId,
+        first: u32,
+        candidates: Vec<u32>,
+        repeats: Vec<Repeat>,
+    ) -> Outcome {
+        let index = self.applied;
+        let sweep = self.sweep_mut(id)?;
+        if first != sweep.next {
+            return Err(Refusal::NotNext { next: sweep.next });
+        }
+
+        let (may_continue, limit) = match &sweep.state {
+            SweepState::Stopping {
+                cancelled,
+                failed,
+                reason,
+            } => (!cancelled && !failed, Some(reason.clone())),
+            state => (*state == SweepState::Running, None),
+        };
+
+        let is_idle = sweep.running.is_empty() && sweep.waiting.is_empty();
+        if !may_continue || !is_idle || sweep.trials_left() > 0 || sweep.spec.confirm().is_none() {
+            return Err(Refusal::wrong_state(
+                sweep.state.name(),
+                "repeat its best trials",
+            ));
+        }
+
+        let parameters: Vec<_> = repeats
+            .iter()
+            .map(|repeat| Some(sweep.trial(repeat.of)?.parameters.clone()))
+            .collect::<Option<_>>()
+            .ok_or(Refusal::NoSuchTrial)?;
+
+        if limit.is_some() {
+            sweep.state = SweepState::Running;
+            sweep.exhausted = limit.map(Reason::from);
+        }
+
+        sweep.reason = Some("trains its best trials again with other seeds".to_owned());
+        sweep.steering.candidates = candidates;
+        let mut effects = Vec::new();
+        for ((number, repeat), parameters) in (first..).zip(repeats).zip(parameters) {
+            sweep.add_trial(Trial::new(number, parameters, sweep.last_target(), index));
+            sweep.steering.repeats.insert(number, repeat);
+            // For the scheduler the trial has ended, so it is not compared at rungs.
+            let ending = Ending::Cancelled;
+            sweep.scheduler.observe(&Event::Ended { number, ending });
+            let trial = sweep.id_of(number);
+            effects.push(Effect::TrialCreated { trial });
+        }
+
+        Ok(effects)
+    }
+}

@@ -1,0 +1,33 @@
+//! The events from which a sampler learns the results of trials.
+
+use bonfire_search::{Ending, Event};
+
+use crate::cluster::{Sweep, Trial};
+use crate::id::LogIndex;
+
+/// The events of one trial. If values are results on instances, the mean is reported at the end.
+pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, Event)> {
+    let number = trial.number;
+    let averages = sweep.spec.is_mean_over_instances();
+    let created = Event::Created {
+        number,
+        parameters: trial.parameters.clone(),
+    };
+    let mut events = vec![(trial.created, number, created)];
+    let has_curve = !averages && !sweep.learns_final_values();
+    for observation in trial.observations.iter().filter(|_| has_curve) {
+        let event = sweep.event_of(number, observation);
+        events.push((observation.index, number, event));
+    }
+    if let (Some(index), Some(ending)) = (trial.ended, trial.state.ending()) {
+        if averages
+            && matches!(ending, Ending::Completed | Ending::Pruned)
+            && let Some((event, _)) = trial.mean_event()
+        {
+            events.push((index, number, event));
+        }
+        events.extend(sweep.final_event(trial).map(|event| (index, number, event)));
+        events.push((index, number, Event::Ended { number, ending }));
+    }
+    events
+}

@@ -1,0 +1,76 @@
+//! Several objectives: the values of a trial, and the Pareto front.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::sweep::Sweep;
+use crate::cluster::trial::Trial;
+use crate::cluster::trial::metrics::TrialMetrics;
+
+impl Sweep {
+    /// The values of all objectives at the evaluation that represents the trial. That is the one
+    /// with the best first objective among those that meet all requirements, or among all if none
+    /// meets them; of equal ones the earliest. `None` if there is only one objective or no such
+    /// evaluation.
+    pub fn objective_values(&self, trial: &Trial) -> Option<Vec<f64>> {
+        let metrics = self.metrics_of(trial.number)?;
+        let goal = self.spec.objective.goal;
+        let is_infeasible = metrics.is_feasible() == Some(false);
+        let mut best: Option<(f64, &[f64])> = None;
+        for observation in &trial.observations {
+            let step = observation.step;
+            let value = observation.value;
+            let Some(further) = metrics.further_objectives_at(step) else {
+                continue;
+            };
+            let is_better = best.is_none_or(|(best, _)| goal.better(value, best));
+            if is_better && (is_infeasible || metrics.may_be_feasible_at(step)) {
+                best = Some((value, further));
+            }
+        }
+        best.map(|(value, further)| [&[value], further].concat())
+    }
+
+    /// The trials on the Pareto front: no other trial is at least as good in all objectives and
+    /// better in one. Trials that break a requirement, or whose metrics are not known yet, are left
+    /// out. `None` if there is only one objective.
+    pub fn pareto_front(&self) -> Option<BTreeSet<u32>> {
+        if self.spec.other_objectives().is_empty() {
+            return None;
+        }
+        let candidate = |trial: &Trial| {
+            let values = self.objective_values(trial)?;
+            self.may_be_on_front(trial)
+                .then_some((trial.number, values))
+        };
+        let candidates: Vec<(u32, Vec<f64>)> =
+            self.trials().iter().filter_map(|t| candidate(t)).collect();
+        let values: Vec<&[f64]> = candidates.iter().map(|(_, values)| &values[..]).collect();
+        let front = bonfire_search::front(&self.spec.goals(), &values).into_iter();
+        Some(front.map(|i| candidates[i].0).collect())
+    }
+
+    pub(in crate::cluster) fn may_be_on_front(&self, trial: &Trial) -> bool {
+        let search = self.spec.search.as_ref();
+        let requires = search.is_some_and(|search| !search.require.metrics().is_empty());
+        let metrics = self.metrics_of(trial.number);
+        let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
+        // A failed trial may have lost the model of this evaluation.
+        let has_model = trial.value.is_some() && self.value_of(trial) == trial.value;
+        has_model && (!requires || is_feasible)
+    }
+
+    /// The best value, and the number of its trial. With several objectives, that is the best first
+    /// objective on the Pareto front: a dominated trial may have the same one.
+    ///
+    /// After `search.confirm`, the mean of the winner and the trial with its model.
+    pub fn best_trial(&self) -> Option<(f64, u32)> {
+        if let Some(winner) = self.confirmed_best() {
+            return Some(winner);
+        }
+        let front = self.pareto_front().unwrap_or_default().into_iter();
+        let values = front.filter_map(|number| Some((self.trial(number)?.value?, number)));
+        let goal = self.spec.objective.goal;
+        let best = values.min_by(|(a, _), (b, _)| goal.order(*a, *b));
+        best.or_else(|| self.best_of_search())
+    }
+}

@@ -1,0 +1,188 @@
+//! Trials that train on idle slots before the scheduler promotes them.
+//!
+//! For the scheduler such a trial still waits at its rung, so the scheduler decides as if the slots
+//! had stayed idle. When the trial is promoted, it has already done part of the training or all of
+//! it. When its slot is needed, it saves a checkpoint and waits again.
+
+use std::collections::BTreeSet;
+
+use bonfire_search::Promotion;
+
+use crate::cluster::sweep::{Sweep, SweepState};
+use crate::cluster::trial::{StopRequest, TrialState};
+use crate::cluster::{Cluster, Outcome};
+use crate::id::{SweepId, TrialId, WallMs};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+
+impl Cluster {
+    pub(in crate::cluster) fn promote_early(&mut self, id: TrialId) -> Outcome {
+        let sweep = self.sweep_mut(id.sweep)?;
+        let running = sweep.state == SweepState::Running;
+        let trial = sweep.live_trial(id.number).ok_or(Refusal::NoSuchTrial)?;
+        let state = trial.state;
+        let candidates = sweep.early_candidates();
+        let next = candidates.iter().find(|next| next.number == id.number);
+        let Some(next) = next.filter(|_| running && state == TrialState::Paused) else {
+            return Err(Refusal::wrong_state(
+                state.name(),
+                "train ahead of its promotion",
+            ));
+        };
+        sweep.live_mut(id.number)?.target_epoch = next.target;
+        sweep.promoted_early.insert(id.number);
+        sweep.set_state(id.number, TrialState::Pending);
+        let trial = id;
+        let tries = 0;
+        Ok(vec![Effect::TrialReady { trial, tries }])
+    }
+
+    /// Tells trials that train ahead of their promotion to free their slots.
+    pub(in crate::cluster) fn recall(&mut self, id: SweepId, at: WallMs) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        if sweep.state != SweepState::Running {
+            return Err(Refusal::wrong_state(sweep.state.name(), "recall trials"));
+        }
+        sweep.apply_due_promotions();
+        let is_over = !sweep.has_regular_trials();
+        let early: Vec<u32> = sweep.promoted_early.iter().copied().collect();
+        let mut effects = Vec::new();
+        for number in early {
+            let trial = TrialId { sweep: id, number };
+            effects.extend(self.recall_trial(trial, is_over, at)?);
+        }
+        Ok(effects)
+    }
+
+    /// `is_over`: the trial will not be promoted any more, so it ends.
+    fn recall_trial(&mut self, id: TrialId, is_over: bool, at: WallMs) -> Outcome {
+        let sweep = self.sweep_mut(id.sweep)?;
+        let trial = sweep.live_mut(id.number)?;
+        match trial.state {
+            TrialState::Running => {
+                let stop_request = if is_over {
+                    trial.reason = Some(Reason::NotItsTurn);
+                    let reason = Reason::NotItsTurn.to_string();
+                    StopRequest::Prune { reason }
+                } else {
+                    StopRequest::Yield
+                };
+                let stop = sweep.stop_attempt(id.number, stop_request);
+                Ok(stop.into_iter().collect())
+            }
+            TrialState::Pending => {
+                sweep.reset_target(id.number);
+                Ok(self.transition(id, TrialState::Paused, at))
+            }
+            // It already waits.
+            _ => Ok(vec![]),
+        }
+    }
+}
+
+impl Sweep {
+    /// Whether new or regularly promoted trials run or may still start. Their results may promote
+    /// others.
+    pub fn has_regular_trials(&self) -> bool {
+        let has_regular = |numbers: &BTreeSet<u32>| {
+            numbers
+                .iter()
+                .any(|number| !self.promoted_early.contains(number))
+        };
+        has_regular(&self.running)
+            || has_regular(&self.waiting)
+            || self.trials_left() > 0
+            || self.next_move().is_some()
+    }
+
+    /// The trials that an idle slot may train ahead of their promotion, best first. Trials that
+    /// have reached their next rung are left out, and those whose last attempt ahead of the
+    /// promotion failed or was lost.
+    pub fn early_candidates(&self) -> Vec<Promotion> {
+        let will_reach_rung = |number: &u32| {
+            let stop_request = self
+                .live_trial(*number)
+                .and_then(|t| t.stop_request.as_ref());
+            !self.promoted_early.contains(number)
+                && matches!(stop_request, None | Some(StopRequest::Yield))
+        };
+        let active = self.running.iter().chain(&self.waiting).copied();
+        let coming: Vec<u32> = active.filter(will_reach_rung).collect();
+        let mut candidates = self.scheduler.likely_promotions(&coming);
+        candidates.retain(|next| {
+            let trial = self.live_trial(next.number);
+            trial.is_some_and(|trial| {
+                trial.state == TrialState::Paused
+                    && trial.epochs() < next.target
+                    && (trial.faults, trial.lost) == (0, 0)
+                    && !trial.has_failed()
+                    && !self.is_paused_in_place(next.number)
+            })
+        });
+        candidates
+    }
+
+    /// Whether a trial whose attempt has ended waits at its rung again, instead of changing to the
+    /// state `next`. True for trials that trained ahead of their promotion: a failure only counts
+    /// if it happens again after the promotion.
+    pub(in crate::cluster) fn returns_to_rung(&self, number: u32, next: TrialState) -> bool {
+        let trial = self.live_trial(number);
+        // A fork must not start from scratch.
+        let cannot_continue = trial.is_some_and(|t| t.parent.is_some() && t.checkpoints.is_empty());
+        let may_train_again =
+            !next.is_terminal() || (next == TrialState::Failed && !cannot_continue);
+        may_train_again && self.promoted_early.contains(&number)
+    }
+
+    /// Sets the target of a trial that trained ahead back to its rung. The caller changes its
+    /// state.
+    pub(in crate::cluster) fn reset_target(&mut self, number: u32) {
+        let target = self.scheduler.target(number);
+        if let (Some(target), Ok(trial)) = (target, self.live_mut(number)) {
+            trial.target_epoch = target;
+        }
+    }
+
+    /// Promotes the trials that trained ahead and can be promoted now. They continue, and the
+    /// scheduler gets their results.
+    pub(in crate::cluster) fn apply_due_promotions(&mut self) {
+        while let Some(number) = self.next_due() {
+            let target = self.scheduler.promote(number);
+            self.apply_promotion(number, target);
+        }
+    }
+
+    /// The first trial that can be promoted and needs no new slot, because it has one or has
+    /// already reached its next rung.
+    fn next_due(&self) -> Option<u32> {
+        let needs_no_slot = |number: &u32| {
+            let trial = self.live_trial(*number);
+            trial.is_some_and(|trial| match trial.state {
+                TrialState::Running | TrialState::Pending => true,
+                _ => {
+                    trial.ended_at_target()
+                        && Some(trial.target_epoch) != self.scheduler.target(*number)
+                }
+            })
+        };
+        let mut early = self.promoted_early.iter().copied();
+        early.find(|number| self.scheduler.can_be_promoted(*number) && needs_no_slot(number))
+    }
+
+    /// Lets a trial that trained ahead continue as a promoted one. `target`: the units to which the
+    /// scheduler has promoted it.
+    pub(in crate::cluster) fn apply_promotion(&mut self, number: u32, target: Option<u64>) {
+        self.promoted_early.remove(&number);
+        let Some((target, trial)) = target.zip(self.live.get(&number).cloned()) else {
+            return;
+        };
+        if let Ok(trial) = self.live_mut(number) {
+            trial.target_epoch = target;
+        }
+        // The scheduler ignores results that it already has.
+        for observation in &trial.observations {
+            let event = self.event_of(number, observation);
+            self.scheduler.observe(&event);
+        }
+    }
+}

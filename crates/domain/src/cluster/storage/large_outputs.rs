@@ -1,0 +1,179 @@
+//! Files of programs beyond the usual limit, which only the best trial keeps, and notes on files
+//! that were not kept.
+//!
+//! Only the logs and the workers of versions up to 0.3.0 have files in their events. `outputs.rs`
+//! has the files of later workers.
+
+use std::collections::BTreeMap;
+
+use bonfire_search::Goal;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use crate::dataset::BlobRef;
+use crate::id::{AttemptId, Digest, SweepId, WallMs};
+use crate::spec::TrialValue;
+
+/// Maximum number of notes of a trial.
+pub const NOT_KEPT_NOTES_MAX: usize = 8;
+/// Maximum number of files that a note names.
+const NAMES_MAX: usize = 10;
+/// Why a trial does not keep its large files.
+pub const ONLY_FOR_THE_BEST: &str =
+    "only the best trial keeps more than 100 files and 100 MB; name it in the spec under keep";
+
+/// By the numbers of trials.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Kept {
+    /// The artifacts that are beyond the usual limit.
+    large: BTreeMap<u32, BTreeMap<String, Digest>>,
+    /// What the latest attempt has not kept.
+    pub(in crate::cluster) notes: BTreeMap<u32, Vec<String>>,
+}
+
+/// Says that these files were not kept, and why.
+pub fn not_kept_note(reason: &str, names: &[String]) -> String {
+    format!("not kept ({reason}): {}", list_names(names))
+}
+
+/// The first names, and the number of the others.
+pub fn list_names(names: &[String]) -> String {
+    let shown: Vec<String> = names
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| name.escape_debug().to_string())
+        .collect();
+    let more = match names.len().saturating_sub(NAMES_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("{}{more}", shown.join(", "))
+}
+
+impl Kept {
+    fn add_notes(&mut self, number: u32, notes: Vec<String>) {
+        for note in notes {
+            let known = self.notes.entry(number).or_default();
+            if known.len() < NOT_KEPT_NOTES_MAX {
+                known.push(note);
+            }
+        }
+    }
+}
+
+impl Sweep {
+    /// Whether a trial has this file only as long as no better one overtakes it.
+    pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
+        let large = self.kept.large.get(&number);
+        large.and_then(|large| large.get(name)) == Some(&digest)
+    }
+
+    /// See [`StartOrder::large_files_from`](crate::messages::order::StartOrder::large_files_from).
+    pub(crate) fn large_files_from(&self, trial: &Trial) -> Option<f64> {
+        if self.spec.program.is_none() || self.spec.is_server() {
+            return None;
+        }
+        let goal = self.spec.objective.goal;
+        let any = match goal {
+            Goal::Minimize => f64::INFINITY,
+            Goal::Maximize => f64::NEG_INFINITY,
+        };
+        // A winner of `search.confirm` that has lost its files is represented by its first repeat.
+        if let Some(repeat) = self.repeat(trial.number) {
+            let is_needed = !self.kept.large.contains_key(&repeat.of);
+            return (is_needed && repeat.seed == self.seed_of(0)).then_some(any);
+        }
+        let best = self.rank_holders().first().map(|(value, _)| *value);
+        let is_ahead = |best: &f64| trial.value.is_none_or(|own| goal.better(*best, own));
+        let has_own = self.kept.large.contains_key(&trial.number);
+        let best = best.filter(|best| !best.is_nan() && !has_own && is_ahead(best));
+        Some(best.unwrap_or(any))
+    }
+
+    /// The trials with large files whose values cannot get worse, best first. NaN stands for no
+    /// value.
+    fn rank_holders(&self) -> Vec<(f64, u32)> {
+        let is_best = self.spec.objective.trial_value() == TrialValue::Best;
+        let holders = self
+            .kept
+            .large
+            .keys()
+            .filter(|n| self.repeat(**n).is_none());
+        let settled = holders
+            .filter_map(|number| self.trial(*number))
+            .filter(|t| t.state.is_terminal() || (is_best && t.state == TrialState::Paused));
+        let mut ranked: Vec<(f64, u32)> = settled
+            .map(|t| (self.competing_value(&t).unwrap_or(f64::NAN), t.number))
+            .collect();
+        ranked.sort_by(|a, b| self.spec.objective.goal.order(a.0, b.0));
+        ranked
+    }
+}
+
+impl Cluster {
+    /// Like [`Cluster::keep_files`]. `large`: the names of those beyond the usual limit.
+    pub(in crate::cluster) fn keep_large_files(
+        &mut self,
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+        large: Vec<String>,
+        notes: Vec<String>,
+        at: WallMs,
+    ) {
+        let large: Vec<_> = files
+            .iter()
+            .filter(|(name, _)| large.contains(name))
+            .map(|(name, blob)| (name.clone(), blob.digest))
+            .collect();
+        if !self.keep_files(id, files, at) {
+            return;
+        }
+        let number = id.trial.number;
+        if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
+            if !large.is_empty() {
+                sweep.kept.large.entry(number).or_default().extend(large);
+            }
+            sweep.kept.add_notes(number, notes);
+        }
+        self.free_overtaken(id.trial.sweep);
+    }
+
+    /// Removes the large files of trials that another one has overtaken. That one must have such
+    /// files itself: a trial that was stopped before it wrote its model does not displace the only
+    /// model.
+    pub(in crate::cluster) fn free_overtaken(&mut self, id: SweepId) {
+        self.free_beaten(id);
+        let Some(sweep) = self.sweep(id).filter(|sweep| sweep.kept.large.len() > 1) else {
+            return;
+        };
+        let large = &sweep.kept.large;
+        let winner = sweep.state.is_terminal().then(|| sweep.best_trial());
+        let overtaken: Vec<u32> = match winner.flatten() {
+            Some((_, best)) if large.contains_key(&best) => {
+                large.keys().copied().filter(|n| *n != best).collect()
+            }
+            _ => sweep.rank_holders().iter().skip(1).map(|r| r.1).collect(),
+        };
+        for number in overtaken {
+            self.free_large_files(id, number);
+        }
+    }
+
+    fn free_large_files(&mut self, id: SweepId, number: u32) {
+        let Some(sweep) = self.sweeps.all.get_mut(&id) else {
+            return;
+        };
+        let trial = sweep.id_of(number);
+        let large = sweep.kept.large.remove(&number).unwrap_or_default();
+        let mut names = Vec::new();
+        for (name, digest) in large {
+            if self.library.detach(trial, &name, digest) {
+                names.push(name);
+            }
+        }
+        if !names.is_empty() {
+            let note = not_kept_note(ONLY_FOR_THE_BEST, &names);
+            sweep.kept.add_notes(number, vec![note]);
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Datasets, prepared data, artifacts and segments of metrics, all addressed by their content, and
+//! the reference counts of their blobs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Artifact, Blobs, Outcome};
+use crate::dataset::{BlobRef, DatasetManifest, PreparedManifest};
+use crate::id::{Digest, SweepId, TrialId, WallMs};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::origin::Origin;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Library {
+    /// Manifests of dataset versions as canonical JSON, by digest.
+    pub(in crate::cluster) versions: BTreeMap<Digest, Arc<str>>,
+    /// The versions registered under a name, oldest first.
+    pub(in crate::cluster) datasets: BTreeMap<String, Vec<Digest>>,
+    /// Manifests of prepared data as canonical JSON, by key. The first one for a key is kept.
+    pub(in crate::cluster) prepared: BTreeMap<Digest, Arc<str>>,
+    pub(in crate::cluster) blobs: Blobs,
+    /// Segments with the metrics of trials, by the number of the journal from which each was made.
+    pub(in crate::cluster) segments: BTreeMap<u64, BlobRef>,
+    /// How each sweep was submitted. It belongs to [`crate::cluster::Sweep`], and is here because
+    /// snapshots store it here.
+    pub(in crate::cluster) origins: BTreeMap<SweepId, Origin>,
+    pub(in crate::cluster) artifacts: BTreeMap<TrialId, BTreeMap<String, Artifact>>,
+    /// The source of a version under a name, if it differs from that in the manifest.
+    pub(in crate::cluster) sources: BTreeMap<(String, Digest), String>,
+    /// Name of the dataset that was added last. Snapshots store it after the state.
+    #[serde(skip)]
+    pub(in crate::cluster) newest: Option<String>,
+    /// Who has created each dataset, if it was a named token. Snapshots store it in a section.
+    #[serde(skip)]
+    pub(in crate::cluster) owners: BTreeMap<String, String>,
+    /// When each dataset has last got another newest version. Snapshots store it in a section.
+    #[serde(skip)]
+    pub(in crate::cluster) updated: BTreeMap<String, WallMs>,
+}
+
+impl Library {
+    /// The manifest of a dataset version.
+    pub fn version(&self, version: Digest) -> Option<DatasetManifest> {
+        serde_json::from_str(self.versions.get(&version)?).ok()
+    }
+
+    /// The manifest of a dataset version as it was recorded.
+    pub fn version_text(&self, version: Digest) -> Option<&str> {
+        self.versions.get(&version).map(AsRef::as_ref)
+    }
+
+    /// The source that was given for a version under this name; `None` if the manifest has it.
+    pub fn source(&self, name: &str, version: Digest) -> Option<&str> {
+        let key = (name.to_owned(), version);
+        self.sources.get(&key).map(String::as_str)
+    }
+
+    /// Dataset names with their versions, oldest first.
+    pub fn datasets(&self) -> &BTreeMap<String, Vec<Digest>> {
+        &self.datasets
+    }
+
+    /// The name of the token that has created a dataset.
+    pub fn owner(&self, name: &str) -> Option<&str> {
+        self.owners.get(name).map(String::as_str)
+    }
+
+    /// When a dataset has last got another newest version. Version 0.2.0 did not record it.
+    pub fn updated(&self, name: &str) -> Option<WallMs> {
+        self.updated.get(name).copied()
+    }
+
+    /// The dataset that was added last, even if that version was already there.
+    pub fn newest_dataset(&self) -> Option<&str> {
+        self.newest.as_deref()
+    }
+
+    /// The manifest of prepared data as it was recorded.
+    pub fn prepared(&self, key: Digest) -> Option<&str> {
+        self.prepared.get(&key).map(AsRef::as_ref)
+    }
+
+    pub fn blobs(&self) -> &Blobs {
+        &self.blobs
+    }
+
+    pub fn segments(&self) -> &BTreeMap<u64, BlobRef> {
+        &self.segments
+    }
+
+    pub(in crate::cluster) fn add_dataset(
+        &mut self,
+        name: String,
+        text: &str,
+        at: WallMs,
+    ) -> Outcome {
+        let unreadable = |e: serde_json::Error| Refusal::ManifestUnreadable {
+            problem: e.to_string(),
+        };
+        let manifest: DatasetManifest = serde_json::from_str(text).map_err(unreadable)?;
+        let version = manifest.version;
+        if !self.versions.contains_key(&version) {
+            let digests: Vec<Digest> = manifest.files.iter().map(|f| f.blob.digest).collect();
+            let marked_blobs = self.blobs.marked_among(&digests);
+            if !marked_blobs.is_empty() {
+                return Err(Refusal::BeingDeleted {
+                    chunks: marked_blobs.len() as u32,
+                });
+            }
+            self.blobs.add_references(&digests);
+            self.versions.insert(version, text.into());
+        }
+
+        self.set_source(&name, &manifest);
+        let versions = self.datasets.entry(name.clone()).or_default();
+        let changed = versions.last() != Some(&version);
+        if changed {
+            versions.retain(|v| *v != version);
+            versions.push(version);
+            self.updated.insert(name.clone(), at);
+        }
+
+        self.newest = Some(name.clone());
+        Ok(vec![Effect::DatasetAdded {
+            name,
+            version,
+            changed,
+        }])
+    }
+
+    /// Refuses the first of these versions that is not stored.
+    pub(in crate::cluster) fn check_versions(
+        &self,
+        versions: impl IntoIterator<Item = Digest>,
+    ) -> Result<(), Refusal> {
+        let mut versions = versions.into_iter();
+        match versions.find(|version| !self.versions.contains_key(version)) {
+            Some(missing) => Err(Refusal::NoSuchDataset {
+                version: missing.short(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a dataset with another name has this version.
+    pub(in crate::cluster) fn is_shared(&self, name: &str, version: Digest) -> bool {
+        let mut others = self.datasets.iter().filter(|(other, _)| *other != name);
+        others.any(|(_, versions)| versions.contains(&version))
+    }
+
+    /// Removes versions from a dataset. Those that no other dataset has are deleted, together with
+    /// the data that was prepared from them.
+    pub(in crate::cluster) fn delete_versions(&mut self, name: &str, versions: &[Digest]) {
+        for version in versions {
+            self.sources.remove(&(name.to_owned(), *version));
+            if !self.is_shared(name, *version) {
+                let manifest = self.version(*version);
+                let files = manifest.iter().flat_map(|manifest| &manifest.files);
+                let digests: Vec<Digest> = files.map(|file| file.blob.digest).collect();
+                self.blobs.release(&digests);
+                self.versions.remove(version);
+            }
+        }
+        self.prepared.retain(|_, text| {
+            let manifest = serde_json::from_str::<PreparedManifest>(text).ok();
+            let Some(unused) = manifest.filter(|m| !self.versions.contains_key(&m.version)) else {
+                return true;
+            };
+            let digests: Vec<Digest> = unused.blobs().map(|blob| blob.digest).collect();
+            self.blobs.release(&digests);
+            false
+        });
+        let left = self.datasets.entry(name.to_owned()).or_default();
+        left.retain(|version| !versions.contains(version));
+        if left.is_empty() {
+            self.datasets.remove(name);
+            self.owners.remove(name);
+            self.updated.remove(name);
+            self.newest.take_if(|newest| newest == name);
+        }
+    }
+
+    /// Stores where a version came from. Equal rows share one manifest, which names only the first
+    /// source.
+    fn set_source(&mut self, name: &str, manifest: &DatasetManifest) {
+        let first = self.version(manifest.version);
+        let key = (name.to_owned(), manifest.version);
+        if first.is_some_and(|first| first.source == manifest.source) {
+            self.sources.remove(&key);
+        } else {
+            self.sources.insert(key, manifest.source.clone());
+        }
+    }
+
+    /// Adds the manifest of prepared data. The first one for a key stays. The files of a later one
+    /// are the same, or become garbage.
+    pub(in crate::cluster) fn add_prepared(&mut self, key: Digest, text: &str) {
+        let Ok(manifest) = serde_json::from_str::<PreparedManifest>(text) else {
+            return;
+        };
+        if !self.prepared.contains_key(&key) && manifest.key == key {
+            let digests: Vec<Digest> = manifest.blobs().map(|blob| blob.digest).collect();
+            // One of its files is being deleted. The worker finds that the key is unknown, and
+            // uploads everything again.
+            if !self.blobs.marked_among(&digests).is_empty() {
+                return;
+            }
+            self.blobs.add_references(&digests);
+            self.prepared.insert(key, text.into());
+        }
+    }
+
+    /// The blobs of all datasets and prepared data. A blob appears once for each use.
+    pub fn dataset_files(&self) -> Vec<Digest> {
+        let versions = self.versions.values().flat_map(|text| {
+            let manifest = serde_json::from_str::<DatasetManifest>(text);
+            let files = manifest.map(|m| m.files).unwrap_or_default();
+            files.into_iter().map(|file| file.blob)
+        });
+        let prepared = self.prepared.values().flat_map(|text| {
+            let manifest = serde_json::from_str::<PreparedManifest>(text);
+            manifest
+                .map(|m| m.blobs().collect::<Vec<_>>())
+                .unwrap_or_default()
+        });
+        versions.chain(prepared).map(|blob| blob.digest).collect()
+    }
+
+    pub(in crate::cluster) fn add_segment(&mut self, journal: u64, blob: BlobRef) -> Outcome {
+        if !self.segments.contains_key(&journal) {
+            self.blobs.try_add_references(&[blob.digest])?;
+            self.segments.insert(journal, blob);
+        }
+        Ok(vec![])
+    }
+
+    pub(in crate::cluster) fn replace_segment(
+        &mut self,
+        journal: u64,
+        before: Digest,
+        blob: BlobRef,
+    ) -> Outcome {
+        if self
+            .segments
+            .get(&journal)
+            .is_none_or(|current| current.digest != before)
+        {
+            return Ok(vec![]);
+        }
+        self.blobs.try_add_references(&[blob.digest])?;
+        self.blobs.release(&[before]);
+        self.segments.insert(journal, blob);
+        Ok(vec![Effect::SegmentReplaced { journal, blob }])
+    }
+}

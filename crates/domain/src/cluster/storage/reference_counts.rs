@@ -1,0 +1,112 @@
+//! The number of references to each blob. A large fleet has a million blobs, and the main loop
+//! copies the state for snapshots and for many requests. So the counts are split into groups that
+//! the copies share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::id::Digest;
+
+/// No group is empty and no count is 0, so equal counts compare as equal. Stored as a single map.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::cluster) struct ReferenceCounts(BTreeMap<u16, Arc<BTreeMap<Digest, u32>>>);
+
+/// The first 12 bits, so that groups are in the order of their digests.
+fn group_of(digest: &Digest) -> u16 {
+    u16::from_be_bytes([digest.0[0], digest.0[1]]) >> 4
+}
+
+impl ReferenceCounts {
+    pub(in crate::cluster) fn contains(&self, digest: &Digest) -> bool {
+        let group = self.0.get(&group_of(digest));
+        group.is_some_and(|group| group.contains_key(digest))
+    }
+
+    /// In ascending order.
+    pub(in crate::cluster) fn iter(&self) -> impl Iterator<Item = (&Digest, u32)> {
+        let counts = self.0.values().flat_map(|group| group.iter());
+        counts.map(|(digest, count)| (digest, *count))
+    }
+
+    pub(in crate::cluster) fn add(&mut self, digest: Digest) {
+        let group = self.0.entry(group_of(&digest)).or_default();
+        *Arc::make_mut(group).entry(digest).or_insert(0) += 1;
+    }
+
+    /// Removes a reference. Returns whether it was the last one.
+    pub(in crate::cluster) fn remove(&mut self, digest: &Digest) -> bool {
+        let Some(group) = self.0.get_mut(&group_of(digest)).map(Arc::make_mut) else {
+            return false;
+        };
+        match group.get_mut(digest) {
+            None => false,
+            Some(count) if *count > 1 => {
+                *count -= 1;
+                false
+            }
+            Some(_) => {
+                group.remove(digest);
+                if group.is_empty() {
+                    self.0.remove(&group_of(digest));
+                }
+                true
+            }
+        }
+    }
+}
+
+impl Serialize for ReferenceCounts {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let length = self.0.values().map(|group| group.len()).sum();
+        let mut map = serializer.serialize_map(Some(length))?;
+        for (digest, count) in self.iter() {
+            map.serialize_entry(digest, &count)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for ReferenceCounts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ReferenceCounts, D::Error> {
+        // In postcard, a map is a list of pairs. Maps are built much faster from sorted lists than
+        // entry by entry.
+        let mut counts = Vec::<(Digest, u32)>::deserialize(deserializer)?;
+        counts.sort_unstable();
+        let groups = counts.chunk_by(|a, b| group_of(&a.0) == group_of(&b.0));
+        let shared = |group: &[(Digest, u32)]| {
+            let counts: BTreeMap<Digest, u32> = group.iter().copied().collect();
+            (group_of(&group[0].0), Arc::new(counts))
+        };
+        Ok(ReferenceCounts(groups.map(shared).collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn counts_are_stored_like_a_map_and_copies_share_what_has_not_changed() {
+        let digest = |number: u32| Digest::of(&number.to_le_bytes());
+        let mut counts = ReferenceCounts::default();
+        let mut map = BTreeMap::new();
+        for number in (0..10_000).chain(0..100) {
+            counts.add(digest(number));
+            *map.entry(digest(number)).or_insert(0u32) += 1;
+        }
+        let stored = postcard::to_stdvec(&map).unwrap();
+        assert!(postcard::to_stdvec(&counts).unwrap() == stored);
+        let copy = counts.clone();
+        assert!(!counts.remove(&digest(0)));
+        let groups = counts.0.values().zip(copy.0.values());
+        assert_eq!(groups.filter(|(a, b)| !Arc::ptr_eq(a, b)).count(), 1);
+        assert!(postcard::from_bytes::<ReferenceCounts>(&stored).unwrap() == copy);
+        let last = (0..20_000).chain(0..100);
+        assert_eq!(last.filter(|n| counts.remove(&digest(*n))).count(), 10_000);
+        assert_eq!(counts, ReferenceCounts::default());
+    }
+}

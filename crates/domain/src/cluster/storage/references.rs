@@ -1,0 +1,73 @@
+//! Everything in the replicated state that refers to blobs.
+//!
+//! The patterns here have no `..`, so a new field does not compile until it is decided whether it
+//! refers to blobs. Invariant I9 then compares this list with the reference counts.
+
+use crate::cluster::snapshot::named_fields::{ClusterFields, SweepFields};
+use crate::cluster::{Artifact, Cluster, Library, Sweep, Trial};
+use crate::id::Digest;
+use crate::model::checkpoint::Checkpoint;
+
+impl Cluster {
+    /// All blobs that the state refers to, once for each use. Looks at every trial.
+    pub fn blob_uses(&self) -> Vec<Digest> {
+        let Cluster {
+            library,
+            sweeps: _, // read below
+            applied: _,
+            fleet: _,
+            named: ClusterFields { gpu_days: _ },
+        } = self;
+        let sweeps = self.sweeps().flat_map(of_sweep);
+        sweeps.chain(of_library(library)).collect()
+    }
+}
+
+#[rustfmt::skip]
+fn of_library(library: &Library) -> Vec<Digest> {
+    let Library {
+        segments, artifacts,
+        versions: _, prepared: _, // `dataset_files` reads these
+        datasets: _, blobs: _, origins: _, sources: _, newest: _, owners: _, updated: _,
+    } = library;
+    let artifacts = artifacts.values().flat_map(|named| named.values()).map(|Artifact { blob, added: _ }| blob);
+    let blobs = segments.values().chain(artifacts).map(|blob| blob.digest);
+    blobs.chain(library.dataset_files()).collect()
+}
+
+#[rustfmt::skip]
+fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
+    let Sweep {
+        spec,
+        live: _, packed: _, // `trials` reads these
+        findings: _,
+        outranked: _,
+        attempt_notes: _,
+        owner: _,
+        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _, step },
+        id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
+        next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
+        finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,
+    } = sweep;
+    let mut digests = spec.blobs();
+    digests.extend(outputs.digests());
+    digests.extend(step.digests());
+    for trial in sweep.trials() {
+        digests.extend(of_trial(&trial));
+    }
+    digests
+}
+
+#[rustfmt::skip]
+fn of_trial(trial: &Trial) -> Vec<Digest> {
+    let Trial {
+        checkpoints,
+        number: _, parameters: _, state: _, attempt: _, slot: _, target_epoch: _, stop_request: _, created: _, observations: _, ended: _,
+        value: _, history: _, faults: _, lost: _, parent: _, exact: _, reason: _, shifted_ms: _, step_bound: _,
+    } = trial;
+    let blobs = checkpoints.iter().flat_map(|checkpoint| {
+        let Checkpoint { manifest, chunks, step: _, epoch: _, attempt: _, value: _, written: _ } = checkpoint;
+        chunks.iter().chain(manifest)
+    });
+    blobs.map(|blob| blob.digest).collect()
+}

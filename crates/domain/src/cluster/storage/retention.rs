@@ -1,0 +1,243 @@
+//! `checkpoint.keep.trials`: deletes the checkpoints of trials that enough others have beaten.
+//!
+//! Only settled trials lose their checkpoints, and only settled ones that have weights can beat
+//! them. So no decision rests on a value that may still change, or on an upload that may still
+//! fail. Like all of `Cluster::apply`, these rules must never change for stored specs.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialMetrics, TrialState};
+use crate::id::SweepId;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+use crate::spec::TrialValue;
+
+/// Why a trial has no checkpoints any more.
+pub const DROPPED: &str = "deleted, because checkpoint.keep.trials keeps those of better trials";
+
+/// A settled trial of the search that has checkpoints.
+struct CheckpointHolder<'a> {
+    trial: &'a Trial,
+    /// NaN if it has none.
+    value: f64,
+    /// The value of the model that users can get. It is worse than `value` if the best evaluation
+    /// was not saved.
+    saved: Option<f64>,
+    /// `None` if it may win. Otherwise by how much it violates `search.require`.
+    violation: Option<f64>,
+}
+
+impl CheckpointHolder<'_> {
+    /// A fork may have only the checkpoint of its parent.
+    fn has_weights(&self) -> bool {
+        has_weights(self.trial)
+    }
+
+    /// Whether a checkpoint has the weights that gave its value. A program may save them without a
+    /// value, in the same epoch.
+    fn has_its_value(&self) -> bool {
+        let evaluations = self.trial.observations.iter();
+        let mut epochs = evaluations
+            .filter(|o| o.value == self.value)
+            .map(|o| o.epoch);
+        let is_saved = |epoch| {
+            let mut checkpoints = self.trial.checkpoints.iter();
+            checkpoints.any(|c| c.value.is_none() && c.epoch == epoch)
+        };
+        self.saved == Some(self.value) || epochs.any(is_saved)
+    }
+}
+
+fn has_weights(trial: &Trial) -> bool {
+    let mut checkpoints = trial.checkpoints.iter();
+    checkpoints.any(|checkpoint| !trial.has_inherited(checkpoint.step))
+}
+
+impl Sweep {
+    /// Whether `checkpoint.keep.trials` has deleted the checkpoints of a trial. It never trains
+    /// again then.
+    pub fn has_dropped_checkpoints(&self, number: u32) -> bool {
+        self.outranked.contains(&number)
+    }
+
+    /// Refuses to continue a trial whose checkpoints were dropped. It would begin anew, and mix its
+    /// values with the earlier ones.
+    pub(in crate::cluster) fn check_not_dropped(&self, number: u32) -> Result<(), Refusal> {
+        if !self.has_dropped_checkpoints(number) {
+            return Ok(());
+        }
+        let problem = format!(
+            "the checkpoints of {} were {DROPPED}: to train it again, add its parameters to search.start",
+            self.label_of(number)
+        );
+        Err(Refusal::NotExtended { problem })
+    }
+
+    /// Whether the training of a trial is over, and not just interrupted.
+    fn is_settled(&self, trial: &Trial) -> bool {
+        let is_search_over = self.state == SweepState::Completed;
+        match (trial.state, &trial.reason) {
+            (TrialState::Completed, _) => true,
+            // It waited at a rung, and would be promoted if a sweep that failed or was cancelled
+            // continued.
+            (TrialState::Pruned, Some(Reason::NotItsTurn)) => is_search_over,
+            // The same, unless a limit of the sweep has ended it before its target.
+            (TrialState::Pruned, None) => is_search_over && trial.epochs() >= trial.target_epoch,
+            // The scheduler has ended it.
+            (TrialState::Pruned, Some(_)) => true,
+            // Failed trials are retried, and stopped ones resumed.
+            _ => false,
+        }
+    }
+
+    /// The trials that lose their checkpoints now. `count`: `checkpoint.keep.trials`.
+    fn decide_outranked(&self, count: usize) -> Vec<u32> {
+        let numbers = (0..self.next).filter(|number| !self.has_dropped_checkpoints(*number));
+        let mut settled: Vec<Cow<'_, Trial>> = numbers.filter_map(|n| self.trial(n)).collect();
+        settled.retain(|trial| !trial.checkpoints.is_empty() && self.is_settled(trial));
+        let searched = settled.iter().filter(|t| self.repeat(t.number).is_none());
+        let holders: Vec<CheckpointHolder<'_>> = searched.map(|trial| self.holder(trial)).collect();
+
+        let all: Vec<&CheckpointHolder<'_>> = holders.iter().collect();
+        let mut kept = self.needed_to_confirm(&all);
+        kept.extend(self.leading(&all, count, |holder| holder.value));
+        // Usually the same trials. But a better value does not replace a better model.
+        let saved: Vec<&CheckpointHolder<'_>> =
+            holders.iter().filter(|h| h.saved.is_some()).collect();
+        kept.extend(self.leading(&saved, count, |h| h.saved.unwrap_or(f64::NAN)));
+        let whole: Vec<&CheckpointHolder<'_>> =
+            holders.iter().filter(|h| h.has_its_value()).collect();
+        kept.extend(self.leading(&whole, count, |holder| holder.value));
+        kept.extend(self.undominated(&all));
+        kept.extend(self.undominated(&whole));
+
+        let numbers = settled.iter().map(|trial| trial.number);
+        numbers.filter(|number| !kept.contains(number)).collect()
+    }
+
+    fn holder<'a>(&self, trial: &'a Trial) -> CheckpointHolder<'a> {
+        let value = self.value_of(trial);
+        let metrics = self.metrics_of(trial.number);
+        let step = self
+            .best_checkpoint(trial.number)
+            .filter(|step| metrics.is_none_or(|m| m.may_be_feasible_at(*step)));
+        let best = trial.checkpoints.iter().find(|c| Some(c.step) == step);
+        let saved = best.and_then(|best| match self.spec.objective.trial_value() {
+            TrialValue::Last | TrialValue::Mean if best.epoch >= trial.epochs() => value,
+            _ => best.value,
+        });
+        let violation = metrics.and_then(TrialMetrics::violation).unwrap_or(0.0);
+        CheckpointHolder {
+            trial,
+            value: value.unwrap_or(f64::NAN),
+            saved: saved.filter(|saved| !saved.is_nan()),
+            violation: self.competing_value(trial).is_none().then_some(violation),
+        }
+    }
+
+    /// The trials that fewer than `count` others with weights and a value are ahead of. Of equal
+    /// ones, the lower number is ahead.
+    fn leading(
+        &self,
+        holders: &[&CheckpointHolder<'_>],
+        count: usize,
+        value: impl Fn(&CheckpointHolder<'_>) -> f64,
+    ) -> Vec<u32> {
+        let class =
+            |holder: &CheckpointHolder<'_>| (value(holder).is_nan(), holder.violation.is_some());
+        let violation = |holder: &CheckpointHolder<'_>| holder.violation.unwrap_or(0.0);
+        let mut ranked = holders.to_vec();
+        ranked.sort_by(|a, b| {
+            let by_violation = violation(a).total_cmp(&violation(b));
+            let by_value = self.spec.objective.goal.order(value(a), value(b));
+            class(a).cmp(&class(b)).then(by_violation).then(by_value)
+        });
+        let mut numbers = Vec::new();
+        let mut ahead = 0;
+        for holder in ranked {
+            if ahead == count {
+                break;
+            }
+            numbers.push(holder.trial.number);
+            ahead += usize::from(holder.has_weights() && !value(holder).is_nan());
+        }
+        numbers
+    }
+
+    /// With several objectives, the Pareto front of these trials.
+    fn undominated(&self, holders: &[&CheckpointHolder<'_>]) -> Vec<u32> {
+        if self.spec.other_objectives().is_empty() {
+            return Vec::new();
+        }
+        let points: Vec<(u32, Vec<f64>)> = holders
+            .iter()
+            .filter(|holder| self.may_be_on_front(holder.trial))
+            .filter_map(|holder| Some((holder.trial.number, self.objective_values(holder.trial)?)))
+            .collect();
+        let values: Vec<&[f64]> = points.iter().map(|(_, values)| &values[..]).collect();
+        let front = bonfire_search::front(&self.spec.goals(), &values).into_iter();
+        front.map(|index| points[index].0).collect()
+    }
+
+    /// The trials that `search.confirm` has compared or may still compare, and the repeats that
+    /// would stand for them if they won.
+    fn needed_to_confirm(&self, holders: &[&CheckpointHolder<'_>]) -> BTreeSet<u32> {
+        let repeats = &self.steering.repeats;
+        let mut needed: BTreeSet<u32> = repeats.values().map(|repeat| repeat.of).collect();
+        for (number, repeat) in repeats {
+            let model = self.model_of(repeat.of);
+            if model == *number || !self.trial(model).is_some_and(|model| has_weights(&model)) {
+                needed.insert(*number);
+            }
+        }
+        let count = self.spec.confirm().map_or(0, |confirm| confirm.trials);
+        let trials = holders.iter().map(|holder| holder.trial);
+        needed.extend(self.best_candidates(trials, count as usize));
+        needed
+    }
+}
+
+impl Cluster {
+    /// Applies `checkpoint.keep.trials` after a command with these effects. That is done once,
+    /// because a command may end thousands of trials, or reopen them one after the other.
+    pub(in crate::cluster) fn drop_outranked_checkpoints(&mut self, effects: &[Effect]) {
+        let changed = effects.iter().filter_map(|effect| match effect {
+            Effect::TrialEnded { trial } => Some(trial.sweep),
+            Effect::SweepEnded { sweep } => Some(*sweep),
+            _ => None,
+        });
+        for id in changed.collect::<BTreeSet<SweepId>>() {
+            let outranked = self.sweeps.all.get(&id).and_then(|sweep| {
+                let count = sweep.spec.checkpoint.keep_trials?;
+                Some(sweep.decide_outranked(count as usize))
+            });
+            for number in outranked.unwrap_or_default() {
+                if let Ok(sweep) = self.sweep_mut(id)
+                    && let Ok(trial) = sweep.live_mut(number)
+                {
+                    let removed = std::mem::take(&mut trial.checkpoints);
+                    sweep.outranked.insert(number);
+                    self.release_checkpoints(&removed);
+                }
+            }
+        }
+    }
+
+    /// For the snapshot. Has an entry for each sweep with [`crate::model::settings`], so that
+    /// earlier versions refuse the snapshot.
+    pub(in crate::cluster) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
+        let newer = self
+            .sweeps()
+            .filter(|sweep| crate::model::settings::release_needed(&sweep.spec).is_some());
+        newer.map(|sweep| (sweep.id, &sweep.outranked)).collect()
+    }
+
+    pub(in crate::cluster) fn set_outranked(&mut self, outranked: Vec<(SweepId, BTreeSet<u32>)>) {
+        for (id, numbers) in outranked {
+            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
+                sweep.outranked = numbers;
+            }
+        }
+    }
+}

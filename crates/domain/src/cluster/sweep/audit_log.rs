@@ -1,0 +1,126 @@
+//! Records which user did what to a sweep. Except for edits, only callers with a named token are
+//! recorded.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+use crate::id::{LogIndex, SweepId, WallMs};
+use crate::messages::command::{Command, SweepAction, TrialAction};
+use crate::messages::effect::Effect;
+
+/// Maximum number of recorded actions of a sweep. The oldest ones are removed.
+const AUDIT_ENTRIES_MAX: usize = 100;
+pub(in crate::cluster) const SUBMITTED: &str = "submitted";
+
+/// An action of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditEntry {
+    pub at: WallMs,
+    /// The name of the token.
+    pub by: String,
+    /// For example `paused`.
+    pub what: String,
+}
+
+/// The action behind a command: the sweep (`None` for a new one), a description and the time.
+/// `None` for commands that are not recorded.
+pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
+    let text = |text: &str| text.to_owned();
+    Some(match command {
+        Command::SubmitSweep { at, .. } | Command::SubmitSteps { at, .. } => {
+            (None, text(SUBMITTED), *at)
+        }
+        Command::ControlSweep { sweep, action, at } => {
+            let what = match action {
+                SweepAction::Pause | SweepAction::SetAside => "paused",
+                SweepAction::Resume => "resumed",
+                SweepAction::Cancel { .. } => "cancelled",
+                SweepAction::Extend { .. } => "raised the limits",
+                SweepAction::Retry { .. } => "retried the failed trials",
+                SweepAction::Stop { .. } | SweepAction::Delete => return None,
+            };
+            (Some(*sweep), text(what), *at)
+        }
+        Command::ControlTrial { trial, action, at } => {
+            let what = match action {
+                TrialAction::Stop => "stopped",
+                TrialAction::Resume | TrialAction::TrainTo { .. } => "resumed",
+            };
+            let what = format!("{what} trial {}", trial.number);
+            (Some(trial.sweep), what, *at)
+        }
+        Command::EditSweep {
+            sweep, what, at, ..
+        }
+        | Command::ContinueSweep {
+            sweep, what, at, ..
+        } => (Some(*sweep), what.clone(), *at),
+        Command::Fork { parent, at, .. } => {
+            let what = format!("forked trial {}", parent.number);
+            (Some(parent.sweep), what, *at)
+        }
+        Command::DeleteCheckpoint { trial, step, at } => {
+            let what = format!("deleted checkpoint {}@{step}", trial.number);
+            (Some(trial.sweep), what, *at)
+        }
+        _ => return None,
+    })
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn apply_by(
+        &mut self,
+        index: LogIndex,
+        by: String,
+        command: Command,
+    ) -> Vec<Effect> {
+        let act = audit_entry_of(&command);
+        let next = SweepId(self.sweeps.next);
+        let new_dataset = match &command {
+            Command::AddDataset { name, .. } if !self.library.datasets.contains_key(name) => {
+                Some(name.clone())
+            }
+            _ => None,
+        };
+
+        let effects = self.apply_one(index, command);
+        if let Some(name) = new_dataset.filter(|name| self.library.datasets.contains_key(name)) {
+            self.library.owners.insert(name, by.clone());
+        }
+
+        // A repeated submission creates no sweep, and so changes no owner.
+        // A job that hands over inputs has the owner of its step, whoever has caused the job.
+        let is_submission = matches!(act, None | Some((None, ..)));
+        for (_, created) in self.sweeps.all.range_mut(next..).filter(|_| is_submission) {
+            created.owner = Some(by.as_str().into());
+        }
+
+        let is_refused = effects.iter().any(|e| matches!(e, Effect::Refused(_)));
+        let created = effects.iter().filter_map(|effect| match effect {
+            Effect::SweepCreated { sweep } => Some(*sweep),
+            _ => None,
+        });
+        if let Some((sweep, what, at)) = act.filter(|_| !is_refused) {
+            for sweep in sweep.into_iter().chain(created.filter(|_| is_submission)) {
+                let acts = self.sweeps.acts.entry(sweep).or_default();
+                // A repeated submission returns the same sweep and must not be listed twice.
+                if !acts.iter().any(|act| act.what == what && act.at == at) {
+                    acts.push(AuditEntry {
+                        at,
+                        by: by.clone(),
+                        what: what.clone(),
+                    });
+                }
+                let excess = acts.len().saturating_sub(AUDIT_ENTRIES_MAX);
+                acts.drain(..excess);
+            }
+        }
+
+        effects
+    }
+
+    /// The recorded actions on a sweep, oldest first.
+    pub fn acts(&self, sweep: SweepId) -> &[AuditEntry] {
+        self.sweeps.acts.get(&sweep).map_or(&[], Vec::as_slice)
+    }
+}

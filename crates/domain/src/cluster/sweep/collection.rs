@@ -1,0 +1,170 @@
+//! All sweeps, with indexes, so that a command or a decision need not look at each of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{AuditEntry, Cluster, Sweep};
+use crate::id::{LogIndex, SweepId};
+use crate::messages::effect::Refusal;
+use crate::messages::restore_mark::RestoreMark;
+
+/// The sweeps, by id and by name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::cluster) struct Sweeps {
+    pub(in crate::cluster) next: u32,
+    /// Whoever changes a sweep here calls [`Sweeps::mark_changed`].
+    pub(in crate::cluster) all: BTreeMap<SweepId, Sweep>,
+    pub(in crate::cluster) names: BTreeMap<String, SweepId>,
+    /// What users did to each sweep. Snapshots store it after the state.
+    #[serde(skip)]
+    pub(in crate::cluster) acts: BTreeMap<SweepId, Vec<AuditEntry>>,
+    /// Snapshots store it in a section.
+    #[serde(skip)]
+    pub(in crate::cluster) restore_mark: RestoreMark,
+    #[serde(skip)]
+    indexes: Indexes,
+}
+
+/// A moment in the changes of sweeps: a log entry, and a count that orders the changes within it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Revision(LogIndex, u64);
+
+/// Not a part of the replicated state: they are neither stored nor compared.
+#[derive(Clone, Debug, Default)]
+struct Indexes {
+    by_request: BTreeMap<u64, SweepId>,
+    change_count: u64,
+    /// When each sweep may have changed last, also a deleted one.
+    last_changes: BTreeMap<SweepId, Revision>,
+    /// The same, oldest first.
+    changes: BTreeMap<Revision, SweepId>,
+    /// Sweeps that may have finished trials to pack.
+    unpacked: BTreeSet<SweepId>,
+}
+
+impl PartialEq for Indexes {
+    fn eq(&self, _: &Indexes) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has looked at a sweep.
+    pub(crate) static SWEEPS_READ: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// Lets tests measure work without a clock.
+fn count_read() {
+    #[cfg(test)]
+    SWEEPS_READ.set(SWEEPS_READ.get() + 1);
+}
+
+impl Sweeps {
+    pub(in crate::cluster) fn insert(&mut self, sweep: Sweep, index: LogIndex) {
+        self.mark_changed(sweep.id, index);
+        self.indexes.by_request.insert(sweep.request, sweep.id);
+        self.names.insert(sweep.name.clone(), sweep.id);
+        self.all.insert(sweep.id, sweep);
+    }
+
+    pub(in crate::cluster) fn remove(&mut self, id: SweepId, index: LogIndex) -> Option<Sweep> {
+        let sweep = self.all.remove(&id)?;
+        self.mark_changed(id, index);
+        self.indexes.by_request.remove(&sweep.request);
+        self.names.remove(&sweep.name);
+        self.acts.remove(&id);
+        Some(sweep)
+    }
+
+    pub(in crate::cluster) fn mark_changed(&mut self, id: SweepId, index: LogIndex) {
+        let indexes = &mut self.indexes;
+        indexes.change_count += 1;
+        let revision = Revision(index, indexes.change_count);
+        if let Some(earlier) = indexes.last_changes.insert(id, revision) {
+            indexes.changes.remove(&earlier);
+        }
+        indexes.changes.insert(revision, id);
+        indexes.unpacked.insert(id);
+    }
+
+    /// Fills the indexes of a decoded state. All sweeps count as changed at `index`.
+    pub(in crate::cluster) fn rebuild_indexes(&mut self, index: LogIndex) {
+        let requests = self.all.values().map(|sweep| (sweep.request, sweep.id));
+        for (request, id) in requests.collect::<Vec<_>>() {
+            self.indexes.by_request.insert(request, id);
+            self.mark_changed(id, index);
+        }
+    }
+
+    pub(in crate::cluster) fn pack_finished_trials(&mut self) {
+        self.indexes.unpacked.retain(|id| {
+            count_read();
+            let sweep = self.all.get_mut(id);
+            sweep.is_some_and(Sweep::pack_finished_trials)
+        });
+    }
+}
+
+impl Cluster {
+    /// All sweeps, oldest first. There may be very many, so this is not for work that is done for
+    /// each command or tick.
+    pub fn sweeps(&self) -> impl DoubleEndedIterator<Item = &Sweep> {
+        self.sweeps.all.values().inspect(|_| count_read())
+    }
+
+    pub fn sweep(&self, sweep: SweepId) -> Option<&Sweep> {
+        count_read();
+        self.sweeps.all.get(&sweep)
+    }
+
+    pub fn sweep_named(&self, name: &str) -> Option<SweepId> {
+        self.sweeps.names.get(name).copied()
+    }
+
+    /// The sweep that was submitted with this request.
+    pub fn sweep_requested(&self, request: u64) -> Option<&Sweep> {
+        self.sweep(*self.sweeps.indexes.by_request.get(&request)?)
+    }
+
+    pub fn revision(&self) -> Revision {
+        Revision(self.applied, self.sweeps.indexes.change_count)
+    }
+
+    /// The sweeps that may have been created, changed or deleted after `seen`. All sweeps if `seen`
+    /// is `None`.
+    pub fn changed_sweeps(&self, seen: Option<Revision>) -> impl Iterator<Item = SweepId> + '_ {
+        let start = seen.map_or(Unbounded, Excluded);
+        let changes = self.sweeps.indexes.changes.range((start, Unbounded));
+        changes.map(|(_, id)| *id).inspect(|_| count_read())
+    }
+
+    /// A copy with only what the documents and the sampler of one sweep need. It has no workers,
+    /// datasets or other sweeps.
+    pub fn excerpt(&self, id: SweepId) -> Cluster {
+        let mut excerpt = Cluster::new();
+        excerpt.applied = self.applied;
+        if let Some(sweep) = self.sweep(id) {
+            excerpt.sweeps.insert(sweep.clone(), self.applied);
+            excerpt.sweeps.acts.insert(id, self.acts(id).to_vec());
+            let from = &self.library;
+            let to = &mut excerpt.library;
+            to.origins
+                .extend(self.origin(id).map(|origin| (id, origin.clone())));
+            let artifacts = from.artifacts.range(sweep.id_of(0)..=sweep.id_of(u32::MAX));
+            to.artifacts
+                .extend(artifacts.map(|(trial, files)| (*trial, files.clone())));
+        }
+        excerpt
+    }
+
+    pub(crate) fn sweep_mut(&mut self, id: SweepId) -> Result<&mut Sweep, Refusal> {
+        count_read();
+        if self.sweeps.all.contains_key(&id) {
+            self.sweeps.mark_changed(id, self.applied);
+        }
+        self.sweeps.all.get_mut(&id).ok_or(Refusal::NoSuchSweep)
+    }
+}

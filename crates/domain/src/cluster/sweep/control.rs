@@ -1,0 +1,415 @@
+//! Commands of users for sweeps and trials: pause, resume, cancel, stop, delete and fork. Also ends
+//! sweeps.
+
+use bonfire_search::{Assignment, Ending, Event};
+
+use super::{Sweep, SweepState};
+use crate::cluster::trial::{StopRequest, Trial, TrialState};
+use crate::cluster::{Cluster, Outcome};
+use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs};
+use crate::messages::command::{SweepAction, SweepEnding, TrialAction};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+
+impl Cluster {
+    pub(in crate::cluster) fn control_sweep(
+        &mut self,
+        id: SweepId,
+        action: SweepAction,
+        at: WallMs,
+    ) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        let refuse =
+            |action: &str, state: &SweepState| Err(Refusal::wrong_state(state.name(), action));
+        let is_set_aside = action == SweepAction::SetAside;
+        match (action, &sweep.state) {
+            (SweepAction::Pause | SweepAction::SetAside, SweepState::Running) => {
+                let reason = if is_set_aside {
+                    "set aside for another sweep"
+                } else {
+                    "paused by a user"
+                };
+                sweep.state = SweepState::Paused;
+                sweep.ran_ms = sweep.running_ms(at);
+                sweep.running_since = None;
+                sweep.reason = Some(reason.to_owned());
+                Ok(self.stop_attempts(id, &StopRequest::Yield))
+            }
+            (SweepAction::Pause | SweepAction::SetAside, SweepState::Paused) => Ok(vec![]),
+            (SweepAction::Resume, SweepState::Paused) => {
+                sweep.state = SweepState::Running;
+                sweep.running_since = Some(at);
+                sweep.reason = None;
+                Ok(self.resume_trials(id, at))
+            }
+            (SweepAction::Resume, SweepState::Running) => Ok(vec![]),
+            (SweepAction::Cancel { save }, state) if !state.is_terminal() => {
+                let reason = "cancelled by a user".to_owned();
+                let stop_request = if save {
+                    StopRequest::CancelSaved
+                } else {
+                    StopRequest::Cancel
+                };
+                Ok(self.stop_sweep(id, stop_request, false, reason, at))
+            }
+            (SweepAction::Stop { reason }, SweepState::Running | SweepState::Paused) => {
+                Ok(self.stop_sweep(id, StopRequest::Limit, false, reason, at))
+            }
+            (SweepAction::Delete, state) if state.is_terminal() => {
+                self.check_not_needed(id, |_| true)?;
+                Ok(self.delete_sweep(id))
+            }
+            (SweepAction::Extend { limits }, _) => self.extend(id, limits, at),
+            (SweepAction::Retry { spec }, _) => self.retry(id, spec.as_deref(), at),
+            (SweepAction::Pause | SweepAction::SetAside, state) => refuse("pause", state),
+            (SweepAction::Resume, state) => refuse("resume", state),
+            (SweepAction::Cancel { .. }, state) => refuse("cancel", state),
+            (SweepAction::Stop { .. }, state) => refuse("stop", state),
+            (SweepAction::Delete, state) => refuse("delete", state),
+        }
+    }
+
+    /// Stops a sweep: nothing new starts, and running trials are told to stop. The sweep ends with
+    /// the last of them.
+    ///
+    /// - `stop_request`: what running trials are told. The sweep is cancelled unless this is
+    ///   [`StopRequest::Limit`].
+    /// - `failed`: too many trials have failed.
+    pub(in crate::cluster) fn stop_sweep(
+        &mut self,
+        id: SweepId,
+        stop_request: StopRequest,
+        failed: bool,
+        reason: String,
+        at: WallMs,
+    ) -> Vec<Effect> {
+        let cancelled = stop_request != StopRequest::Limit;
+        let Ok(sweep) = self.sweep_mut(id) else {
+            return vec![];
+        };
+
+        sweep.state = SweepState::Stopping {
+            cancelled,
+            failed,
+            reason: reason.clone(),
+        };
+        sweep.reason = Some(reason);
+
+        // External clients need no message: they learn it from the answer to their next report.
+        let external = sweep.spec.is_external();
+        let ends_now = |state| match state {
+            TrialState::Pending | TrialState::Paused => true,
+            TrialState::Running => external,
+            _ => false,
+        };
+        let ended: Vec<u32> = sweep
+            .live()
+            .filter(|t| ends_now(t.state))
+            .map(|t| t.number)
+            .collect();
+
+        let mut effects = Vec::new();
+        for number in ended {
+            let trial = TrialId { sweep: id, number };
+            let next = if cancelled {
+                TrialState::Cancelled
+            } else {
+                self.state_at_limit(trial)
+            };
+            effects.extend(self.transition(trial, next, at));
+        }
+
+        effects.extend(self.stop_attempts(id, &stop_request));
+        effects
+    }
+
+    /// Tells all running attempts of a sweep to stop.
+    fn stop_attempts(&mut self, id: SweepId, stop_request: &StopRequest) -> Vec<Effect> {
+        let Ok(sweep) = self.sweep_mut(id) else {
+            return vec![];
+        };
+        let running = sweep.running.clone().into_iter();
+        let stop = |number| sweep.stop_attempt(number, stop_request.clone());
+        running.filter_map(stop).collect()
+    }
+
+    /// Tells an attempt to save a checkpoint and free its slot.
+    pub(in crate::cluster) fn yield_slot(&mut self, id: TrialId, slot: SlotId) -> Vec<Effect> {
+        let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) else {
+            return vec![];
+        };
+        if trial.stop_request.is_some() {
+            return vec![];
+        }
+        trial.stop_request = Some(StopRequest::Yield);
+        let attempt = trial.attempt;
+        let save = true;
+        let id = AttemptId { trial: id, attempt };
+        vec![Effect::Stop { slot, id, save }]
+    }
+
+    /// Lets the trials of a resumed sweep start again. Those that wait at a rung still wait for
+    /// their promotion.
+    fn resume_trials(&mut self, id: SweepId, at: WallMs) -> Vec<Effect> {
+        let Ok(sweep) = self.sweep_mut(id) else {
+            return vec![];
+        };
+        let paused: Vec<u32> = sweep
+            .live()
+            .filter(|t| {
+                let waits_at_rung = t.epochs() >= t.target_epoch && t.ended_at_target();
+                t.state == TrialState::Paused
+                    && !waits_at_rung
+                    && !sweep.promoted_early.contains(&t.number)
+            })
+            .map(|t| t.number)
+            .collect();
+        let mut effects = Vec::new();
+        for number in paused {
+            let trial = TrialId { sweep: id, number };
+            effects.extend(self.transition(trial, TrialState::Pending, at));
+        }
+        effects
+    }
+
+    pub(in crate::cluster) fn delete_sweep(&mut self, id: SweepId) -> Vec<Effect> {
+        let Some(sweep) = self.sweeps.remove(id, self.applied) else {
+            return vec![];
+        };
+        self.library.origins.remove(&id);
+        self.unlink_step(&sweep);
+        for trial in sweep.trials() {
+            self.release_checkpoints(&trial.checkpoints);
+        }
+        self.library.remove_artifacts(id);
+        self.library.blobs.release(&sweep.named.outputs.digests());
+        self.library.blobs.release(&sweep.spec.blobs());
+        vec![Effect::SweepDeleted { sweep: id }]
+    }
+
+    /// The action to propose when a user asks for `action`. Schedulers do not promote a trial that
+    /// has ended, so one that ended between two rungs trains to the end when it is resumed.
+    /// [`TrialAction::Resume`] itself ends at the next rung, as earlier logs expect.
+    pub fn action_on_trial(&self, id: TrialId, action: TrialAction) -> TrialAction {
+        let (Some(sweep), Some(trial)) = (self.sweep(id.sweep), self.trial(id)) else {
+            return action;
+        };
+        let has_ended = trial.state.is_terminal() && trial.state != TrialState::Completed;
+        let target = trial.target_epoch;
+        let is_between_rungs = trial.epochs() < target && target < sweep.last_target();
+        match action {
+            TrialAction::Resume if has_ended && is_between_rungs && !sweep.spec.is_external() => {
+                let epochs = sweep.spec.train.epochs;
+                TrialAction::TrainTo { epochs }
+            }
+            action => action,
+        }
+    }
+
+    pub(in crate::cluster) fn control_trial(
+        &mut self,
+        id: TrialId,
+        action: TrialAction,
+        at: WallMs,
+    ) -> Outcome {
+        let sweep = self.sweep_mut(id.sweep)?;
+        if action == TrialAction::Resume {
+            sweep.check_not_dropped(id.number)?;
+        }
+
+        if action == TrialAction::Resume && sweep.is_paused_in_place(id.number) {
+            sweep.allow_restart(id.number);
+            return Ok(self.transition(id, TrialState::Pending, at));
+        }
+
+        let budget = sweep.spec.budget();
+        let external = sweep.spec.is_external();
+        let averages = sweep.spec.is_mean_over_instances();
+        let has_population = sweep.scheduler.kind().population().is_some();
+        let is_paused = sweep.live_mut(id.number)?.state == TrialState::Paused;
+        if action == TrialAction::Resume && is_paused {
+            sweep.promoted_early.remove(&id.number); // it no longer waits for a promotion
+        }
+
+        let trial = sweep.live_mut(id.number)?;
+        match (action, trial.state) {
+            (TrialAction::TrainTo { epochs }, _) => self.train_to(id, epochs, at),
+            (TrialAction::Stop, TrialState::Running) if !external => {
+                trial.reason = Some("stopped by a user".into());
+                let stop = sweep.stop_attempt(id.number, StopRequest::CancelSaved);
+                Ok(stop.into_iter().collect())
+            }
+            (TrialAction::Stop, TrialState::Pending | TrialState::Paused | TrialState::Running) => {
+                trial.reason = Some("stopped by a user".into());
+                Ok(self.transition(id, TrialState::Cancelled, at))
+            }
+            // The sampler has already learnt the mean of this trial, which would change.
+            (TrialAction::Resume, state @ TrialState::Pruned) if averages => {
+                let action = "resume a trial whose mean value the search has already used";
+                Err(Refusal::wrong_state(state.name(), action))
+            }
+            (
+                TrialAction::Resume,
+                TrialState::Failed
+                | TrialState::Cancelled
+                | TrialState::Pruned
+                | TrialState::Paused,
+            ) => {
+                trial.reset_end();
+                let reached_target = trial.epochs() >= trial.target_epoch;
+                // A trial that waits at a rung, or has left its population, trains to the end.
+                let left_population = has_population && !is_paused;
+                if reached_target || left_population {
+                    trial.target_epoch = budget;
+                }
+                if left_population || (reached_target && is_paused) {
+                    // The scheduler does not decide about this trial any more.
+                    let number = id.number;
+                    let ending = Ending::Cancelled;
+                    sweep.scheduler.observe(&Event::Ended { number, ending });
+                }
+                sweep.allow_restart(id.number);
+                sweep.reopen("reopened for a resumed trial", at);
+                Ok(self.transition(id, TrialState::Pending, at))
+            }
+            (TrialAction::Stop, state) => Err(Refusal::wrong_state(state.name(), "stop")),
+            (TrialAction::Resume, state) => Err(Refusal::wrong_state(state.name(), "resume")),
+        }
+    }
+
+    pub(in crate::cluster) fn fork(
+        &mut self,
+        request: u64,
+        parent: TrialId,
+        step: u64,
+        parameters: Assignment,
+        at: WallMs,
+    ) -> Outcome {
+        let index = self.applied;
+        let sweep = self.sweep_mut(parent.sweep)?;
+        if let Some(number) = sweep.requests.get(&request) {
+            let trial = sweep.id_of(*number);
+            return Ok(vec![Effect::TrialCreated { trial }]);
+        }
+
+        let number = sweep.next;
+        let event = Event::Created {
+            number,
+            parameters: parameters.clone(),
+        };
+        let digests =
+            sweep.create_fork(index, (parent.number, step), parameters, |_, _, epochs| {
+                Some(epochs)
+            })?;
+        sweep.requests.insert(request, number);
+
+        // The trial trains to the end. For the scheduler it has ended, so it is not compared at
+        // rungs.
+        let ending = Ending::Cancelled;
+        sweep.scheduler.observe(&Event::Ended { number, ending });
+        sweep.reopen("reopened for a forked trial", at);
+        let trial = sweep.id_of(number);
+        self.library.blobs.add_references(&digests);
+        Ok(vec![
+            // The same event that a sampler gets when it is rebuilt from the state.
+            Effect::SamplerEvent {
+                sweep: parent.sweep,
+                event,
+            },
+            Effect::TrialCreated { trial },
+        ])
+    }
+
+    /// Ends a sweep in which nothing runs. Trials that wait at a rung are pruned.
+    pub(in crate::cluster) fn finish(
+        &mut self,
+        id: SweepId,
+        ending: SweepEnding,
+        reason: String,
+        at: WallMs,
+    ) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        let active = sweep.unfinished_count();
+        if sweep.state.is_terminal() || sweep.state == SweepState::Paused || active > 0 {
+            return Err(Refusal::wrong_state(sweep.state.name(), "finish"));
+        }
+        if sweep.has_work_from_edit() {
+            return Err(Refusal::SpecChanged);
+        }
+
+        let waiting: Vec<u32> = sweep
+            .live()
+            .filter(|t| t.state == TrialState::Paused)
+            .map(|t| t.number)
+            .collect();
+        let mut effects = Vec::new();
+
+        for number in waiting {
+            let trial = TrialId { sweep: id, number };
+            let sweep = self.sweep_mut(id)?;
+            if sweep.promoted_early.contains(&number) {
+                sweep.live_mut(number)?.reason = Some(Reason::NotItsTurn);
+            }
+            effects.extend(self.transition(trial, TrialState::Pruned, at));
+        }
+
+        let sweep = self.sweep_mut(id)?;
+        sweep.ran_ms = sweep.running_ms(at);
+        sweep.running_since = None;
+        sweep.ended = Some(at);
+        sweep.reason = Some(reason);
+        sweep.state = match ending {
+            SweepEnding::Completed => SweepState::Completed,
+            SweepEnding::Cancelled => SweepState::Cancelled,
+            SweepEnding::Failed => SweepState::Failed,
+        };
+        self.free_overtaken(id);
+        effects.push(Effect::SweepEnded { sweep: id });
+        Ok(effects)
+    }
+}
+
+impl Sweep {
+    /// Tells the running attempt of a trial to stop. External trials have none.
+    pub(in crate::cluster) fn stop_attempt(
+        &mut self,
+        number: u32,
+        request: StopRequest,
+    ) -> Option<Effect> {
+        let trial = self.id_of(number);
+        let live = self.live_mut(number).ok()?;
+        let slot = live.slot?;
+        let attempt = live.attempt;
+        let id = AttemptId { trial, attempt };
+        live.request_stop(request);
+        let save = self.saves_at_stop(self.live_trial(number)?)?;
+        Some(Effect::Stop { slot, id, save })
+    }
+
+    /// If a trial was told to stop: whether it may save first. The best program so far always may,
+    /// unless a user has cancelled it, because many scripts save after they report. A built-in
+    /// model has saved its best evaluation before it looks for orders.
+    pub(crate) fn saves_at_stop(&self, trial: &Trial) -> Option<bool> {
+        let request = trial.stop_request.as_ref()?;
+        let may_win = || {
+            matches!(request, StopRequest::Limit | StopRequest::Prune { .. })
+                && self.spec.program.is_some()
+                && self.best_of_search().map(|(_, best)| best) == Some(trial.number)
+        };
+        Some(request.saves() || may_win())
+    }
+
+    /// Reopens a sweep that has ended or is stopping, for a resumed or new trial. The sampler
+    /// creates no more trials.
+    pub(in crate::cluster) fn reopen(&mut self, why: &str, at: WallMs) {
+        if matches!(self.state, SweepState::Running | SweepState::Paused) {
+            return;
+        }
+        self.ran_ms = self.running_ms(at);
+        self.state = SweepState::Running;
+        self.reason = Some(why.to_owned());
+        self.exhausted = Some(Reason::Reopened);
+        self.running_since = Some(at);
+        self.ended = None;
+    }
+}

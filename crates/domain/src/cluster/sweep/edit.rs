@@ -1,0 +1,311 @@
+//! Changes the spec of a sweep while it runs.
+//!
+//! The coordinator checks an edit with [`plan_edit`] and writes the whole new spec into the log. So
+//! applying it does not depend on how a version of this program reads specs.
+
+use bonfire_search::Assignment;
+
+use crate::cluster::{Cluster, Outcome, StopRequest, Sweep, SweepState, Trial, TrialState};
+use crate::id::{Digest, LogIndex, SweepId, WallMs};
+use crate::messages::command::Command;
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+use crate::spec::{Edit, Spec};
+
+/// An edit that is ready for the log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlannedEdit {
+    pub before: Digest,
+    pub spec: String,
+    /// One line for each change. Empty if the sweep already has these settings.
+    pub changes: Vec<String>,
+    /// Whether it changes the search of a sweep that has ended.
+    pub reopens: bool,
+}
+
+impl PlannedEdit {
+    /// `what`: the changes in words, for the history of the sweep.
+    pub fn command(self, sweep: SweepId, what: String, at: WallMs) -> Command {
+        let PlannedEdit { before, spec, .. } = self;
+        if self.reopens {
+            Command::ContinueSweep {
+                sweep,
+                before,
+                spec,
+                what,
+                at,
+            }
+        } else {
+            Command::EditSweep {
+                sweep,
+                before,
+                spec,
+                what,
+                at,
+            }
+        }
+    }
+}
+
+/// Applies `--set path=value` to the spec of a sweep.
+///
+/// # Errors
+/// What is wrong, one problem a line.
+pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<PlannedEdit, String> {
+    if sweep.spec.is_server() {
+        return Err(
+            "its trials are the servers of a deployment: change that with bonfire apply".to_owned(),
+        );
+    }
+
+    let edit = sweep.spec.edit(overrides).map_err(|problems| {
+        problems
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n")
+    })?;
+
+    let Edit {
+        mut spec,
+        next,
+        mut changes,
+        only_before_training,
+    } = edit;
+
+    if let Some(problem) = only_before_training {
+        let has_trained =
+            |trial: &Trial| !trial.checkpoints.is_empty() || !trial.observations.is_empty();
+        if sweep.trials().iter().any(|trial| has_trained(trial)) {
+            return Err(problem.to_string());
+        }
+    }
+
+    if let Some(search) = spec.search.as_mut().filter(|_| !next.is_empty()) {
+        let trials = sweep.trials();
+        let find = |point: &Assignment| {
+            let mut searched = trials.iter().filter(|trial| sweep.is_searched(trial));
+            searched
+                .find(|trial| is_same(&trial.parameters, point))
+                .map(|trial| trial.number)
+        };
+
+        if let Some(number) = next.iter().find_map(find) {
+            return Err(format!(
+                "search.start: {} already has these parameters",
+                sweep.label_of(number)
+            ));
+        }
+
+        let needed = sweep.sampled.saturating_add(next.len() as u32);
+        if search.limit.trials.is_some_and(|limit| limit < needed) {
+            return Err(format!(
+                "search.start: the sweep has already created {} trials; also set search.limit.trials to at least {needed}",
+                sweep.sampled
+            ));
+        }
+
+        // The sampler goes through its start points in order, so those that were tried must go.
+        let is_next = |point: &Assignment| next.iter().any(|other| is_same(other, point));
+        search
+            .start
+            .retain(|point| find(point).is_none() && !is_next(point));
+
+        changes.extend(next.iter().map(|point| {
+            let values = point.iter().map(|(name, value)| format!("{name}={value}"));
+            format!(
+                "the next trial to {}",
+                values.into_iter().collect::<Vec<_>>().join(" ")
+            )
+        }));
+
+        search.start.splice(..0, next);
+    }
+
+    Ok(PlannedEdit {
+        before: Digest::of(sweep.spec_text.as_bytes()),
+        spec: spec.canonical(),
+        changes,
+        reopens: sweep.state.is_terminal() && spec.search != sweep.spec.search,
+    })
+}
+
+fn is_same(a: &Assignment, b: &Assignment) -> bool {
+    a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| a.is_same(b))
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn edit(
+        &mut self,
+        id: SweepId,
+        before: Digest,
+        text: &str,
+        at: WallMs,
+    ) -> Outcome {
+        let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
+        if sweep.state.is_terminal()
+            && let Some(spec) = sweep.with_other_placement(before, text)
+        {
+            let index = self.applied;
+            let sweep = self.sweep_mut(id)?;
+            sweep.take_edited_spec(spec, index);
+            return Ok(vec![]);
+        }
+        if !matches!(sweep.state, SweepState::Running | SweepState::Paused) {
+            let state = if sweep.state.is_terminal() {
+                sweep.state.name()
+            } else {
+                "ending"
+            };
+            return Err(Refusal::wrong_state(state, "edit the sweep"));
+        }
+        if Digest::of(sweep.spec_text.as_bytes()) != before {
+            return Err(Refusal::SpecChanged);
+        }
+        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
+            problem: error.to_string(),
+        })?;
+        self.check_placement_edit(sweep, &spec)?;
+        let withdrawn = self.decide_withdrawals(sweep, &spec)?;
+
+        let index = self.applied;
+        let sweep = self.sweep_mut(id)?;
+        sweep.take_edited_spec(spec, index);
+        sweep.sampled -= withdrawn.len() as u32;
+        sweep.report_last_trial();
+        let mut effects = Vec::new();
+        for number in withdrawn {
+            let sweep = self.sweep_mut(id)?;
+            sweep.live_mut(number)?.reason = Some(Reason::Withdrawn);
+            let trial = sweep.id_of(number);
+            match sweep.stop_attempt(number, StopRequest::Cancel) {
+                Some(stop) => effects.push(stop),
+                None => effects.extend(self.transition(trial, TrialState::Cancelled, at)),
+            }
+        }
+        for number in self.decide_excess(id) {
+            effects.extend(self.sweep_mut(id)?.stop_attempt(number, StopRequest::Yield));
+        }
+        effects.push(Effect::SweepExtended { sweep: id });
+        Ok(effects)
+    }
+
+    /// Refuses suggestions that were asked for before the last edit.
+    pub(in crate::cluster) fn check_not_edited_after(
+        &self,
+        id: SweepId,
+        seen: LogIndex,
+    ) -> Result<(), Refusal> {
+        let edited = self.sweep(id).and_then(|sweep| sweep.steering.edited);
+        if edited.is_some_and(|edited| edited > seen) {
+            Err(Refusal::SpecChanged)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The trials that have not started, and are outside the new search space or beyond the new
+    /// limit.
+    fn decide_withdrawals(&self, sweep: &Sweep, spec: &Spec) -> Result<Vec<u32>, Refusal> {
+        let Some(search) = &spec.search else {
+            return Ok(Vec::new());
+        };
+
+        let has_not_started = |trial: &&Trial| match trial.state {
+            TrialState::Pending => trial.history.is_empty() && trial.reason.is_none(),
+            _ => {
+                trial.history.len() == 1
+                    && trial.stop_request.is_none()
+                    && self.is_queued(sweep, trial)
+            }
+        };
+
+        let is_sampled = |trial: &&Trial| trial.parent.is_none() && sweep.is_searched(trial);
+        let open = sweep
+            .running
+            .union(&sweep.waiting)
+            .filter_map(|n| sweep.live_trial(*n));
+        let has_population = search.scheduler.population().is_some();
+        let unstarted = open
+            .filter(has_not_started)
+            .filter(is_sampled)
+            .filter(|_| !has_population);
+        let (inside, mut withdrawn): (Vec<&Trial>, Vec<&Trial>) =
+            unstarted.partition(|trial| search.space.contains(&trial.parameters));
+
+        withdrawn.truncate(sweep.sampled as usize);
+        let left = sweep.sampled as usize - withdrawn.len();
+        let excess = search
+            .limit
+            .trials
+            .map_or(0, |limit| left.saturating_sub(limit as usize));
+        if excess > inside.len() {
+            let started = left - inside.len();
+            let problem = format!(
+                "search.limit.trials: {started} trials have already started, so the limit cannot be lower than that"
+            );
+            return Err(Refusal::NotExtended { problem });
+        }
+
+        withdrawn.extend(inside.into_iter().rev().take(excess));
+        Ok(withdrawn.iter().map(|trial| trial.number).collect())
+    }
+
+    /// The trials that give up their slots because more run than `search.limit.parallel` allows:
+    /// first those that have not started, then the newest ones. Programs that cannot continue run
+    /// to their end.
+    fn decide_excess(&self, id: SweepId) -> Vec<u32> {
+        let sweep = self.sweep(id);
+        let Some((sweep, max)) = sweep.and_then(|s| Some((s, s.spec.parallel_max()?))) else {
+            return Vec::new();
+        };
+        let mut running: Vec<&Trial> = sweep
+            .running
+            .iter()
+            .rev()
+            .filter_map(|n| sweep.live_trial(*n))
+            .filter(|t| t.stop_request.is_none())
+            .collect();
+        let excess = running.len().saturating_sub(max as usize);
+        running.retain(|trial| sweep.can_continue(trial) || self.is_queued(sweep, trial));
+        running.sort_by_key(|trial| !self.is_queued(sweep, trial));
+        running
+            .iter()
+            .take(excess)
+            .map(|trial| trial.number)
+            .collect()
+    }
+}
+
+impl Sweep {
+    pub(in crate::cluster) fn take_edited_spec(&mut self, spec: Spec, index: LogIndex) {
+        if let (Some(old), Some(new)) = (&self.spec.search, &spec.search) {
+            let has_other_points = old.limit.trials != new.limit.trials
+                || old.space != new.space
+                || old.start != new.start;
+            if has_other_points {
+                self.exhausted = None; // if that is still true, the sampler reports it again
+            }
+            if has_other_points || old.confirm != new.confirm {
+                self.steering.candidates.clear();
+            }
+        }
+        self.record_shards_of(&spec);
+        self.record_kept_limits(&spec);
+        self.set_spec(spec);
+        self.steering.edited = Some(index);
+        self.last_event = index;
+    }
+
+    /// Whether an edit has added work after the leader decided to end the sweep.
+    pub(in crate::cluster) fn has_work_from_edit(&self) -> bool {
+        self.steering.edited.is_some() && self.trials_left() > 0
+    }
+
+    /// Whether the sampler knows a trial. It knows neither repeats, nor trials that an edit has
+    /// cancelled.
+    pub fn is_searched(&self, trial: &Trial) -> bool {
+        let is_withdrawn = trial.reason == Some(Reason::Withdrawn) && trial.observations.is_empty();
+        !is_withdrawn && self.repeat(trial.number).is_none()
+    }
+}

@@ -1,0 +1,152 @@
+//! What workers find out about the program of a sweep: warnings for its users, and how it counts
+//! its epochs.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep, Trial};
+use crate::id::AttemptId;
+use crate::messages::order::FirstEpoch;
+use crate::model::checkpoint::Checkpoint;
+
+/// Maximum number of warnings of a sweep, and of trials that one names.
+const WARNINGS_MAX: usize = 32;
+const TRIALS_MAX: usize = 10;
+/// The topic of the warning that a program's epoch 0 was an evaluation before its training. Later
+/// trials take its epochs as they are.
+pub const UNTRAINED_EPOCH: &str = "untrained-epoch";
+/// The topic of the warning that a program has read other training rows after a restart, or on
+/// another worker.
+const ROWS_DIFFER: &str = "rows-differ";
+
+/// A sign that the results of a sweep are not what its user wants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Warning {
+    /// A short name. A sweep has one warning for each.
+    pub topic: String,
+    /// As the first trial has reported it.
+    pub text: String,
+    /// The numbers of the first trials that have reported it.
+    pub trials: Vec<u32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Findings {
+    warnings: Vec<Warning>,
+    /// The trials whose programs call their first epoch 0. After a restart, the program no longer
+    /// shows that.
+    from_zero: BTreeSet<u32>,
+}
+
+impl Findings {
+    pub(in crate::cluster) fn add_warning(&mut self, number: u32, topic: String, text: String) {
+        let warnings = &mut self.warnings;
+        if let Some(known) = warnings.iter_mut().find(|known| known.topic == topic) {
+            if known.trials.len() < TRIALS_MAX && !known.trials.contains(&number) {
+                known.trials.push(number);
+            }
+        } else if warnings.len() < WARNINGS_MAX {
+            warnings.push(Warning {
+                topic,
+                text,
+                trials: vec![number],
+            });
+        }
+    }
+
+    /// Forgets the warnings of trials that run again with a corrected program.
+    pub(in crate::cluster) fn forget_warnings(&mut self, is_retried: impl Fn(u32) -> bool) {
+        self.warnings.retain_mut(|warning| {
+            warning.trials.retain(|number| !is_retried(*number));
+            !warning.trials.is_empty()
+        });
+    }
+}
+
+impl Sweep {
+    /// Oldest first.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.findings.warnings
+    }
+
+    /// How the next attempt of a trial counts.
+    pub fn first_epoch(&self, trial: &Trial) -> FirstEpoch {
+        let Findings {
+            warnings,
+            from_zero,
+        } = &self.findings;
+        if self.spec.program.is_none() {
+            return FirstEpoch::One;
+        }
+        // A checkpoint from before the first report does not show how its program counts.
+        let is_trained = |from: &&Checkpoint| from.epoch > 0 || from.value.is_some();
+        if let Some(from) = trial.last_checkpoint().filter(is_trained) {
+            let author = parent_at(trial, from.step).unwrap_or(trial.number);
+            return if from_zero.contains(&author) {
+                FirstEpoch::Zero
+            } else {
+                FirstEpoch::One
+            };
+        }
+        // Trials must be comparable. If the earlier ones have taken their epochs as they are, as
+        // all did up to version 0.2.0, so does this.
+        let has_values = || self.best.is_some() || self.live().any(|t| !t.observations.is_empty());
+        let is_refuted = warnings.iter().any(|one| one.topic == UNTRAINED_EPOCH);
+        if is_refuted || (from_zero.is_empty() && has_values()) {
+            FirstEpoch::One
+        } else {
+            FirstEpoch::Unknown
+        }
+    }
+
+    /// The parameters in which a fork differs from its parent, as long as it starts from the
+    /// parent's checkpoint.
+    pub(crate) fn changed_parameters(&self, trial: &Trial) -> Vec<String> {
+        let from = trial.last_checkpoint();
+        let parent = from.and_then(|from| self.trial(parent_at(trial, from.step)?));
+        let Some(parent) = parent else {
+            return Vec::new();
+        };
+        let changed = trial.parameters.iter().filter(|(name, value)| {
+            let old = parent.parameters.get(*name);
+            !old.is_some_and(|old| old.is_same(value))
+        });
+        changed.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// The parent of a trial, if the checkpoint at `step` comes from it.
+fn parent_at(trial: &Trial, step: u64) -> Option<u32> {
+    let (parent, fork_step) = trial.parent?;
+    (fork_step == step).then_some(parent)
+}
+
+impl Cluster {
+    /// It also counts if the attempt has just ended with the failure of another member.
+    pub(in crate::cluster) fn add_warning(&mut self, id: AttemptId, topic: String, text: String) {
+        let latest = self.trial(id.trial).map(|trial| trial.attempt);
+        let is_latest = latest == Some(id.attempt.without_member());
+        let Some(sweep) = self.sweep_mut(id.trial.sweep).ok().filter(|_| is_latest) else {
+            return;
+        };
+        if topic == ROWS_DIFFER
+            && let Ok(trial) = sweep.live_mut(id.trial.number)
+        {
+            trial.exact = false;
+        }
+        sweep.findings.add_warning(id.trial.number, topic, text);
+    }
+
+    pub(in crate::cluster) fn set_first_epoch(&mut self, id: AttemptId, is_zero: bool) {
+        if self.current(id).is_some()
+            && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
+        {
+            if is_zero {
+                sweep.findings.from_zero.insert(id.trial.number);
+            } else {
+                sweep.findings.from_zero.remove(&id.trial.number);
+            }
+        }
+    }
+}

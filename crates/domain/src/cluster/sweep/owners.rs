@@ -1,0 +1,57 @@
+//! Whose a sweep is: the name of the token that has submitted it.
+
+use std::sync::Arc;
+
+use super::audit_log::SUBMITTED;
+use crate::cluster::{Cluster, Sweep};
+use crate::id::SweepId;
+
+impl Sweep {
+    /// `None` if it was submitted with the fleet's own token, or by the coordinator itself. It
+    /// never changes.
+    pub fn owner(&self) -> Option<&str> {
+        self.owner.as_deref()
+    }
+
+    /// Whether it should run, but none of its trials has a worker.
+    pub fn is_waiting(&self) -> bool {
+        self.state == crate::cluster::SweepState::Running
+            && !self.spec.is_external()
+            && self.running().is_empty()
+    }
+}
+
+impl Cluster {
+    /// Who has submitted a sweep, unless later actions have pushed that out of its record.
+    fn submitter(&self, id: SweepId) -> Option<&str> {
+        let first = self.acts(id).first().filter(|act| act.what == SUBMITTED);
+        first.map(|act| act.by.as_str())
+    }
+
+    /// Sets the owners of a decoded state from the recorded actions, which earlier versions have
+    /// written too.
+    pub(in crate::cluster) fn derive_owners(&mut self) {
+        let found = self
+            .sweeps()
+            .map(|s| (s.id, self.submitter(s.id).map(str::to_owned)))
+            .collect();
+        self.set_owners(found);
+    }
+
+    /// The owners that [`Cluster::derive_owners`] would get wrong. Only these need a section in a
+    /// snapshot.
+    pub(in crate::cluster) fn underivable_owners(&self) -> Vec<(SweepId, Option<&str>)> {
+        let owners = self.sweeps().map(|sweep| (sweep.id, sweep.owner()));
+        owners
+            .filter(|(id, owner)| *owner != self.submitter(*id))
+            .collect()
+    }
+
+    pub(in crate::cluster) fn set_owners(&mut self, owners: Vec<(SweepId, Option<String>)>) {
+        for (id, owner) in owners {
+            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
+                sweep.owner = owner.map(Arc::from);
+            }
+        }
+    }
+}

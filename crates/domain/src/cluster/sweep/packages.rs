@@ -1,0 +1,64 @@
+//! The Python packages that the trials of a sweep have imported.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep};
+use crate::id::AttemptId;
+
+/// Maximum number of packages of a trial.
+pub const PACKAGES_MAX: usize = 500;
+
+/// Most trials have the same packages, so each list is stored once. Copies of the state share the
+/// lists.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Packages {
+    /// Each list with the number of its trials. A new list takes the place of one without trials.
+    lists: Vec<(Arc<[String]>, u32)>,
+    /// By the number of a trial, its index in `lists`.
+    trials: Arc<BTreeMap<u32, usize>>,
+}
+
+impl Packages {
+    fn set(&mut self, number: u32, packages: Vec<String>) {
+        if let Some((_, trials)) = self
+            .trials
+            .get(&number)
+            .and_then(|old| self.lists.get_mut(*old))
+        {
+            *trials -= 1;
+        }
+        let known = self.lists.iter().position(|(list, _)| **list == *packages);
+        let index = known.or_else(|| self.lists.iter().position(|(_, trials)| *trials == 0));
+        Arc::make_mut(&mut self.trials).insert(number, index.unwrap_or(self.lists.len()));
+        match index {
+            Some(index) => self.lists[index] = (packages.into(), self.lists[index].1 + 1),
+            None => self.lists.push((packages.into(), 1)),
+        }
+    }
+}
+
+impl Sweep {
+    /// Those of the last attempt that has reported any, each as `name==version`.
+    pub fn packages(&self, number: u32) -> &[String] {
+        let Packages { lists, trials } = &self.named.packages;
+        trials
+            .get(&number)
+            .and_then(|index| lists.get(*index))
+            .map_or(&[], |(list, _)| &list[..])
+    }
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn set_packages(&mut self, id: AttemptId, packages: Vec<String>) {
+        let latest = self.trial(id.trial).map(|trial| trial.attempt);
+        if latest == Some(id.attempt.without_member())
+            && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
+        {
+            sweep.named.packages.set(id.trial.number, packages);
+        }
+    }
+}

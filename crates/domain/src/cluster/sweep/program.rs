@@ -1,0 +1,100 @@
+//! What only sweeps of users' programs have: their files, kept files, the digest of their image,
+//! and objectives that are never reported.
+
+use crate::cluster::trial::Trial;
+use crate::cluster::{Cluster, Sweep};
+use crate::dataset::BlobRef;
+use crate::id::{AttemptId, WallMs};
+use crate::messages::effect::Effect;
+use crate::model::fault::{AttemptEnd, Failure};
+use crate::spec::Spec;
+
+/// A sweep gives up when this many trials have ended without the objective, and none has reported
+/// it.
+const WITHOUT_OBJECTIVE_MAX: usize = 3;
+
+impl Cluster {
+    /// Attaches the files of an attempt to its trial. They also count if the attempt has just ended
+    /// with the failure of another member. Returns false if there is a later attempt.
+    pub(in crate::cluster) fn keep_files(
+        &mut self,
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+        at: WallMs,
+    ) -> bool {
+        let latest = self.trial(id.trial).map(|trial| trial.attempt);
+        if latest != Some(id.attempt.without_member()) {
+            return false;
+        }
+        for (name, blob) in files {
+            // A refused file must not hold up the others, or the end of the attempt.
+            let _ = self.library.attach(id.trial, name, blob, at);
+        }
+        true
+    }
+
+    /// Writes the first digest that is reported into the spec, so that all later attempts of the
+    /// sweep run in the same image.
+    pub(in crate::cluster) fn pin_image(&mut self, id: AttemptId, digest: String) {
+        let is_current = self.current(id).is_some();
+        let Ok(sweep) = self.sweep_mut(id.trial.sweep) else {
+            return;
+        };
+        let mut spec = Spec::clone(&sweep.spec);
+        if let Some(program) = spec.program.as_mut().filter(|_| is_current)
+            && program.image_digest.is_none()
+        {
+            program.image_digest = Some(digest);
+            sweep.set_spec(spec);
+        }
+    }
+
+    /// Tells all members of an attempt to save and end. The trial then waits for slots like any
+    /// other.
+    pub(in crate::cluster) fn resize(&mut self, id: AttemptId) -> Vec<Effect> {
+        match self.current(id).and_then(|trial| trial.slot) {
+            Some(slot) => self.yield_slot(id.trial, slot),
+            None => vec![],
+        }
+    }
+}
+
+impl Sweep {
+    pub fn has_replaced_program(&self) -> bool {
+        self.named.program_replaced.is_some()
+    }
+
+    /// Whether a retry has replaced the program since the last start of a trial.
+    pub(crate) fn has_replaced_program_of(&self, trial: &Trial) -> bool {
+        trial
+            .history
+            .last()
+            .zip(self.named.program_replaced)
+            .is_some_and(|(last, replaced)| last.started < replaced)
+    }
+
+    /// Why the sweep should give up after this trial has ended, if its objective seems to be
+    /// misspelt. Older trials may still report it.
+    pub(in crate::cluster) fn misspelt_objective(&self, number: u32) -> Option<String> {
+        let detail = lacks_objective(self.live_trial(number)?)?;
+        let is_oldest = self.running.first().is_none_or(|first| *first > number);
+        let has_value = self.best.is_some() || self.live().any(|trial| trial.value.is_some());
+        let count = self.live().filter_map(lacks_objective).count();
+        (is_oldest && !has_value && count >= WITHOUT_OBJECTIVE_MAX)
+            .then(|| format!("{count} trials ended without a value of the objective: {detail}"))
+    }
+}
+
+/// What the worker has said about a trial that failed because it never reported the objective.
+fn lacks_objective(trial: &Trial) -> Option<&str> {
+    match &trial.history.last()?.ended {
+        Some((
+            _,
+            AttemptEnd::Failed {
+                failure: Failure::NoObjective,
+                detail,
+            },
+        )) if trial.state.is_terminal() => Some(detail),
+        _ => None,
+    }
+}

@@ -1,0 +1,89 @@
+//! Continues an ended sweep with an edited search: other ranges, more trials, or `search.confirm`.
+
+use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
+use crate::id::{Digest, SweepId, WallMs};
+use crate::messages::effect::{Effect, Refusal};
+use crate::model::reason::Reason;
+use crate::spec::{SearchSpec, Spec};
+
+impl Cluster {
+    pub(in crate::cluster) fn continue_sweep(
+        &mut self,
+        id: SweepId,
+        before: Digest,
+        text: &str,
+        at: WallMs,
+    ) -> Outcome {
+        let index = self.applied;
+        let sweep = self.sweep_mut(id)?;
+        if !sweep.state.is_terminal() || Digest::of(sweep.spec_text.as_bytes()) != before {
+            return Err(Refusal::SpecChanged);
+        }
+
+        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
+            problem: error.to_string(),
+        })?;
+        let refused = |problem: String| Err(Refusal::NotExtended { problem });
+        let (Some(old), Some(new)) = (&sweep.spec.search, &spec.search) else {
+            return refused("it is a single trial and has no search".to_owned());
+        };
+
+        let sampled = sweep.sampled;
+        if old.scheduler.population().is_some() {
+            let problem = "a population (pbt) that has ended cannot continue: submit a new sweep";
+            return refused(problem.to_owned());
+        }
+
+        if new.limit.trials.is_some_and(|limit| limit < sampled) {
+            return refused(format!(
+                "search.limit.trials: {sampled} trials have already started, so the limit cannot be lower than that"
+            ));
+        }
+
+        let searches = has_other_trials(old, new);
+        let confirms = old.confirm != new.confirm;
+        let forgives = old.limit.failed() == new.limit.failed();
+        // Works on a copy, so that a refused change has no effect.
+        let mut continued = sweep.clone();
+        continued.take_edited_spec(spec, index);
+        let mut effects = Vec::new();
+        if searches {
+            continued.restart(forgives, at)?;
+            effects = continued.reopen_trials()?;
+        } else {
+            continued.reopen_for_repeats(at);
+        }
+
+        if !confirms && continued.trials_left() == 0 && !continued.has_open_trials() {
+            return refused(format!(
+                "it has ended after {sampled} trials, and this change adds none: also set search.limit.trials to more than {sampled}"
+            ));
+        }
+
+        *sweep = continued;
+        effects.push(Effect::SweepExtended { sweep: id });
+        Ok(effects)
+    }
+}
+
+fn has_other_trials(old: &SearchSpec, new: &SearchSpec) -> bool {
+    let limits = |s: &SearchSpec| (s.limit.trials, s.limit.time, s.limit.failed());
+    limits(old) != limits(new) || old.space != new.space || old.start != new.start
+}
+
+impl Sweep {
+    /// The search stays ended, also if it was cancelled or has reached `stop_at` before its last
+    /// trial.
+    fn reopen_for_repeats(&mut self, at: WallMs) {
+        let reason = self
+            .reason
+            .take()
+            .map(Reason::from)
+            .filter(|_| self.state == SweepState::Completed)
+            .filter(|reason| *reason != Reason::Reopened);
+        self.exhausted = Some(reason.unwrap_or_else(|| "its search had ended".into()));
+        self.state = SweepState::Running;
+        self.running_since = Some(at);
+        self.ended = None;
+    }
+}

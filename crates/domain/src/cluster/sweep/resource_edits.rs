@@ -1,0 +1,92 @@
+//! Edits that change the workers or the device of a sweep. The slots of an attempt follow from its
+//! spec, so none may run meanwhile.
+
+use crate::cluster::{Cluster, Sweep};
+use crate::id::{Digest, SweepId};
+use crate::messages::effect::Refusal;
+use crate::model::place::Place;
+use crate::placement::{is_place_for, slots_needed};
+use crate::spec::Spec;
+
+impl Cluster {
+    /// Refuses a spec with other workers or another device while an attempt of the sweep has a
+    /// slot.
+    pub(in crate::cluster) fn check_placement_edit(
+        &self,
+        sweep: &Sweep,
+        spec: &Spec,
+    ) -> Result<(), Refusal> {
+        let mut attempts = self.workers().flat_map(|worker| worker.attempts());
+        let runs = attempts.any(|(_, id)| id.trial.sweep == sweep.id);
+        if !runs || sweep.spec.has_same_placement(spec) {
+            return Ok(());
+        }
+        let problem = format!(
+            "workers, memory, device and virtual shards cannot change while a trial runs: pause the sweep (bonfire sweep pause {}), wait until its \
+             trials have saved, and try again",
+            sweep.name
+        );
+        Err(Refusal::NotExtended { problem })
+    }
+
+    /// Refuses slots that were chosen for the spec before an edit.
+    pub(in crate::cluster) fn check_slots_fit(
+        &self,
+        id: SweepId,
+        places: &[Place],
+    ) -> Result<(), Refusal> {
+        let Some(sweep) = self.sweep(id).filter(|s| s.is_edited()) else {
+            return Ok(());
+        };
+        let resources = &sweep.spec.resources;
+        let members = usize::from(resources.min_workers())..=usize::from(resources.workers);
+        let has_device = |place: &Place| {
+            let first = usize::from(place.first().slot.0);
+            self.worker(place.worker).is_some_and(|worker| {
+                if place.is_adjacent() {
+                    slots_needed(&sweep.spec, &worker.info.slots, first).is_some()
+                } else {
+                    is_place_for(&sweep.spec, &worker.info, place)
+                }
+            })
+        };
+        if members.contains(&places.len()) && places.iter().all(has_device) {
+            return Ok(());
+        }
+        Err(Refusal::SpecChanged)
+    }
+}
+
+impl Sweep {
+    pub(crate) fn is_edited(&self) -> bool {
+        self.steering.edited.is_some()
+    }
+
+    /// The spec of an edit that changes where trials run, and not the search. An ended sweep takes
+    /// it for trials that are resumed later.
+    pub(in crate::cluster) fn with_other_placement(
+        &self,
+        before: Digest,
+        text: &str,
+    ) -> Option<Spec> {
+        let spec = Spec::from_canonical(text).ok()?;
+        let is_current = Digest::of(self.spec_text.as_bytes()) == before;
+        (is_current && spec.search == self.spec.search && !self.spec.has_same_placement(&spec))
+            .then_some(spec)
+    }
+
+    /// With other virtual shards, the trials that have trained no longer have the bits of an
+    /// undisturbed run.
+    pub(in crate::cluster) fn record_shards_of(&mut self, spec: &Spec) {
+        if self.spec.has_same_shards(spec) {
+            return;
+        }
+        let trials = self.trials().into_iter();
+        let trained = trials.filter(|trial| !trial.checkpoints.is_empty());
+        for number in trained.map(|trial| trial.number).collect::<Vec<_>>() {
+            if let Ok(trial) = self.live_mut(number) {
+                trial.exact = false;
+            }
+        }
+    }
+}

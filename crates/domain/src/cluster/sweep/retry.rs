@@ -1,0 +1,124 @@
+//! Runs the failed trials of a sweep again, possibly with a corrected program.
+
+use super::SweepState;
+use crate::cluster::trial::TrialState;
+use crate::cluster::{Cluster, Outcome};
+use crate::id::{SweepId, TrialId, WallMs};
+use crate::messages::command::TrialAction;
+use crate::messages::effect::{Effect, Refusal};
+use crate::spec::Spec;
+
+impl Cluster {
+    /// Resumes all failed trials. A sweep that had given up because of them also runs its remaining
+    /// trials.
+    ///
+    /// - `corrected`: a canonical spec with the program for all attempts that start from now on.
+    pub(in crate::cluster) fn retry(
+        &mut self,
+        id: SweepId,
+        corrected: Option<&str>,
+        at: WallMs,
+    ) -> Outcome {
+        let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
+        let trials = sweep.trials().into_iter();
+        let failed: Vec<TrialId> = trials
+            .filter(|trial| trial.state == TrialState::Failed)
+            .map(|trial| sweep.id_of(trial.number))
+            .collect();
+
+        if matches!(sweep.state, SweepState::Stopping { .. }) {
+            return Err(refused("it is ending: try again when it has ended"));
+        }
+        if failed.is_empty() {
+            return Err(refused("none of its trials has failed"));
+        }
+
+        let old_blobs = sweep.spec.blobs();
+        let mut spec = Spec::clone(&sweep.spec);
+        if let Some(corrected) = corrected {
+            replace_program(&mut spec, corrected)?;
+        }
+        if let Some(search) = &mut spec.search {
+            search.limit.forgiven = 0; // no failed trial is left
+        }
+
+        self.library.blobs.try_add_references(&spec.blobs())?;
+        self.library.blobs.release(&old_blobs);
+        let sweep = self.sweep_mut(id)?;
+        let command = |spec: &Spec| {
+            spec.program
+                .as_ref()
+                .map(|program| (program.command.clone(), program.groups.clone()))
+        };
+        if let Some(old) = command(&sweep.spec).filter(|old| Some(old) != command(&spec).as_ref()) {
+            sweep.named.earlier_commands.push((at, old.0, old.1));
+        }
+
+        if sweep.spec.program != spec.program {
+            sweep.named.program_replaced = Some(at);
+        }
+
+        sweep.set_spec(spec);
+        if corrected.is_some() {
+            let is_retried = |number| failed.iter().any(|trial| trial.number == number);
+            sweep.findings.forget_warnings(is_retried);
+        }
+
+        let mut effects = Vec::new();
+        if sweep.state == SweepState::Failed && sweep.scheduler.kind().population().is_none() {
+            // If that is refused, for example because its time is used up, only the failed trials
+            // run.
+            let mut restarted = sweep.clone();
+            if restarted.restart(false, at).is_ok()
+                && let Ok(reopened) = restarted.reopen_trials()
+            {
+                *sweep = restarted;
+                effects = reopened;
+                effects.push(Effect::SweepExtended { sweep: id });
+            }
+        }
+
+        for trial in failed {
+            let action = self.action_on_trial(trial, TrialAction::Resume);
+            effects.extend(self.control_trial(trial, action, at).unwrap_or_default());
+        }
+
+        Ok(effects)
+    }
+}
+
+fn refused(problem: &str) -> Refusal {
+    let problem = problem.to_owned();
+    Refusal::NotExtended { problem }
+}
+
+/// Takes the program of a canonical spec, except for its data and what the scheduler depends on.
+fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
+    let corrected = Spec::from_canonical(corrected).map_err(|error| Refusal::SpecUnreadable {
+        problem: error.to_string(),
+    })?;
+    let (Some(old), Some(mut new)) = (&mut spec.program, corrected.program) else {
+        return Err(refused("only a command and its files can be replaced"));
+    };
+    if new.here.is_some() != old.here.is_some() {
+        return Err(refused(
+            "a retry cannot move a sweep into or out of your own folder: repeat its workdir",
+        ));
+    }
+    new.account = old.account.take();
+    new.by_steps = old.by_steps;
+    new.pauses = old.pauses;
+    // The data stays, but may be read in the other way. A client that sends none does not know
+    // these settings.
+    if new.data_files.is_empty() || old.data_files.is_empty() {
+        new.streams = old.streams;
+    }
+    new.data_files.clone_from(&old.data_files);
+    new.reads_in_place = old.reads_in_place;
+    new.dots_exponents = old.dots_exponents;
+    if (&new.image, new.image_file) == (&old.image, old.image_file) {
+        new.image_digest = old.image_digest.take();
+    }
+    *old = new;
+    Ok(())
+}

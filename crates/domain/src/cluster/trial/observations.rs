@@ -1,0 +1,93 @@
+//! What is recorded of trials only for their users: how far a job has come, its time limit, and
+//! which files a worker has found in place.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep, Trial};
+use crate::id::{Attempt, AttemptId};
+use crate::model::observation::{Progress, SeenFiles};
+use crate::spec::Spec;
+
+/// By the number of the trial. Copies of the state share the maps.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Observed {
+    progress: Arc<BTreeMap<u32, (Attempt, Progress)>>,
+    files: Arc<BTreeMap<u32, Arc<SeenFiles>>>,
+    /// The time limits in milliseconds that attempts have kept when an edit has lowered
+    /// `limits.time`.
+    kept_limits: BTreeMap<u32, (Attempt, u64)>,
+}
+
+impl Sweep {
+    /// How far the last attempt of a trial has come, unless the trial has evaluations that say so.
+    pub fn progress(&self, trial: &Trial) -> Option<Progress> {
+        let (attempt, progress) = self.named.observed.progress.get(&trial.number)?;
+        (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
+    }
+
+    /// The time limit of the running attempt of a trial, in milliseconds.
+    pub fn time_limit_ms(&self, trial: &Trial) -> Option<u64> {
+        let kept = self
+            .named
+            .observed
+            .kept_limits
+            .get(&trial.number)
+            .filter(|(attempt, _)| *attempt == trial.attempt);
+        Some(limit_ms(&self.spec).max(kept.map_or(0, |(_, ms)| *ms))).filter(|ms| *ms < u64::MAX)
+    }
+
+    /// Must be called before an edit replaces the spec.
+    pub(in crate::cluster) fn record_kept_limits(&mut self, new: &Spec) {
+        if limit_ms(new) < limit_ms(&self.spec) {
+            let running = self
+                .running
+                .iter()
+                .filter_map(|number| self.live_trial(*number));
+            let kept = running.map(|trial| {
+                (
+                    trial.number,
+                    (trial.attempt, self.time_limit_ms(trial).unwrap_or(u64::MAX)),
+                )
+            });
+            self.named.observed.kept_limits = kept.collect();
+        }
+    }
+
+    pub fn seen_files(&self, number: u32) -> Option<&SeenFiles> {
+        self.named.observed.files.get(&number).map(Arc::as_ref)
+    }
+}
+
+fn limit_ms(spec: &Spec) -> u64 {
+    spec.limits.time.map_or(u64::MAX, |limit| limit.0)
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn record_progress(&mut self, jobs: Vec<(AttemptId, Progress)>) {
+        for (id, progress) in jobs {
+            if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
+                let new = (id.attempt, progress);
+                let known = Arc::make_mut(&mut sweep.named.observed.progress)
+                    .entry(id.trial.number)
+                    .or_insert(new);
+                *known = new.max(*known);
+            }
+        }
+    }
+
+    pub(in crate::cluster) fn record_seen_files(&mut self, id: AttemptId, seen: SeenFiles) {
+        if self.current(id).is_none() {
+            return;
+        }
+        if let Some(origin) = self.library.origins.get_mut(&id.trial.sweep) {
+            origin.git.clone_from(&seen.git);
+        }
+        if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
+            Arc::make_mut(&mut sweep.named.observed.files).insert(id.trial.number, Arc::new(seen));
+        }
+    }
+}

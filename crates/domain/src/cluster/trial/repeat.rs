@@ -1,0 +1,136 @@
+//! `trial repeat`: the spec of a new sweep that runs one trial again.
+
+use bonfire_search::{Assignment, Range, SamplerKind, SchedulerKind, Space, Suggestion};
+
+use crate::cluster::{Sweep, Trial, TrialState};
+use crate::spec::{Notify, Spec, SweepKind};
+
+/// The tag of the new sweep that names the first trial.
+const REPEAT_OF: &str = "repeat_of";
+const SUFFIX: &str = "-repeat";
+/// Maximum length of a spec's name.
+const NAME_MAX: usize = 64;
+
+/// Why a trial cannot be repeated, and what to do instead.
+///
+/// - `is_hidden`: see [`crate::view::hides_program`].
+pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String> {
+    let spec = &sweep.spec;
+    let program = sweep.spec.program.as_deref();
+    let why = if let Some(here) = program.and_then(|program| program.here.as_ref()) {
+        &format!(
+            "ran in place, so its files are not stored: run its command again in {}",
+            here.folder
+        )
+    } else if program.is_some_and(|program| program.console) {
+        "was interactive, and its input is not stored: start a new job"
+    } else if is_hidden {
+        "needs the files and the env of a colleague, which the role submitter may not read: ask its owner to repeat it"
+    } else if spec.is_external() {
+        "ran outside the fleet: give its parameters to your own program"
+    } else if spec.kind().is_of_deployment() {
+        "belongs to a deployment: see bonfire deployment --help"
+    } else if spec.kind() == SweepKind::HandOver {
+        "has prepared the inputs of another sweep: repeat a trial of that sweep"
+    } else if trial.parent.is_some() {
+        "began with the checkpoint of another trial: use bonfire trial fork"
+    } else if sweep.has_replaced_program_of(trial) {
+        "ran before a retry replaced the program, whose files are not kept: add its parameters to search.start of a new sweep"
+    } else {
+        return None;
+    };
+    Some(format!("{} {why}", sweep.label_of(trial.number)))
+}
+
+/// Why the repeat of a trial may get another value.
+pub fn warning(sweep: &Sweep, trial: &Trial) -> Option<String> {
+    let label = sweep.label_of(trial.number);
+    let state = trial.state.name();
+    let has_ended = matches!(trial.state, TrialState::Completed | TrialState::Failed);
+    (!has_ended).then(|| {
+        format!("{label} is {state}, but its repeat trains to the end, so their values may differ")
+    })
+}
+
+/// The spec for a trial without an [`obstacle`]. `None` if the search was edited, and no longer
+/// allows the trial's parameters.
+pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
+    let mut spec = sweep.spec_of(trial).into_owned();
+    spec.name = spec
+        .name
+        .trim_end_matches(SUFFIX)
+        .chars()
+        .take(NAME_MAX - SUFFIX.len())
+        .chain(SUFFIX.chars())
+        .collect();
+    spec.step.after.clear();
+    spec.step.file = None;
+    spec.step.inputs_of = (!spec.step.inputs.is_empty()).then(|| sweep.name.clone());
+    let tracking = &mut spec.tracking;
+    // With these tags, `tune` would take the repeat for the result of its search.
+    tracking.tags.retain(|key, _| !key.starts_with("bonfire."));
+
+    tracking
+        .tags
+        .insert(REPEAT_OF.to_owned(), sweep.label_of(trial.number));
+    tracking.notify = Notify::default();
+    if tracking.experiment.is_empty() {
+        tracking.experiment.clone_from(&sweep.name);
+    }
+    if std::mem::take(&mut spec.limits.is_from_fleet) {
+        spec.limits.time = None;
+    }
+
+    let end = Some(sweep.last_target().max(trial.target_epoch)).filter(|end| *end < spec.budget());
+    let Some(search) = &mut spec.search else {
+        return Some(spec);
+    };
+
+    // The search stays, because a command also needs the names of the parameters that this trial
+    // lacks.
+    if !search.space.contains(&trial.parameters) {
+        search.space = with_values(&search.space, &trial.parameters)?;
+    }
+
+    search.sampler = SamplerKind::Random;
+    search.start = vec![trial.parameters.clone()];
+    search.limit.trials = Some(1);
+    search.limit.time = None;
+    search.limit.forgiven = 0;
+    search.from = Vec::new();
+    search.confirm = None;
+
+    search.scheduler = match (search.scheduler, end) {
+        // These decide what the value of a single trial is.
+        (own @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => own,
+        // Fewer `train.epochs` would change the schedule of the learning rate, so a single rung
+        // ends the trial.
+        (_, Some(max)) => SchedulerKind::Asha {
+            min: max,
+            max,
+            eta: 2,
+        },
+        (_, None) => SchedulerKind::None,
+    };
+
+    let first = spec.sampler()?.suggest_many(0, 1);
+    matches!(&first[..], [Suggestion::Trial(parameters)] if *parameters == trial.parameters)
+        .then_some(spec)
+}
+
+/// Replaces the ranges that an edit has moved away from these values.
+fn with_values(space: &Space, values: &Assignment) -> Option<Space> {
+    let mut parameters = space.parameters().to_vec();
+    for parameter in &mut parameters {
+        if let Some(value) = values
+            .get(&parameter.name)
+            .filter(|value| !parameter.range.contains(value))
+        {
+            parameter.range = Range::Choice {
+                values: vec![value.clone()],
+                ordered: false,
+            };
+        }
+    }
+    Space::new(parameters).ok()
+}

@@ -1,0 +1,177 @@
+//! The value of a trial, and the best trial of a search.
+//!
+//! The state has the best value that each trial has reported. What counts for users is derived from
+//! it here: the value of a model that they can get.
+
+use std::ops::RangeInclusive;
+
+use bonfire_search::{Event, SchedulerKind};
+
+use crate::cluster::{Sweep, Trial, TrialMetrics, TrialState};
+use crate::messages::effect::Effect;
+use crate::spec::TrialValue;
+
+impl Sweep {
+    /// The value that `search.objective.value` chooses. Of a failed trial only the checkpoints are
+    /// left, so it has the value of the best one, and neither a last nor a mean value. The mean of
+    /// a trial that was cut short cannot be compared with others.
+    pub fn value_of(&self, trial: &Trial) -> Option<f64> {
+        let has_failed = trial.state == TrialState::Failed;
+        let observations = trial.observations.iter();
+        let value = match self.spec.objective.trial_value() {
+            TrialValue::Best if has_failed => {
+                let step = self.best_checkpoint(trial.number)?;
+                trial.checkpoints.iter().find(|c| c.step == step)?.value?
+            }
+            TrialValue::Best => return trial.value,
+            _ if has_failed => return None,
+            TrialValue::Last => observations.max_by_key(|o| o.step)?.value,
+            TrialValue::Mean
+                if trial.state.is_terminal() && trial.state != TrialState::Completed =>
+            {
+                return None;
+            }
+            TrialValue::Mean => {
+                observations.map(|o| o.value).sum::<f64>() / trial.observations.len() as f64
+            }
+        };
+        value.is_finite().then_some(value)
+    }
+
+    /// The value of a trial that may win, because its model meets the requirements.
+    pub(in crate::cluster) fn competing_value(&self, trial: &Trial) -> Option<f64> {
+        let is_saved_feasible = |metrics: &TrialMetrics| {
+            let step = self.best_checkpoint(trial.number);
+            step.is_some_and(|step| metrics.may_be_feasible_at(step))
+        };
+        let has_model = trial.state != TrialState::Failed
+            || self.metrics_of(trial.number).is_none_or(is_saved_feasible);
+        self.value_of(trial)
+            .filter(|_| has_model && self.competes(trial))
+    }
+
+    fn competes(&self, trial: &Trial) -> bool {
+        let metrics = self.metrics_of(trial.number);
+        let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
+        (is_feasible || self.metric_requirements().is_none())
+            && (trial.state == TrialState::Completed || !self.spec.is_mean_over_instances())
+            && self.repeat(trial.number).is_none()
+    }
+
+    /// The best value of the first objective and the number of its trial, without regard to
+    /// `search.confirm`.
+    pub(crate) fn best_of_search(&self) -> Option<(f64, u32)> {
+        let (_, number) = self.best?;
+        let has_failed = || {
+            self.trial(number)
+                .is_some_and(|t| t.state == TrialState::Failed)
+        };
+        let is_valid = self.spec.objective.trial_value() == TrialValue::Best
+            && (self.count(TrialState::Failed) == 0 || !has_failed());
+        if is_valid {
+            return self.best;
+        }
+        self.find_best(|trial| self.competing_value(trial))
+    }
+
+    /// Looks at every trial. Of equal values, that of the lower number wins.
+    fn find_best(&self, value: impl Fn(&Trial) -> Option<f64>) -> Option<(f64, u32)> {
+        let trials = self.trials();
+        let values = trials.iter().filter_map(|t| Some((value(t)?, t.number)));
+        values.min_by(|a, b| self.spec.objective.goal.order(a.0, b.0))
+    }
+
+    /// Updates the best value of the sweep. Of equal values the earlier one stays.
+    pub(crate) fn update_best(&mut self, number: u32, value: f64) {
+        let goal = self.spec.objective.goal;
+        let is_better = |(best, best_number): (f64, u32)| {
+            goal.better(value, best) || (value == best && number < best_number)
+        };
+        if !value.is_nan() && self.best.is_none_or(is_better) {
+            self.best = Some((value, number));
+        }
+    }
+
+    /// For trials whose values are results on instances: the sampler learns the mean at the end. A
+    /// complete trial may be the best one.
+    pub(crate) fn learn_mean(&mut self, number: u32, next: TrialState) -> Option<(Effect, f64)> {
+        if !self.spec.is_mean_over_instances()
+            || !matches!(next, TrialState::Completed | TrialState::Pruned)
+        {
+            return None;
+        }
+        let (event, value) = self.live_trial(number)?.mean_event()?;
+        if next == TrialState::Completed {
+            self.update_best(number, value);
+        }
+        let sweep = self.id;
+        Some((Effect::SamplerEvent { sweep, event }, value))
+    }
+
+    /// Whether the sampler only learns a last or mean value, at the end of a trial. With early
+    /// stopping it needs the learning curves.
+    pub(crate) fn learns_final_values(&self) -> bool {
+        self.spec.objective.trial_value() != TrialValue::Best
+            && self.scheduler.kind() == SchedulerKind::None
+    }
+
+    /// The event with this value, for a trial that has ended.
+    pub(crate) fn final_event(&self, trial: &Trial) -> Option<Event> {
+        if !self.learns_final_values() || self.repeat(trial.number).is_some() {
+            return None;
+        }
+        Some(Event::Observed {
+            number: trial.number,
+            at: trial.epochs(),
+            value: self.value_of(trial)?,
+        })
+    }
+
+    /// Removes evaluations of a running trial, which the one at `step` replaces. Returns whether
+    /// there were any.
+    pub(in crate::cluster) fn discard(
+        &mut self,
+        number: u32,
+        steps: &RangeInclusive<u64>,
+        step: u64,
+    ) -> bool {
+        let Ok(trial) = self.live_mut(number) else {
+            return false;
+        };
+
+        // A program may report the value of a checkpoint at a later step.
+        let earlier = trial
+            .checkpoints
+            .iter()
+            .filter(|c| c.attempt != trial.attempt);
+        let saved: Vec<f64> = earlier.filter_map(|c| c.value).collect();
+        let count = trial.observations.len();
+        trial
+            .observations
+            .retain(|o| o.step != step && (!steps.contains(&o.step) || saved.contains(&o.value)));
+
+        if trial.observations.len() == count {
+            return false;
+        }
+
+        let mut left = trial.observations.clone();
+        if let Some(metrics) = self.metrics.get_mut(&number) {
+            metrics.keep_only(&left.iter().map(|o| o.step).collect());
+            if metrics.is_feasible() == Some(true) {
+                left.retain(|o| metrics.may_be_feasible_at(o.step));
+            }
+        }
+
+        let goal = self.spec.objective.goal;
+        let values = left.iter().map(|o| o.value).filter(|value| !value.is_nan());
+        let value = values.min_by(|a, b| goal.order(*a, *b));
+        if let Ok(trial) = self.live_mut(number) {
+            trial.value = value;
+        }
+        if self.best.is_some_and(|(_, best)| best == number) {
+            self.best = self.find_best(|trial| trial.value.filter(|_| self.competes(trial)));
+        }
+
+        true
+    }
+}

@@ -1,0 +1,452 @@
+//! Tells the ledger of `blame.rs` which attempts have failed early and which run well, and decides
+//! which failures do not count.
+
+mod review;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::blame::{Charge, Incident, Ledger, SAME_START_MS, Site, Verdict, may_be_the_machine};
+use crate::cluster::{Cluster, StopRequest, Sweep, Trial, TrialState};
+use crate::id::{AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
+use crate::leader::{HoldDocument, Leader, Time};
+use crate::messages::command::Command;
+use crate::messages::order::WorkerStatus;
+use crate::model::fault::{AttemptEnd, Blame, EARLIER_LINES, Retry};
+use crate::model::hold::{Cordon, HoldKind, machine_of};
+use crate::placement::CPU;
+
+/// An attempt runs well once it has lasted this long after its downloads. A checkpoint proves
+/// nothing: a bad GPU may last for a few epochs.
+const EARLY_MS: u64 = 600_000;
+/// Most failures are bugs, and their users wait. So a trial waits only this long for another
+/// machine, unless its own is suspect.
+const PATIENCE_MS: u64 = 300_000;
+/// The same for a worker that has run nothing well yet, as after a restart of its machine.
+const NEW_WORKER_PATIENCE_MS: u64 = 3_600_000;
+/// The most failures in a row that are excused without proof.
+const EXCUSES_MAX: usize = 3;
+const ERROR_CHARS_MAX: usize = 200;
+
+/// What the leader knows about the health of workers.
+#[derive(Clone, Debug, Default)]
+pub(in crate::leader) struct Health {
+    pub(in crate::leader) ledger: Ledger,
+    /// The workers whose last heartbeat has troubles.
+    pub(in crate::leader) troubled: BTreeSet<WorkerId>,
+    /// The workers on which an attempt has reached its target.
+    proven: BTreeSet<WorkerId>,
+    /// When running attempts were last seen to download or prepare something.
+    loaded: BTreeMap<AttemptId, WallMs>,
+    reviewed: Now,
+}
+
+impl Health {
+    pub(in crate::leader) fn record_heartbeat(
+        &mut self,
+        time: Time,
+        worker: WorkerId,
+        status: &WorkerStatus,
+    ) {
+        if status.health_conditions.is_empty() {
+            self.troubled.remove(&worker);
+        } else {
+            self.troubled.insert(worker);
+        }
+        let loading = status.loading.iter();
+        self.loaded
+            .extend(loading.map(|one| (one.id.without_member(), time.wall)));
+    }
+
+    pub(in crate::leader) fn record_trial_end(&mut self, cluster: &Cluster, id: TrialId) {
+        if self.ledger.of_trial(id).next().is_some() {
+            let state = cluster.trial(id).map(|trial| trial.state);
+            let has_failed = state == Some(TrialState::Failed);
+            self.ledger.record_end(id, has_failed);
+        }
+    }
+
+    pub(in crate::leader) fn forget(&mut self, worker: WorkerId) {
+        self.troubled.remove(&worker);
+        self.proven.remove(&worker);
+        self.ledger.forgive(worker, None);
+    }
+
+    /// For how long the attempt of a running trial has worked.
+    fn lasted_ms(&self, time: Time, sweep: &Sweep, trial: &Trial) -> u64 {
+        let loaded = self.loaded.get(&sweep.attempt_of(trial)).copied();
+        let began = loaded.max(trial.limit_start()).unwrap_or(time.wall);
+        time.wall.0.saturating_sub(began.0)
+    }
+
+    fn runs_well(&self, time: Time, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
+        self.lasted_ms(time, sweep, trial) >= EARLY_MS && !cluster.is_queued(sweep, trial)
+    }
+
+    /// Whether other trials of a sweep get clearly further than that of an incident.
+    fn works(&self, time: Time, sweep: &Sweep, incident: &Incident) -> bool {
+        let results = [
+            TrialState::Completed,
+            TrialState::Pruned,
+            TrialState::Paused,
+        ];
+        let enough_ms = 2 * incident.lasted_ms + 60_000;
+        let mut running = sweep.running().iter().filter_map(|n| sweep.live_trial(*n));
+        results.iter().any(|state| sweep.count(*state) > 0)
+            || running.any(|trial| self.lasted_ms(time, sweep, trial) > enough_ms)
+    }
+}
+
+impl Leader {
+    /// Returns the commands that must come before the report of this end of a member.
+    pub(in crate::leader) fn judge_end(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        member: AttemptId,
+        end: &AttemptEnd,
+    ) -> Vec<Command> {
+        let id = member.without_member();
+        let (Some(sweep), Some(trial)) = (cluster.sweep(id.trial.sweep), cluster.current(id))
+        else {
+            return vec![];
+        };
+        self.health.ledger.now = time.now;
+        let has_failed = matches!(end, AttemptEnd::Failed { .. });
+        if has_failed || (trial.is_failing() && trial.has_failed()) {
+            let reason = self.judge_failure(time, cluster, worker, sweep, trial, end);
+            return reason
+                .map(|reason| Command::Excuse { id, reason })
+                .into_iter()
+                .collect::<Vec<_>>();
+        }
+        let is_judged = matches!(
+            trial.stop_request,
+            Some(StopRequest::Prune { .. } | StopRequest::Converge { .. })
+        );
+        // Another member may end without an error while the first one fails.
+        let has_reached = *end == AttemptEnd::Reached && member.attempt.member() == 0;
+        if trial.is_failing() || !(has_reached || is_judged) {
+            return vec![];
+        }
+        self.health.proven.insert(worker);
+        self.record_success(time, cluster, id)
+    }
+
+    /// A program fails as soon as it loses a peer, which may be long before the leader declares
+    /// that worker lost. Returns the commands that excuse the failed attempts which still have a
+    /// member on it. The machines of the other members are no longer suspect.
+    pub(in crate::leader) fn excuse_peers_of(
+        &mut self,
+        cluster: &Cluster,
+        lost: WorkerId,
+    ) -> Vec<Command> {
+        let Some(worker) = cluster.worker(lost) else {
+            return vec![];
+        };
+        let mut commands = Vec::new();
+        for id in worker.attempts().map(|(_, id)| id.without_member()) {
+            let Some(trial) = cluster.current(id).filter(|trial| trial.has_failed()) else {
+                continue;
+            };
+            self.health.ledger.incidents.remove(&id);
+            // An excused failure counts against `retry.lost`. If that is used up, `retry.attempts`
+            // may still allow a restart.
+            let may_restart = |sweep: &Sweep| trial.lost < sweep.spec.retry.lost;
+            if cluster.sweep(id.trial.sweep).is_some_and(may_restart) {
+                let reason = format!("its worker {} was lost", worker.info.name);
+                commands.push(Command::Excuse { id, reason });
+            }
+        }
+        commands
+    }
+
+    /// Returns why a failure does not count.
+    fn judge_failure(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        sweep: &Sweep,
+        trial: &Trial,
+        end: &AttemptEnd,
+    ) -> Option<String> {
+        let id = sweep.attempt_of(trial);
+        let others = cluster.fleet().members(id).len().saturating_sub(1);
+        if cluster.can_continue_with(others, id.trial, end) {
+            return None;
+        }
+
+        let may_restart = trial.lost < sweep.spec.retry.lost;
+        let failure = match end {
+            AttemptEnd::Failed { failure, .. } => Some(failure),
+            _ => None,
+        };
+        let is_infra = failure.is_some_and(|failure| failure.fault().blame == Blame::Infra);
+        if is_infra || crate::model::reason::has_filled_disk(end) {
+            return None;
+        }
+
+        let health_condition = self
+            .health_condition_of(cluster, id)
+            .or_else(|| self.silence_in_group(time, cluster, id));
+        if let Some(health_condition) = health_condition {
+            return may_restart.then_some(health_condition);
+        }
+
+        // Of the members of a group, the first one that fails is the suspect. Events may also be
+        // repeated.
+        if !self.health.ledger.incidents.contains_key(&id) {
+            let failure = failure.filter(|failure| may_be_the_machine(sweep, failure))?;
+            if trial.is_failing()
+                || !self.config.blames_machines
+                || self.health.runs_well(time, cluster, sweep, trial)
+            {
+                return None;
+            }
+            let is_last = failure.fault().retry == Retry::Never
+                || trial.faults + 1 >= sweep.spec.retry.attempts;
+            let runs_once = sweep.spec.program.iter().any(|program| program.runs_once)
+                || !sweep.spec.may_start_over();
+            let incident = self.incident(time, cluster, worker, sweep, trial, end)?;
+            self.record_incident(
+                time,
+                cluster,
+                id,
+                incident,
+                is_last && may_restart && !runs_once,
+            )?;
+        }
+
+        let incident = self.health.ledger.incidents.get(&id)?;
+        let text = "it is tried elsewhere, in case the machine is the cause";
+        incident.is_excused.then(|| text.to_owned())
+    }
+
+    /// What a worker reports about the machines and GPUs of an attempt.
+    fn health_condition_of(&self, cluster: &Cluster, id: AttemptId) -> Option<String> {
+        let mut holds = self.health_conditions(cluster);
+        let has_image = cluster.sweep(id.trial.sweep)?.spec.has_image();
+        holds.retain(|hold| match hold.kind {
+            HoldKind::NoEngine => has_image,
+            kind => matches!(kind, HoldKind::Unhealthy | HoldKind::Occupied),
+        });
+        let hold = holds.iter().find(|hold| {
+            let places = cluster.places_of(id);
+            let mut here = places.iter().filter(|place| place.worker == hold.worker);
+            let worker = cluster.worker(hold.worker);
+            worker.is_some_and(|worker| {
+                here.any(|on| hold.device.is_none() || hold.covers(&on.devices(&worker.info)))
+            })
+        })?;
+        Some(HoldDocument::of(cluster, hold).line(hold.name))
+    }
+
+    fn incident(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        sweep: &Sweep,
+        trial: &Trial,
+        end: &AttemptEnd,
+    ) -> Option<Incident> {
+        let mut sites = sites_of(cluster, sweep.attempt_of(trial)).into_iter();
+        let error = end.to_string().replace('\n', " ");
+        let error = error.split(EARLIER_LINES).next().unwrap_or_default().trim();
+        Some(Incident {
+            site: sites.find(|site| site.worker == worker)?,
+            machine: machine_of(&cluster.worker(worker)?.info).to_owned(),
+            owner: sweep.owner.clone(),
+            started: trial.limit_start()?,
+            lasted_ms: self.health.lasted_ms(time, sweep, trial),
+            at: time.now,
+            error: error.chars().take(ERROR_CHARS_MAX).collect(),
+            verdict: Verdict::Open,
+            is_excused: false,
+            keeps_away: false,
+            patience_ms: PATIENCE_MS,
+            is_of_gpus: false,
+            awaits_repair: has_left_for_repair(cluster, trial, worker)
+                || (self.health.ledger.has_quarantined(worker, sweep.id)
+                    && self.expects_repair(cluster)),
+            others_ran: false,
+        })
+    }
+
+    /// `needs_excuse`: the trial would fail otherwise.
+    fn record_incident(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        id: AttemptId,
+        mut incident: Incident,
+        needs_excuse: bool,
+    ) -> Option<()> {
+        let sweep = cluster.sweep(id.trial.sweep)?;
+        let ledger = &self.health.ledger;
+        let earlier: Vec<&Incident> = ledger
+            .of_trial(id.trial)
+            .map(|(_, one)| one)
+            .filter(|one| one.is_undecided())
+            .collect();
+        let can_move = |latest: &Incident| {
+            let open = earlier.iter().filter(|one| one.verdict == Verdict::Open);
+            let all: Vec<&Incident> = open.copied().chain([latest]).collect();
+            self.slots_at_incidents(cluster, sweep, &all).is_some()
+        };
+        let has_machine = can_move(&incident);
+
+        let has_moved = earlier.iter().any(|one| one.machine != incident.machine);
+        incident.is_of_gpus = !has_machine && !has_moved && !incident.site.gpus.is_empty();
+        let has_gpu = incident.is_of_gpus && can_move(&incident);
+        if !has_machine && !has_gpu && earlier.is_empty() {
+            return None; // there is nothing to compare with
+        }
+
+        let excuses = earlier.iter().filter(|one| one.is_excused).count();
+        let is_worth_a_try = || {
+            if !has_machine {
+                // A job has no other trials that could show that its GPU is bad.
+                let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
+                return has_gpu && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
+            }
+            // It has failed on this worker twice, while other trials of its sweep have run well
+            // there in between.
+            let is_own_fault = |one: &&Incident| {
+                one.site.worker == incident.site.worker
+                    && (one.verdict == Verdict::Cleared || one.is_of_gpus)
+            };
+            if earlier.iter().any(is_own_fault) {
+                return false;
+            }
+            let works = self.health.works(time, sweep, &incident);
+            let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
+            incident.awaits_repair
+                || (excuses == 0 && !has_moved && !seems_broken)
+                || ledger.is_suspect(id, &incident, works)
+        };
+        let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
+        incident.is_excused = is_excused;
+
+        incident.keeps_away = is_excused;
+        self.health.ledger.incidents.insert(id, incident);
+        Some(())
+    }
+
+    /// Whether another trial has failed on the same GPU before, while another GPU of the worker did
+    /// better. Without that sign, the failure of a sweep's trial on the only machine counts.
+    fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
+        let ledger = &self.health.ledger;
+        let site = &incident.site;
+        let workers = cluster.worker(site.worker).into_iter();
+        let running = workers.flat_map(|worker| cluster.running_on(worker));
+        let on_other_gpus = running.filter(|(other, sweep, _)| {
+            sweep.spec.resources.gpu > 0.0
+                && !sites_of(cluster, *other).iter().any(|at| site.includes(at))
+        });
+        let starts = on_other_gpus.filter_map(|(other, ..)| cluster.current(other)?.limit_start());
+        let oldest = starts.min();
+        ledger.incidents.iter().any(|(other, one)| {
+            let is_outlived = oldest.is_some_and(|start| {
+                let ended = one.started.0 + one.lasted_ms;
+                start.0 <= one.started.0 + SAME_START_MS
+                    && ended <= incident.started.0 + SAME_START_MS
+            });
+            other.trial != id.trial
+                && one.site.includes(site)
+                && !one.others_ran
+                && match one.verdict {
+                    Verdict::Cleared => false,
+                    Verdict::Confirmed => true,
+                    Verdict::Open | Verdict::Unknown => is_outlived || ledger.has_worked_since(one),
+                }
+        })
+    }
+
+    /// An attempt has run well. Returns the commands that excuse the failures of its trial at other
+    /// sites.
+    fn record_success(&mut self, time: Time, cluster: &Cluster, id: AttemptId) -> Vec<Command> {
+        let started = cluster.current(id).and_then(Trial::limit_start);
+        let Some(started) = started.filter(|_| !self.health.ledger.is_empty()) else {
+            return vec![];
+        };
+        let sites = sites_of(cluster, id);
+        let mut commands = Vec::new();
+        for id in self.health.ledger.record_success(id, &sites, started) {
+            let ledger = &self.health.ledger;
+            if ledger.incidents.get(&id).is_some_and(|one| !one.is_excused) {
+                let reason = "it runs elsewhere".to_owned();
+                commands.push(Command::Excuse { id, reason });
+            }
+            if let Some(charge) = ledger.charge(id) {
+                self.quarantine(time, cluster, id.trial.sweep, charge);
+            }
+        }
+        commands
+    }
+
+    /// Executors of several trials have crashed on a worker, however late.
+    pub(in crate::leader) fn judge_crashes(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        reason: String,
+    ) -> Option<()> {
+        let crashes = &cluster.worker(worker)?.crashes;
+        let sweep = crashes.last()?.0.sweep;
+        let is_alone = crashes.iter().all(|(trial, _)| trial.sweep == sweep);
+        let gpus = Vec::new();
+        let charge = Charge {
+            site: Site { worker, gpus },
+            sweep: is_alone.then_some(sweep),
+            reason,
+            at: time.now,
+        };
+        self.quarantine(time, cluster, sweep, charge)
+    }
+
+    /// Sets a site aside, unless it is the last one on which this sweep can run.
+    fn quarantine(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: SweepId,
+        mut charge: Charge,
+    ) -> Option<()> {
+        let slots = cluster.worker(charge.site.worker)?.info.slots.iter();
+        let mut gpus = slots.filter(|slot| slot.device != CPU);
+        if gpus.all(|slot| charge.site.gpus.contains(&slot.device)) {
+            charge.site.gpus.clear();
+        }
+        self.health.ledger.now = time.now;
+        self.can_spare(cluster, cluster.sweep(sweep)?, &charge.site)
+            .then(|| self.health.ledger.quarantine(charge, time.wall))
+    }
+}
+
+/// Whether the last checkpoint of a running trial is from another worker, on which something is
+/// closed now.
+fn has_left_for_repair(cluster: &Cluster, trial: &Trial, now_on: WorkerId) -> bool {
+    let saver = trial.last_checkpoint().map(|saved| saved.attempt);
+    let mut records = trial.history.iter();
+    let record = records.find(|record| Some(record.attempt.without_member()) == saver);
+    // A worker that was started again has other digits after the name of its machine.
+    let has_saved = |one: &Cordon| record.is_some_and(|on| on.worker.contains(&one.machine));
+    let mut cordons = cluster.cordons().iter();
+    cordons.any(|one| one.worker != now_on && has_saved(one))
+}
+
+/// One for each worker of an attempt.
+fn sites_of(cluster: &Cluster, id: AttemptId) -> Vec<Site> {
+    let mut sites: BTreeMap<WorkerId, Vec<String>> = BTreeMap::new();
+    for place in cluster.places_of(id) {
+        let worker = cluster.worker(place.worker).into_iter();
+        let devices = worker.flat_map(|worker| place.devices(&worker.info));
+        let gpus = devices.filter(|device| *device != CPU).map(str::to_owned);
+        sites.entry(place.worker).or_default().extend(gpus);
+    }
+    let site = |(worker, gpus)| Site { worker, gpus };
+    sites.into_iter().map(site).collect()
+}

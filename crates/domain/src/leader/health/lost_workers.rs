@@ -1,0 +1,117 @@
+//! Remembers lost workers for a while, so that users see what has happened, and trials that need
+//! them wait. A new leader does not know those of the last one.
+
+use crate::cluster::{Cluster, WorkerState};
+use crate::id::{Now, WallMs, WorkerId};
+use crate::leader::{Leader, Time};
+use crate::model::allocation::JOB_LABEL;
+use crate::model::worker::WorkerInfo;
+
+const REMEMBERED_MS: u64 = 3_600_000;
+/// For this long, a worker that was lost or has left is expected to come back.
+const AWAY_MS: u64 = 24 * 3_600_000;
+/// Maximum number of remembered workers. The oldest ones are forgotten.
+const REMEMBERED_MAX: usize = 100;
+
+/// Why a worker was lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    #[error("it sent nothing for {} s: check its machine and the network", *ms as f64 / 1e3)]
+    Silent { ms: u64 },
+    #[error("its connection ended, and it did not come back: see its log, and start it again")]
+    Disconnected,
+    #[error("it did not connect after the coordinator had started or taken over: see its log")]
+    NeverConnected,
+    #[error("its job was killed, or cut off from the coordinator")]
+    JobEnded,
+    #[error("it was silent, and a drain has ended the wait")]
+    GivenUp,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct LostWorker {
+    pub info: WorkerInfo,
+    pub loss: Loss,
+    pub at: WallMs,
+    since: Now,
+}
+
+impl Leader {
+    /// The workers that were lost recently and have not come back, oldest first. Not those that
+    /// have left as planned, or were started again.
+    pub fn lost_workers<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = &'a LostWorker> {
+        let lost = self.lost.iter();
+        lost.filter(|lost| cluster.worker(lost.info.worker).is_none())
+    }
+
+    /// The workers that were lost or have left, and may come back. Not jobs: their pools say what
+    /// they can bring.
+    pub fn unreachable_workers<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = &'a WorkerInfo> {
+        let away = self.away.iter().map(|(info, _)| info);
+        away.filter(|info| cluster.worker(info.worker).is_none())
+    }
+
+    pub(in crate::leader) fn record_away(&mut self, time: Time, info: WorkerInfo) {
+        if !info.labels.contains_key(JOB_LABEL) {
+            self.away.retain(|(away, _)| away.name != info.name);
+            self.away.push_back((info, time.now));
+        }
+        if self.away.len() > REMEMBERED_MAX {
+            self.away.pop_front();
+        }
+    }
+
+    /// A worker that is started again has a new id, but its name or its data directory tells which
+    /// one it was.
+    pub(in crate::leader) fn record_return(
+        &mut self,
+        time: Time,
+        info: &WorkerInfo,
+        replaces: Option<WorkerId>,
+    ) {
+        let count = self.away.len();
+        self.away
+            .retain(|(away, _)| away.name != info.name && Some(away.worker) != replaces);
+        // It stays away until the log has it. Otherwise work that waits for it would take GPUs of
+        // several models in that moment.
+        if self.away.len() < count || replaces.is_some() {
+            self.record_away(time, info.clone());
+        }
+    }
+
+    pub(in crate::leader) fn forget_loss(&mut self, worker: WorkerId) {
+        self.lost.retain(|lost| lost.info.worker != worker);
+    }
+
+    pub(in crate::leader) fn record_loss(&mut self, time: Time, worker: &WorkerState, loss: Loss) {
+        self.forget_loss(worker.id());
+        self.record_away(time, worker.info.clone());
+        let is_job = worker.info.labels.contains_key(JOB_LABEL);
+        self.lost.push_back(LostWorker {
+            info: worker.info.clone(),
+            loss: if is_job { Loss::JobEnded } else { loss },
+            at: time.wall,
+            since: time.now,
+        });
+        if self.lost.len() > REMEMBERED_MAX {
+            self.lost.pop_front();
+        }
+    }
+
+    pub(in crate::leader) fn forget_old_losses(&mut self, time: Time) {
+        self.lost
+            .retain(|lost| time.now.since(lost.since) < REMEMBERED_MS);
+        self.away
+            .retain(|(_, since)| time.now.since(*since) < AWAY_MS);
+        self.stranded.retain(|worker, all| {
+            self.unconfirmed.contains_key(worker)
+                || all.iter().any(|one| time.now.since(one.since) < AWAY_MS)
+        });
+    }
+}

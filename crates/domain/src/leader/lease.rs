@@ -1,0 +1,278 @@
+//! Leases on preparing data, so that workers do not repeat each other's work.
+//!
+//! They are only in the leader's memory. Results do not depend on who computes them, so a lost
+//! lease or leader only repeats work.
+//!
+//! The work has steps, and each step has parts. Step [`WHOLE`] has one part: its holder reports the
+//! manifest. Workers that share the work first go through the other steps, in each of which they
+//! need the results of all earlier parts.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::Cluster;
+use crate::id::{Digest, Now};
+
+pub const WHOLE: u32 = 0;
+pub const STEPS_MAX: usize = 8;
+/// Maximum number of parts in a step.
+pub const PARTS_MAX: usize = 1_024;
+pub const RESULT_BYTES_MAX: usize = 16 << 10;
+/// A part is given to another worker if its lease is not renewed for this time.
+const LEASE_MS: u64 = 10_000;
+/// Work that nobody asks about for this time is forgotten. The files of its parts are deleted
+/// later, as orphans.
+const IDLE_MS_MAX: u64 = 600_000;
+/// Maximum number of preparations, and the maximum size of all their results.
+const PREPARATIONS_MAX: usize = 1_024;
+const RESULTS_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseRequest {
+    /// That of the prepared data.
+    pub key: Digest,
+    /// The version from which it is made.
+    pub dataset: Digest,
+    /// A random number for each lease.
+    pub holder: u64,
+    pub step: u32,
+    /// The number of parts of this step.
+    pub parts: u32,
+    pub action: LeaseAction,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseAction {
+    /// Asks for a free part.
+    Take,
+    /// `rows`: those that are done, and all.
+    Renew {
+        part: u32,
+        rows: (u64, u64),
+    },
+    Finish {
+        part: u32,
+        result: String,
+    },
+    Release {
+        part: u32,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseReply {
+    pub answer: LeaseAnswer,
+    /// Whether several workers need the data. Otherwise it is not worth dividing the work.
+    pub is_shared: bool,
+    /// The holder's rows in step [`WHOLE`], otherwise parts.
+    pub done: u64,
+    pub total: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseAnswer {
+    /// The fleet has the data.
+    Prepared,
+    Granted {
+        part: u32,
+    },
+    /// Those of all parts of the step.
+    Results(Vec<String>),
+    Wait,
+}
+
+/// What the replicated state says about a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseDemand {
+    pub is_prepared: bool,
+    /// Whether several workers have attempts on the dataset.
+    pub has_several: bool,
+}
+
+impl LeaseDemand {
+    pub fn of(cluster: &Cluster, key: Digest, dataset: Digest) -> LeaseDemand {
+        let uses_dataset = |sweep| {
+            let sweep = cluster.sweep(sweep);
+            sweep.is_some_and(|sweep| sweep.dataset == Some(dataset))
+        };
+        let mut workers = cluster.workers().filter(|worker| {
+            let mut attempts = worker.attempts();
+            attempts.any(|(_, id)| uses_dataset(id.trial.sweep))
+        });
+        LeaseDemand {
+            is_prepared: cluster.library().prepared(key).is_some(),
+            has_several: workers.nth(1).is_some(),
+        }
+    }
+}
+
+/// A worker that gets one of these prepares its data without a lease.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum LeaseError {
+    #[error("too many datasets are being prepared")]
+    TooMany,
+    #[error("the step has other parts")]
+    OtherParts,
+}
+
+/// The preparations that are under way, by their keys.
+#[derive(Debug, Default)]
+pub struct Leases(BTreeMap<Digest, Work>);
+
+#[derive(Debug, Default)]
+struct Work {
+    steps: BTreeMap<u32, Vec<Part>>,
+    is_shared: bool,
+    /// The progress of the holder of [`WHOLE`].
+    rows: (u64, u64),
+    result_bytes: usize,
+    last_request: Now,
+}
+
+#[derive(Clone, Debug)]
+enum Part {
+    Free,
+    Leased { holder: u64, renewed: Now },
+    Done(String),
+}
+
+impl Part {
+    fn is_free(&self, now: Now) -> bool {
+        match self {
+            Part::Free => true,
+            Part::Leased { renewed, .. } => now.since(*renewed) >= LEASE_MS,
+            Part::Done(_) => false,
+        }
+    }
+
+    fn is_held_by(&self, asking: u64) -> bool {
+        matches!(self, Part::Leased { holder, .. } if *holder == asking)
+    }
+
+    fn result(&self) -> Option<&String> {
+        match self {
+            Part::Done(result) => Some(result),
+            _ => None,
+        }
+    }
+}
+
+impl Leases {
+    /// Handles a request. It may be repeated.
+    ///
+    /// # Errors
+    /// A limit is reached, or the request does not fit earlier ones.
+    pub fn handle(
+        &mut self,
+        now: Now,
+        demand: LeaseDemand,
+        request: LeaseRequest,
+    ) -> Result<LeaseReply, LeaseError> {
+        self.0
+            .retain(|_, work| now.since(work.last_request) < IDLE_MS_MAX);
+        if demand.is_prepared {
+            self.0.remove(&request.key);
+            return Ok(LeaseReply {
+                answer: LeaseAnswer::Prepared,
+                is_shared: false,
+                done: 0,
+                total: 0,
+            });
+        }
+        let is_full = match request.action {
+            _ if !self.0.contains_key(&request.key) => self.0.len() >= PREPARATIONS_MAX,
+            LeaseAction::Finish { .. } => {
+                let bytes = self.0.values().map(|work| work.result_bytes);
+                bytes.sum::<usize>() >= RESULTS_BYTES_MAX
+            }
+            _ => false,
+        };
+        if is_full {
+            return Err(LeaseError::TooMany);
+        }
+        let work = self.0.entry(request.key).or_default();
+        work.last_request = now;
+        work.handle(now, demand, request)
+    }
+}
+
+impl Work {
+    fn handle(
+        &mut self,
+        now: Now,
+        demand: LeaseDemand,
+        request: LeaseRequest,
+    ) -> Result<LeaseReply, LeaseError> {
+        let holder = request.holder;
+        let is_whole = request.step == WHOLE;
+        let count = request.parts as usize;
+        let parts = self.steps.entry(request.step);
+        let parts = parts.or_insert_with(|| vec![Part::Free; count]);
+        if parts.len() != count || count == 0 {
+            return Err(LeaseError::OtherParts);
+        }
+
+        let leased = Part::Leased {
+            holder,
+            renewed: now,
+        };
+        let mut answer = LeaseAnswer::Wait;
+
+        match request.action {
+            LeaseAction::Take => {
+                // The reply to an earlier request may be lost.
+                let own = parts.iter().position(|part| part.is_held_by(holder));
+                if let Some(at) = own.or_else(|| parts.iter().position(|part| part.is_free(now))) {
+                    parts[at] = leased;
+                    answer = LeaseAnswer::Granted { part: at as u32 };
+                    // Only at a grant: while one worker prepares everything, those that come later
+                    // must wait for it.
+                    self.is_shared |= demand.has_several;
+                    self.rows = (0, 0);
+                } else if parts.iter().all(|part| part.result().is_some()) {
+                    let results = parts.iter().filter_map(Part::result);
+                    answer = LeaseAnswer::Results(results.cloned().collect());
+                }
+            }
+            LeaseAction::Renew { part, rows } => {
+                let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
+                // It is free for a new leader.
+                if part.is_held_by(holder) || part.is_free(now) {
+                    *part = leased;
+                    self.rows = rows;
+                }
+            }
+            // Also from a holder that has lost its lease.
+            LeaseAction::Finish { part, result } => {
+                let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
+                if part.result().is_none() {
+                    self.result_bytes += result.len();
+                    *part = Part::Done(result);
+                }
+            }
+            LeaseAction::Release { part } => {
+                let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
+                if part.is_held_by(holder) {
+                    *part = Part::Free;
+                }
+            }
+        }
+
+        self.is_shared |= !is_whole;
+        let finished = parts.iter().filter_map(Part::result).count();
+        let (done, total) = if is_whole {
+            self.rows
+        } else {
+            (finished as u64, count as u64)
+        };
+
+        Ok(LeaseReply {
+            answer,
+            is_shared: self.is_shared,
+            done,
+            total,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! For workers up to version 0.3.0: lets the files that an earlier attempt has kept stay, if a
+//! later one writes the same names.
+//!
+//! The leader adds them to the event under new names. `Cluster` still replaces a file by its name,
+//! as earlier logs expect.
+
+use crate::cluster::{ARTIFACTS_MAX, Cluster, check_artifact_name, not_kept_note};
+use crate::messages::order::WorkerEvent;
+
+/// Adds each file that the event would replace, as `attempt-N/NAME`, and a note on the files that
+/// do not fit.
+pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
+    // Without an objective, no trial is better than another, so all keep their large files.
+    if let WorkerEvent::KeptLarge { id, large, .. } = event
+        && cluster
+            .sweep(id.trial.sweep)
+            .is_some_and(|sweep| !sweep.spec.has_objective())
+    {
+        large.clear();
+    }
+
+    let (id, mut files, mut large, mut notes) = match &*event {
+        WorkerEvent::Kept { id, files } => (*id, files.clone(), Vec::new(), Vec::new()),
+        WorkerEvent::KeptLarge {
+            id,
+            files,
+            large,
+            not_kept,
+        } => (*id, files.clone(), large.clone(), not_kept.clone()),
+        _ => return,
+    };
+
+    let (Some(sweep), Some(trial), Some(known)) = (
+        cluster.sweep(id.trial.sweep),
+        cluster.trial(id.trial),
+        cluster.library().artifacts(id.trial),
+    ) else {
+        return;
+    };
+
+    let mut room = ARTIFACTS_MAX.saturating_sub(known.len());
+    let mut take_room = || room.checked_sub(1).map(|rest| room = rest).is_some();
+    // New names come first: the last attempt has written the result.
+    let too_many = files.extract_if(.., |(name, _)| !known.contains_key(name) && !take_room());
+    let mut lost: Vec<String> = too_many.map(|(name, _)| name).collect();
+    let mut earlier = Vec::new();
+
+    for (name, blob) in &files {
+        let Some(old) = known.get(name).filter(|old| old.blob != *blob) else {
+            continue;
+        };
+        let writer = trial.history.iter().rfind(|record| {
+            let attempt = record.attempt.without_member();
+            record.started <= old.added && attempt != id.attempt.without_member()
+        });
+        let first = writer.map_or(1, |record| record.attempt.without_member().0);
+        let mut names = (first..=u32::MAX).map(|number| format!("attempt-{number}/{name}"));
+        let new_name = names
+            .find(|name| !known.contains_key(name))
+            .unwrap_or_default();
+        if check_artifact_name(&new_name).is_err() || !take_room() {
+            lost.push(new_name);
+            continue;
+        }
+        if sweep.is_large_file(trial.number, name, old.blob.digest) {
+            large.push(new_name.clone());
+        }
+        earlier.push((new_name, old.blob));
+    }
+
+    if !lost.is_empty() {
+        let reason = "a trial has at most 1,000 files, with names of up to 256 bytes";
+        notes.push(not_kept_note(reason, &lost));
+    }
+
+    earlier.extend(files);
+    *event = WorkerEvent::kept(id, earlier, large, notes);
+}

@@ -1,0 +1,331 @@
+//! Chooses the slots of the fleet on which an attempt can start now, or explains why there are
+//! none.
+//!
+//! A member of an attempt gets any free slots of one worker that has the memory for it. All GPUs of
+//! an attempt are of one model. Of the workers with free capacity, the one with the fewest idle
+//! GPUs comes first.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::cluster::{Cluster, WorkerState};
+use crate::id::{SlotId, WorkerId};
+use crate::messages::command::Admission;
+use crate::model::capability::{ANY_SLOTS, Capabilities};
+use crate::model::place::Place;
+use crate::model::unschedulable::{Busy, Unschedulable};
+use crate::numerics;
+use crate::placement::capacity::{Free, Rules, kinds, lack_of_device, members_in_memory};
+use crate::placement::{
+    Load, QUEUE_PER_SLOT, check_worker_fit, gpu, has_several_gpus, members_max, memory_left,
+    must_mix_models, numerics_class, parts, takes_several,
+};
+use crate::spec::Spec;
+
+/// The places that are free for the members of a spec.
+struct Found<'a> {
+    /// The best one first.
+    free: Vec<Free<'a>>,
+    /// For how many members each worker has memory left.
+    memory: BTreeMap<WorkerId, usize>,
+}
+
+/// Where attempts of this spec can start now, the best first: for each attempt, a place for each
+/// member. They all fit at once.
+///
+/// - `may_queue`: an attempt may wait behind a running one.
+/// - `usable`: other workers are skipped.
+///
+/// # Errors
+/// If there is none: the most informative [`Unschedulable`]. Only with [`Unschedulable::AllBusy`]
+/// and [`Unschedulable::TooFew`] can the end of an attempt help.
+pub fn decide_starts(
+    cluster: &Cluster,
+    capabilities: impl Fn(WorkerId) -> Capabilities,
+    spec: &Spec,
+    load: &Load,
+    may_queue: bool,
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Result<Vec<Vec<Place>>, Unschedulable> {
+    let Found {
+        mut free,
+        mut memory,
+    } = find_free(cluster, capabilities, spec, load, may_queue, usable)?;
+    let members_min = usize::from(spec.resources.min_workers());
+    let workers = usize::from(spec.resources.workers);
+    if workers == 1 {
+        let places = within_memory(free, memory).into_iter();
+        return Ok(places.map(|place| vec![place]).collect());
+    }
+
+    let mut most = 0;
+    let mut in_all = 0;
+    let mut starts: Vec<Vec<Place>> = Vec::new();
+    while let Some(best) = free.first() {
+        let model = best.model;
+        let first = best.place.first();
+        let is_alike = |other: &Free<'_>| {
+            other.model == model && has_same_numerics(cluster, spec, first, other.place.first())
+        };
+        let (alike, others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_alike);
+        let mut alike = within_memory(alike, memory.clone());
+        most = most.max(alike.len());
+        in_all += alike.len();
+        // Fewer members are possible if the spec allows it.
+        loop {
+            let size = alike.len().clamp(members_min, workers);
+            let Some(group) = take_group(&mut alike, size) else {
+                break;
+            };
+            for place in &group {
+                memory.entry(place.worker).and_modify(|left| *left -= 1);
+            }
+            starts.push(group);
+        }
+        free = others;
+    }
+
+    starts.sort_by_key(|group| Reverse(group.len()));
+    if starts.is_empty() {
+        Err(Unschedulable::TooFew {
+            free: most,
+            wanted: members_min,
+            has_unlike: in_all > most,
+        })
+    } else {
+        Ok(starts)
+    }
+}
+
+/// The places for further members of an attempt that already runs on the slot `beside`, the best
+/// first.
+pub fn decide_joins(
+    cluster: &Cluster,
+    capabilities: impl Fn(WorkerId) -> Capabilities,
+    spec: &Spec,
+    load: &Load,
+    beside: SlotId,
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Vec<Place> {
+    let found = find_free(cluster, capabilities, spec, load, false, usable);
+    let (Ok(Found { mut free, memory }), Some(worker)) = (found, cluster.worker(beside.worker))
+    else {
+        return Vec::new();
+    };
+    let slot = worker.info.slots.get(usize::from(beside.slot.0));
+    let model = slot.map_or("", |slot| gpu::model(&worker.info.labels, &slot.device));
+    free.retain(|other| {
+        (other.model.is_empty() || other.model == model)
+            && has_same_numerics(cluster, spec, beside, other.place.first())
+    });
+    within_memory(free, memory)
+}
+
+/// The free places for one member.
+///
+/// # Errors
+/// If there is none: the most informative [`Unschedulable`].
+fn find_free<'a>(
+    cluster: &'a Cluster,
+    capabilities: impl Fn(WorkerId) -> Capabilities,
+    spec: &Spec,
+    load: &Load,
+    may_queue: bool,
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Result<Found<'a>, Unschedulable> {
+    let attempts_max = if may_queue && !takes_several(spec) {
+        QUEUE_PER_SLOT
+    } else {
+        1
+    };
+    let by_model =
+        has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));
+    let mut free = Vec::new();
+    let mut memory = BTreeMap::new();
+    let mut skip = Unschedulable::NoWorkers;
+    let mut busy = 0;
+    let mut lacks_memory = false;
+
+    for worker in cluster.workers() {
+        let info = &worker.info;
+        let capabilities = capabilities(worker.id());
+        if let Err(why) = check_worker(worker, capabilities, spec) {
+            skip = skip.and(why);
+            continue;
+        }
+
+        if !usable(worker) {
+            continue;
+        }
+
+        let kinds = match kinds(spec, &info.labels, &info.slots, by_model) {
+            Ok(kinds) => kinds,
+            Err(why) => {
+                skip = skip.and(why);
+                continue;
+            }
+        };
+
+        let any_slots = capabilities.has(ANY_SLOTS);
+        let rules = Rules {
+            any_slots,
+            attempts_max,
+        };
+
+        match members_max(spec, &kinds, any_slots) {
+            0 => skip = skip.and(lack_of_device(spec)),
+            members => busy += members as u32,
+        }
+
+        let mut here = kinds
+            .iter()
+            .flat_map(|kind| kind.free(spec, info, load, rules));
+        match members_in_memory(spec, memory_left(info, load)) {
+            0 => lacks_memory |= here.next().is_some(),
+            members => {
+                memory.insert(worker.id(), members);
+                free.extend(here);
+            }
+        }
+    }
+
+    if !free.is_empty() {
+        free.sort_unstable();
+        return Ok(Found { free, memory });
+    }
+
+    let what = match spec.resources.gpu.ceil() as u16 {
+        _ if lacks_memory => Busy::Memory,
+        0 => Busy::Slots { slots: busy },
+        gpus => Busy::Gpus { gpus },
+    };
+    Err(if busy > 0 {
+        Unschedulable::AllBusy { what }
+    } else {
+        skip
+    })
+}
+
+/// The best places of each worker, as many as it has memory for.
+fn within_memory(free: Vec<Free<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> Vec<Place> {
+    let mut places: Vec<Place> = free.into_iter().map(|free| free.place).collect();
+    places.retain(|place| {
+        let left = memory.get_mut(&place.worker).filter(|left| **left > 0);
+        left.map(|left| *left -= 1).is_some()
+    });
+    places
+}
+
+/// Built-in models only train together within a numerics class, for bit-identical results.
+fn has_same_numerics(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
+    let class = |id: SlotId| {
+        let worker = cluster.worker(id.worker)?;
+        Some(numerics_class(&worker.info, spec, id.slot))
+    };
+    if spec.program.is_some() || one == other {
+        return true;
+    }
+    let classes = class(one).zip(class(other));
+    classes.is_some_and(|(one, other)| numerics::is_same(&one, &other))
+}
+
+/// Chooses free places for a group. Programs expect the same number of members on each machine, so
+/// this uses as few machines as possible with equal numbers, or else those with the most free
+/// places. Places of one machine are consecutive.
+fn take_group(free: &mut Vec<Place>, wanted: usize) -> Option<Vec<Place>> {
+    if free.len() < wanted {
+        return None;
+    }
+    let mut by_worker: BTreeMap<WorkerId, Vec<usize>> = BTreeMap::new();
+    for (index, place) in free.iter().enumerate() {
+        by_worker.entry(place.worker).or_default().push(index);
+    }
+    let mut machines: Vec<Vec<usize>> = by_worker.into_values().collect();
+    machines.sort_unstable(); // by their best places
+    let divisors = (1..=wanted).filter(|count| wanted.is_multiple_of(*count));
+    let mut even = divisors.filter_map(|count| {
+        let each = wanted / count;
+        let mut fit: Vec<&Vec<usize>> = machines.iter().filter(|m| m.len() >= each).collect();
+        fit.sort_by_key(|places| places.len()); // keeps the larger machines free
+        let chosen = fit.iter().take(count).flat_map(|places| &places[..each]);
+        (fit.len() >= count).then(|| chosen.copied().collect::<Vec<usize>>())
+    });
+    let chosen = even.next().unwrap_or_else(|| {
+        machines.sort_by_key(|places| Reverse(places.len()));
+        machines.concat().into_iter().take(wanted).collect()
+    });
+    let group: Vec<Place> = chosen.iter().map(|index| free[*index].clone()).collect();
+    free.retain(|place| !group.contains(place));
+    Some(group)
+}
+
+/// Whether attempts of this spec could use a slot if it were free.
+pub fn can_use(
+    cluster: &Cluster,
+    capabilities: impl Fn(WorkerId) -> Capabilities,
+    spec: &Spec,
+    slot: SlotId,
+) -> bool {
+    cluster.worker(slot.worker).is_some_and(|worker| {
+        let kinds = kinds(spec, &worker.info.labels, &worker.info.slots, false).unwrap_or_default();
+        let mut units = kinds.iter().flat_map(|kind| &kind.units);
+        check_worker(worker, capabilities(worker.id()), spec).is_ok()
+            && units.any(|unit| unit.contains(&usize::from(slot.slot.0)))
+    })
+}
+
+fn check_worker(
+    worker: &WorkerState,
+    capabilities: Capabilities,
+    spec: &Spec,
+) -> Result<(), Unschedulable> {
+    check_worker_fit(spec, &worker.info.labels, worker.info.memory)?;
+    capabilities.check(spec)?;
+    match &worker.admission {
+        Admission::Open => Ok(()),
+        Admission::Draining => Err(Unschedulable::AllDraining),
+        Admission::Quarantined { reason } => Err(Unschedulable::AllQuarantined {
+            reason: reason.clone(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+use super::*;
+use crate::id::Slot;
+
+/// `free`: number of free slots of each worker. `expected`: the slots of the group as
+/// `worker.slot`, in the order of its members.
+#[track_caller]
+fn check_group(free: &[u16], wanted: usize, expected: &str) {
+    let mut slots: Vec<Place> = (0..)
+        .zip(free)
+        .flat_map(|(worker, count)| {
+            let id = move |slot| Place {
+                worker: WorkerId(worker),
+                slots: vec![Slot(slot)],
+            };
+            (0..*count).map(id)
+        })
+        .collect();
+    let group = take_group(&mut slots, wanted).unwrap_or_default();
+    let shown = group
+        .iter()
+        .map(|p| format!("{}.{}", p.worker.0, p.slots[0].0));
+    assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{free:?}");
+    assert_eq!(
+        slots.len() + group.len(),
+        usize::from(free.iter().sum::<u16>())
+    );
+}
+
+#[test]
+fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
+    check_group(&[1, 4, 2], 2, "2.0 2.1");
+    check_group(&[1, 2, 3], 4, "1.0 1.1 2.0 2.1");
+    check_group(&[1, 1, 1], 3, "0.0 1.0 2.0");
+    check_group(&[1, 2], 3, "1.0 1.1 0.0");
+    check_group(&[1, 1], 3, "");
+}
+}

@@ -1,0 +1,223 @@
+//! The life of one job, from the request until nothing is left of it.
+
+use super::{ClusterError, JobState};
+use crate::id::Now;
+
+/// A job that the cluster has not listed for this long is gone. A single list may be incomplete.
+const MISSING_MS_MAX: u64 = 30_000;
+/// Time for the worker of a running job to join.
+const JOIN_MS_MAX: u64 = 900_000;
+/// Time for a lost worker to come back, and for a job to end after its worker has left.
+const ABSENT_MS_MAX: u64 = 30_000;
+/// A job that is still there this long after it was stopped is stopped again.
+const END_MS_MAX: u64 = 300_000;
+/// Pause after a failure to stop a job. It doubles with each further one.
+const STOP_PAUSE_MS: u64 = 5_000;
+const STOP_FAILURES_MAX: u32 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AllocationPhase {
+    /// The cluster has not answered the request yet.
+    Submitting,
+    Queued,
+    Running,
+    MustStop {
+        at: Now,
+    },
+    /// The cluster has not answered the request to stop it yet.
+    Stopping,
+    /// The cluster may still list it.
+    Stopped,
+    Gone,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Allocation {
+    pub phase: AllocationPhase,
+    /// When the phase began.
+    pub since: Now,
+    /// Why it waits, or cannot be stopped.
+    pub reason: Option<String>,
+    pub has_joined: bool,
+    pub has_worker: bool,
+    /// Why it has brought no worker. Taken when the job is stopped.
+    pub failure: Option<String>,
+    /// Whether the cluster has accepted it, as far as is known.
+    was_accepted: bool,
+    /// Whether the cluster has said that it has ended, or that there is no room for it.
+    is_over: bool,
+    absent_since: Option<Now>,
+    missing_since: Option<Now>,
+    stop_failures: u32,
+}
+
+impl Allocation {
+    pub fn new(now: Now, phase: AllocationPhase, has_joined: bool) -> Allocation {
+        Allocation {
+            phase,
+            since: now,
+            reason: None,
+            has_joined,
+            has_worker: false,
+            failure: None,
+            was_accepted: true,
+            is_over: false,
+            absent_since: None,
+            missing_since: None,
+            stop_failures: 0,
+        }
+    }
+
+    /// Whether the cluster has it, and it is still wanted.
+    pub fn is_active(&self) -> bool {
+        matches!(
+            self.phase,
+            AllocationPhase::Queued | AllocationPhase::Running
+        )
+    }
+
+    /// Whether a worker is to be expected from it.
+    pub fn is_under_way(&self) -> bool {
+        !self.has_joined && (self.is_active() || self.phase == AllocationPhase::Submitting)
+    }
+
+    /// Whether it may count against a limit of the cluster.
+    pub fn takes_room(&self) -> bool {
+        !self.is_over
+    }
+
+    pub fn enter(&mut self, now: Now, phase: AllocationPhase) {
+        if self.phase != phase {
+            self.phase = phase;
+            self.since = now;
+        }
+    }
+
+    pub fn stop(&mut self, now: Now) {
+        self.reason = None;
+        self.enter(now, AllocationPhase::MustStop { at: now });
+    }
+
+    /// Stops it. This is only a failure of the pool if its worker has never joined.
+    fn fail(&mut self, now: Now, reason: &str) {
+        self.failure = (!self.has_joined).then(|| reason.to_owned());
+        self.stop(now);
+    }
+
+    pub fn started(&mut self, now: Now, result: Result<(), ClusterError>) {
+        let error = result.err().filter(|_| !self.has_joined);
+        self.was_accepted = error.is_none();
+        match error {
+            None => self.enter(now, AllocationPhase::Queued),
+            // A part of it may exist, such as its secret.
+            Some(ClusterError::Full(_)) => {
+                self.is_over = true;
+                self.stop(now);
+            }
+            // The next lists show whether the cluster has it.
+            Some(ClusterError::Busy(error)) => {
+                self.reason = Some(error);
+                self.enter(now, AllocationPhase::Queued);
+            }
+            // The answer may have been lost after the cluster had accepted the job, so it is
+            // stopped.
+            Some(ClusterError::Broken(error)) => self.fail(now, &error),
+        }
+    }
+
+    /// `state`: `None` if the cluster does not list the job.
+    pub fn listed(&mut self, now: Now, state: Option<&JobState>) {
+        if self.phase == AllocationPhase::Stopped {
+            match state {
+                _ if state.is_none_or(JobState::is_over) => self.enter(now, AllocationPhase::Gone),
+                _ if now.since(self.since) >= END_MS_MAX => self.stop(now),
+                _ => {}
+            }
+        }
+
+        if !self.is_active() {
+            return;
+        }
+
+        let missing_since = self.missing_since.unwrap_or(now);
+        self.missing_since = state.is_none().then_some(missing_since);
+        self.was_accepted |= state.is_some();
+        self.is_over = !self.has_worker && state.is_some_and(JobState::is_over);
+        match state {
+            // A connected worker shows more than a list.
+            _ if self.has_worker => self.enter(now, AllocationPhase::Running),
+            Some(JobState::Queued(reason)) => {
+                self.reason.clone_from(reason);
+                self.enter(now, AllocationPhase::Queued);
+            }
+            Some(JobState::Running) => {
+                self.reason = None;
+                self.enter(now, AllocationPhase::Running);
+            }
+            Some(JobState::Ended) => self.stop(now),
+            Some(JobState::Failed(reason)) => self.fail(now, reason),
+            Some(JobState::Evicted(eviction)) => self.fail(now, &eviction.reason),
+            None if now.since(missing_since) < MISSING_MS_MAX => {}
+            None if self.was_accepted => self.fail(now, "the cluster no longer lists it"),
+            None => self.stop(now),
+        }
+    }
+
+    /// Takes in whether its worker is in the fleet.
+    ///
+    /// - `is_lost`: its worker has gone without saying so.
+    pub fn observe(&mut self, now: Now, has_worker: bool, is_lost: bool, can_list: bool) {
+        let has_left = self.has_worker && !has_worker && !is_lost;
+        self.has_worker = has_worker;
+        self.has_joined |= has_worker;
+        self.was_accepted |= has_worker;
+        let absent_since = self.absent_since.unwrap_or(now);
+        self.absent_since = (self.has_joined && !has_worker).then_some(absent_since);
+        if !self.is_active() {
+            return;
+        }
+        let has_begun = self.phase == AllocationPhase::Running || !can_list;
+        if has_worker {
+            self.reason = None;
+            self.enter(now, AllocationPhase::Running);
+        } else if self.has_joined {
+            if (has_left && !can_list) || now.since(absent_since) >= ABSENT_MS_MAX {
+                self.stop(now);
+            }
+        } else if has_begun && now.since(self.since) >= JOIN_MS_MAX {
+            self.fail(now, "its worker has not joined within 15 minutes");
+        }
+    }
+
+    /// Returns what went wrong.
+    pub fn stopped(
+        &mut self,
+        now: Now,
+        result: Result<(), String>,
+        can_list: bool,
+    ) -> Option<String> {
+        let Some(error) = result.err().filter(|_| self.was_accepted) else {
+            self.reason = None;
+            self.enter(
+                now,
+                if can_list && !self.is_over {
+                    AllocationPhase::Stopped
+                } else {
+                    AllocationPhase::Gone
+                },
+            );
+            return None;
+        };
+        let at = Now(now.0 + (STOP_PAUSE_MS << self.stop_failures));
+        self.stop_failures += 1;
+        if self.stop_failures >= STOP_FAILURES_MAX {
+            self.enter(now, AllocationPhase::Gone);
+            return Some(format!(
+                "cannot be stopped, and is given up: stop it yourself: {error}"
+            ));
+        }
+        self.enter(now, AllocationPhase::MustStop { at });
+        self.reason = Some(format!("cannot be stopped: {error}"));
+        self.reason.clone()
+    }
+}

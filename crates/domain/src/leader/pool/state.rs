@@ -1,0 +1,439 @@
+//! One pool: its jobs, its failures, and how fast it asks the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::jobs::{Allocation, AllocationPhase};
+use super::limit::Limit;
+use super::plan::Supply;
+use super::{ClusterError, Machine, PoolSettings, PoolSituation, Reply, Request, SweepDemand};
+use crate::id::Now;
+use crate::leader::pool::{JobDocument, PoolDocument};
+use crate::placement::check_fit;
+
+/// At most this many jobs are under way, or as many as have a worker.
+const UNDER_WAY_MAX: usize = 32;
+/// A waiting job is cancelled after nothing has needed it for this long, or for the idle time of
+/// the pool if that is shorter.
+const SURPLUS_MS_MAX: u64 = 60_000;
+/// Time between two lists of the jobs: usually, while a job is expected to change, and at least
+/// while a command waits for their end.
+const LIST_MS: u64 = 30_000;
+const LIST_SOON_MS: u64 = 10_000;
+const LIST_RELEASED_MS: u64 = 2_000;
+/// How long after its last change a job without a worker is expected to change again.
+const CHANGING_MS: u64 = 30_000;
+/// A pool pauses after this many jobs in a row have brought no worker, and gives up on a sweep that
+/// this many workers cannot run.
+const FAILURES_MAX: usize = 3;
+/// The first pause. Each further one is twice as long.
+const PAUSE_MS: u64 = 300_000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
+
+#[derive(Clone, Debug)]
+pub(super) struct Pool {
+    pub settings: PoolSettings,
+    jobs: BTreeMap<String, Allocation>,
+    /// Jobs whose worker has just joined.
+    joined: Vec<String>,
+    /// The result of the last list; `None` before the first one.
+    listed: Option<(Now, Result<(), ClusterError>)>,
+    is_listing: bool,
+    /// Set while the cluster takes fewer jobs than are needed.
+    limit: Option<Limit>,
+    surplus_since: Option<Now>,
+    failures: Failures,
+    /// By the name of the sweep.
+    misfits: BTreeMap<String, IncompatibleWorkers>,
+    is_released: bool,
+}
+
+/// The jobs that have failed since a worker last joined.
+#[derive(Clone, Debug, Default)]
+struct Failures {
+    count: usize,
+    pauses: u32,
+    paused_until: Option<Now>,
+    last_reason: String,
+    last_lines: String,
+}
+
+/// Workers that cannot run a sweep, although the configuration says so.
+#[derive(Clone, Debug, Default)]
+struct IncompatibleWorkers {
+    jobs: BTreeSet<String>,
+    reason: String,
+    at: Now,
+}
+
+impl Pool {
+    pub fn new(settings: PoolSettings) -> Pool {
+        Pool {
+            listed: (!settings.can_list).then_some((Now(0), Ok(()))),
+            settings,
+            jobs: BTreeMap::new(),
+            joined: Vec::new(),
+            is_listing: false,
+            limit: None,
+            surplus_since: None,
+            failures: Failures::default(),
+            misfits: BTreeMap::new(),
+            is_released: false,
+        }
+    }
+
+    pub fn adopt(&mut self, now: Now, job: &str, has_joined: bool) {
+        let job = self.jobs.entry(job.to_owned());
+        job.or_insert_with(|| Allocation::new(now, AllocationPhase::Queued, has_joined));
+    }
+
+    pub fn resume(&mut self) {
+        self.failures = Failures::default();
+        self.misfits.clear();
+        self.limit = None;
+    }
+
+    pub fn release(&mut self) {
+        self.is_released = true;
+    }
+
+    /// Returns what went wrong.
+    pub fn receive(&mut self, now: Now, reply: Reply) -> Option<String> {
+        match reply {
+            Reply::Listed(result) => {
+                for (name, job) in self.jobs.iter_mut() {
+                    result
+                        .iter()
+                        .for_each(|list| job.listed(now, list.get(name)));
+                }
+                self.is_listing = false;
+                self.set_listed(now, result.map(drop))
+            }
+            Reply::Started { job, result } => {
+                self.jobs.get_mut(&job)?.started(now, result.clone());
+                self.started(now, result)
+            }
+            Reply::Stopped {
+                job: name,
+                last_lines,
+                result,
+            } => {
+                let job = self.jobs.get_mut(&name)?;
+                let problem = job.stopped(now, result, self.settings.can_list);
+                let Some(failure) = job.failure.take() else {
+                    return problem.map(|problem| format!("job {name} {problem}"));
+                };
+                let reason = format!("job {name} has failed: {failure}");
+                let text = format!("{reason}\n{last_lines}").trim_end().to_owned();
+                self.failures.add(now, reason, last_lines);
+                Some(text)
+            }
+        }
+    }
+
+    /// Returns the error, unless the cluster has failed before.
+    fn set_listed(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
+        let was_reachable = self.list_error().is_none();
+        self.listed = Some((now, result));
+        let error = self.list_error().filter(|_| was_reachable);
+        error.map(ClusterError::to_string)
+    }
+
+    fn list_error(&self) -> Option<&ClusterError> {
+        self.listed.as_ref()?.1.as_ref().err()
+    }
+
+    /// Takes in what the answer to a new job says about the cluster. Returns what is new and holds
+    /// the pool up.
+    fn started(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
+        match result {
+            Ok(()) => {
+                let accepted =
+                    self.count(|job| job.takes_room() && job.phase != AllocationPhase::Submitting);
+                self.limit.as_mut()?.raise(accepted);
+                None
+            }
+            Err(ClusterError::Full(refusal)) => {
+                let limit = Limit::new(now, self.count(Allocation::takes_room), refusal);
+                let reason = limit.reason();
+                self.limit.replace(limit).is_none().then_some(reason)
+            }
+            // Nothing more is asked for until a list has come.
+            Err(busy @ ClusterError::Busy(_)) => self.set_listed(now, Err(busy)),
+            // It is counted when the job is stopped.
+            Err(ClusterError::Broken(_)) => None,
+        }
+    }
+
+    /// Takes in the workers of the fleet, by the names of their jobs.
+    pub fn observe(
+        &mut self,
+        now: Now,
+        situation: &PoolSituation,
+        workers: &BTreeMap<&str, &Machine>,
+    ) {
+        let mut own = Vec::new();
+        for (name, job) in &mut self.jobs {
+            let worker = workers.get(name.as_str());
+            let had_joined = job.has_joined;
+            let is_lost = situation.lost_jobs.contains(name);
+            job.observe(now, worker.is_some(), is_lost, self.settings.can_list);
+            own.extend(worker.copied());
+            if job.has_joined && !had_joined {
+                self.joined.push(name.clone());
+                self.failures = Failures::default();
+            }
+        }
+        if let Some(limit) = &mut self.limit {
+            limit.observe(now);
+        }
+        self.failures.paused_until.take_if(|until| now >= *until);
+        self.misfits
+            .retain(|_, misfit| now.since(misfit.at) < PAUSE_MS_MAX);
+        for demand in situation.demands.iter().filter(|_| !own.is_empty()) {
+            self.check_workers(now, demand, &own);
+        }
+    }
+
+    /// Notes it if none of the pool's workers could ever run the trials of a sweep.
+    fn check_workers(&mut self, now: Now, demand: &SweepDemand, workers: &[&Machine]) {
+        let lacks = workers
+            .iter()
+            .map(|worker| Some((worker.job()?, lack(demand, worker)?)));
+        let Some(lacks) = lacks.collect::<Option<Vec<_>>>() else {
+            self.misfits.remove(&demand.sweep);
+            return;
+        };
+        if self.settings.offer.check_fit(&demand.spec).is_err() {
+            return;
+        }
+        let misfit = self.misfits.entry(demand.sweep.clone()).or_default();
+        for (job, reason) in lacks {
+            if misfit.jobs.len() < FAILURES_MAX && misfit.jobs.insert(job.to_owned()) {
+                misfit.reason = reason;
+                misfit.at = now;
+            }
+        }
+    }
+
+    /// The sweeps for which the pool asks for no more jobs, each with the reason.
+    fn unsuitable(&self) -> impl Iterator<Item = (&str, &str)> {
+        let enough = FAILURES_MAX.min(self.settings.max);
+        let misfits = self
+            .misfits
+            .iter()
+            .filter(move |(_, m)| m.jobs.len() >= enough);
+        misfits.map(|(sweep, misfit)| (sweep.as_str(), misfit.reason.as_str()))
+    }
+
+    fn count(&self, counts: fn(&Allocation) -> bool) -> usize {
+        self.jobs.values().filter(|job| counts(job)).count()
+    }
+
+    pub fn supply(&self) -> Supply<'_> {
+        let is_open = matches!(self.listed, Some((_, Ok(()))))
+            && self.failures.paused_until.is_none()
+            && !self.is_released;
+        let mut room = self.settings.max.saturating_sub(self.jobs.len());
+        // When more jobs are tried, the plan must see all the room, or a group that needs several
+        // of them would get none.
+        if let Some(limit) = self.limit.as_ref().filter(|limit| !limit.is_due) {
+            room = room.min(limit.room(self.count(Allocation::takes_room)));
+        }
+        Supply {
+            offer: &self.settings.offer,
+            under_way: self.count(Allocation::is_under_way),
+            room: if is_open { room } else { 0 },
+            unsuitable: self.unsuitable().map(|(sweep, _)| sweep).collect(),
+        }
+    }
+
+    /// Brings the number of jobs that are under way closer to `wanted`, and cleans up after those
+    /// that have ended.
+    pub fn act(
+        &mut self,
+        now: Now,
+        wanted: usize,
+        mut new_name: impl FnMut(&str) -> String,
+    ) -> Vec<Request> {
+        let joined = self.joined.drain(..);
+        let mut requests: Vec<Request> = joined.map(|job| Request::MarkJoined { job }).collect();
+        let under_way = self.count(Allocation::is_under_way);
+        self.cancel_surplus(now, under_way.saturating_sub(wanted));
+
+        // After a pause, one job shows whether the pool works again.
+        let under_way_max = if self.failures.count >= FAILURES_MAX {
+            1
+        } else {
+            UNDER_WAY_MAX.max(self.count(|job| job.has_worker))
+        };
+
+        // A failure that is not counted yet may be the one that pauses the pool.
+        let is_failing = self.count(|job| job.failure.is_some()) > 0;
+        self.limit
+            .take_if(|limit| limit.is_due && wanted <= under_way);
+        let room = match &self.limit {
+            _ if is_failing => 0,
+            Some(limit) => limit.room(self.count(Allocation::takes_room)),
+            None => usize::MAX,
+        };
+        for _ in (under_way..wanted.min(under_way_max)).take(room) {
+            let job = new_name(&self.settings.name);
+            self.jobs.insert(
+                job.clone(),
+                Allocation::new(now, AllocationPhase::Submitting, false),
+            );
+            requests.push(Request::Start { job });
+        }
+
+        // Attempts to stop a job are limited, so none is spent on a cluster that does not answer.
+        let can_stop =
+            self.is_released || !matches!(self.list_error(), Some(ClusterError::Busy(_)));
+        self.jobs.retain(|name, job| {
+            if self.is_released && job.is_active() {
+                job.stop(now);
+            }
+            match job.phase {
+                AllocationPhase::MustStop { at } if now >= at && can_stop => {
+                    job.enter(now, AllocationPhase::Stopping);
+                    let has_failed = job.failure.is_some();
+                    let job = name.clone();
+                    requests.push(Request::Stop { job, has_failed });
+                }
+                AllocationPhase::Gone => {
+                    // The failures may have been refusals for lack of the room that this job
+                    // leaves.
+                    self.failures.paused_until.take_if(|_| job.has_joined);
+                    requests.push(Request::Forget { job: name.clone() });
+                }
+                _ => {}
+            }
+            job.phase != AllocationPhase::Gone
+        });
+
+        if self.must_list(now) {
+            self.is_listing = true;
+            requests.push(Request::List);
+        }
+
+        requests
+    }
+
+    /// Cancels the jobs that have waited least, once there have been too many for a while.
+    fn cancel_surplus(&mut self, now: Now, surplus: usize) {
+        let since = self.surplus_since.unwrap_or(now);
+        self.surplus_since = (surplus > 0).then_some(since);
+        if surplus == 0 || now.since(since) < SURPLUS_MS_MAX.min(self.settings.idle_ms) {
+            return;
+        }
+        let jobs = self.jobs.values_mut();
+        let mut queued: Vec<&mut Allocation> = jobs
+            .filter(|job| job.phase == AllocationPhase::Queued && !job.has_joined)
+            .collect();
+        queued.sort_by_key(|job| job.since);
+        queued
+            .into_iter()
+            .rev()
+            .take(surplus)
+            .for_each(|job| job.stop(now));
+        self.surplus_since = None;
+    }
+
+    /// Clusters are shared, so they are only asked about what no worker shows, and more often only
+    /// while a change is expected.
+    fn must_list(&self, now: Now) -> bool {
+        if !self.settings.can_list || self.is_listing {
+            return false;
+        }
+        let Some((at, result)) = &self.listed else {
+            return true;
+        };
+        let pause_ms = |job: &Allocation| match now.since(job.since) {
+            ms if self.is_released => Some((ms / 2).clamp(LIST_RELEASED_MS, LIST_SOON_MS)),
+            _ if job.has_worker && job.is_active() => None,
+            _ if job.has_joined && job.is_active() => Some(LIST_SOON_MS),
+            ms if ms <= CHANGING_MS => Some(LIST_SOON_MS),
+            _ => Some(LIST_MS),
+        };
+        let mut pauses = self
+            .jobs
+            .values()
+            .filter_map(pause_ms)
+            .chain(result.is_err().then_some(LIST_MS));
+        pauses.any(|ms| now.since(*at) >= ms)
+    }
+
+    pub fn document(&self, now: Now) -> PoolDocument {
+        let settings = &self.settings;
+        let failures = &self.failures;
+        let failure = (failures.count > 0).then(|| failures.last_reason.clone());
+        let (state, reason) = match (self.list_error(), &self.limit) {
+            _ if self.listed.is_none() => ("starting", None),
+            (Some(ClusterError::Busy(error)), _) => {
+                ("busy", Some(format!("waiting for the cluster: {error}")))
+            }
+            (Some(error), _) => ("unreachable", Some(error.to_string())),
+            _ if failures.paused_until.is_some() => ("paused", failure),
+            (None, Some(limit)) => ("full", Some(limit.reason())),
+            (None, None) => ("ready", failure),
+        };
+
+        let job = |(name, job): (&String, &Allocation)| JobDocument {
+            job: name.clone(),
+            state: match job.phase {
+                _ if job.has_worker => "working",
+                AllocationPhase::Running if job.is_under_way() => "starting",
+                _ if job.is_under_way() => "waiting",
+                _ => "ending",
+            }
+            .to_owned(),
+            reason: job.reason.clone(),
+        };
+
+        let unsuitable = self.unsuitable();
+        PoolDocument {
+            pool: settings.name.clone(),
+            kind: settings.kind.to_owned(),
+            state: state.to_owned(),
+            reason,
+            paused_seconds: failures
+                .paused_until
+                .map(|until| until.since(now).div_ceil(1_000)),
+            last_lines: failures.last_lines.lines().map(str::to_owned).collect(),
+            max: settings.max,
+            offers: settings.offer.clone(),
+            jobs: self.jobs.iter().map(job).collect(),
+            unsuitable: unsuitable
+                .map(|(a, b)| (a.to_owned(), b.to_owned()))
+                .collect(),
+        }
+    }
+}
+
+impl Failures {
+    fn add(&mut self, now: Now, reason: String, lines: String) {
+        self.count += 1;
+        self.last_reason = reason;
+        self.last_lines = lines;
+        if self.count >= FAILURES_MAX && self.paused_until.is_none() {
+            let pause_ms = (PAUSE_MS << self.pauses.min(8)).min(PAUSE_MS_MAX);
+            self.paused_until = Some(Now(now.0 + pause_ms));
+            self.pauses += 1;
+        }
+    }
+}
+
+/// Why a worker could not run the trials of a sweep even if it were new and idle.
+fn lack(demand: &SweepDemand, worker: &Machine) -> Option<String> {
+    let info = &worker.info;
+    if let Err(skip) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
+        return Some(format!("{skip}; make the pool's jobs match its offers"));
+    }
+    if let Err(skip) = worker.capabilities.check(&demand.spec) {
+        return Some(skip.to_string());
+    }
+    let time = worker.time.filter(|time| time.total_ms < demand.save_ms)?;
+    Some(format!(
+        "a trial saves no checkpoint and needs more than the {} s that a job has for it; give the jobs more time, or save checkpoints",
+        time.total_ms / 1_000
+    ))
+}

@@ -1,0 +1,293 @@
+//! Finds the servers of a deployment, and the command for its next step
+//! ([`crate::leader::deployment`]).
+
+use super::{Leader, Time};
+use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
+use crate::id::{TrialId, WallMs};
+use crate::leader::deployment::{
+    Announced, DeploymentStep, DesiredReplicas, Server, ServerPhase, Status, decide,
+};
+use crate::messages::command::{Command, SweepAction};
+use crate::model::fault::AttemptEnd;
+use crate::model::place::Place;
+use crate::placement::Load;
+
+/// After a server has failed and is not restarted, the next one starts this much later.
+const FAILED_PAUSE_MS: u64 = 30_000;
+/// No server moves to a worker on which one of this many newest ones has failed.
+const REMEMBERED_SERVERS: u32 = 16;
+
+/// What the leader has found out about a deployment.
+#[derive(Clone, Debug, Default)]
+pub struct Review {
+    /// It must be applied or refused before the next review.
+    pub command: Option<Command>,
+    /// The newest sweep with wanted servers; empty if there is none.
+    pub sweep: String,
+    pub status: Status,
+}
+
+impl Leader {
+    /// The deployments that may have servers, also deleted ones. A name may appear twice.
+    pub fn deployments(&self) -> impl Iterator<Item = &String> {
+        self.sweep_queues.deployments.values()
+    }
+
+    /// Compares the servers of a deployment with the wanted ones. `wanted` is `None` if it was
+    /// deleted.
+    pub fn review(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        name: &str,
+        wanted: Option<&DesiredReplicas>,
+        announced: &Announced,
+    ) -> Review {
+        let own = self
+            .sweep_queues
+            .deployments
+            .iter()
+            .filter(|(_, of)| *of == name);
+        let sweeps: Vec<&Sweep> = own.filter_map(|(id, _)| cluster.sweep(*id)).collect();
+        let is_new = |sweep: &Sweep| wanted.is_some_and(|wanted| wanted.matches(&sweep.spec));
+        let of_sweep = |sweep: &&Sweep| observe(sweep, is_new(sweep), announced);
+        let mut servers: Vec<Server> = sweeps.iter().flat_map(of_sweep).collect();
+        self.mark_in_the_way(cluster, &mut servers);
+
+        let target = sweeps
+            .iter()
+            .copied()
+            .rfind(|s| is_new(s) && s.takes_servers());
+        let failed = target.and_then(|sweep| just_failed(sweep, time.wall));
+        let replicas = wanted.map_or(0, |wanted| wanted.replicas);
+        let at = time.wall;
+        let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
+        let step = step.or_else(|| {
+            let hangs = |server: &&Server| {
+                let attempt = cluster
+                    .sweep(server.trial.sweep)
+                    .zip(cluster.trial(server.trial))
+                    .map(|(sweep, trial)| sweep.attempt_of(&trial));
+                // An old one stays until its successor is ready, like any other that may come back.
+                let is_awaited = server.is_new && server.phase == ServerPhase::Starting;
+                is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
+            };
+            servers
+                .iter()
+                .find(hangs)
+                .map(|one| DeploymentStep::Stop(one.trial))
+        });
+        let step = step.or_else(|| {
+            let is_settled = announced.is_complete && servers.len() == replicas;
+            let sweep = target.filter(|_| is_settled)?;
+            self.server_to_move(cluster, sweep, &servers)
+                .map(DeploymentStep::Stop)
+        });
+        let command = step.and_then(|step| match step {
+            DeploymentStep::Stop(trial) => Some(Command::StopServer { trial, at }),
+            DeploymentStep::Start if failed.is_some() => None,
+            DeploymentStep::Start => Some(start_command(cluster, wanted?, target, at)),
+        });
+        let newest = servers
+            .iter()
+            .rfind(|server| server.is_new)
+            .and_then(|server| cluster.sweep(server.trial.sweep));
+        Review {
+            command: sweeps
+                .iter()
+                .find_map(|s| take_over(cluster, s, at))
+                .or(command),
+            sweep: newest.map(|sweep| sweep.name.clone()).unwrap_or_default(),
+            status: self.status(cluster, replicas, &servers, failed),
+        }
+    }
+
+    /// A server to stop, if all are ready on one worker, and its successor would start on another
+    /// one. They end up like that if that worker was the first to connect, or the others were away.
+    fn server_to_move(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        servers: &[Server],
+    ) -> Option<TrialId> {
+        let [_, .., last] = servers else {
+            return None;
+        };
+        let shared = last.slot?.worker;
+        let is_there = |server: &Server| {
+            let is_ready = server.trial.sweep == sweep.id && server.phase == ServerPhase::Ready;
+            is_ready && server.slot.is_some_and(|slot| slot.worker == shared)
+        };
+        // A sweep that waits might get the slots first.
+        if !servers.iter().all(is_there) || self.sweep_queues.heads().next().is_some() {
+            return None;
+        }
+        let free = self.free_slots(cluster, sweep, &self.load(cluster)).ok()?;
+        let mut others = free.iter().flatten().filter(|slot| slot.worker != shared);
+        let is_suitable = |slot: &Place| {
+            // The worker of a pool would be kept for the server alone, until its job ends.
+            let stays = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
+            let worker = cluster.worker(slot.worker);
+            stays && worker.is_some_and(|worker| !has_failed_on(sweep, &worker.info.name))
+        };
+        others.any(is_suitable).then_some(last.trial)
+    }
+
+    /// If a new server finds no free slot, marks the old ones whose slots it would get. Marks none
+    /// if another sweep would get them first.
+    fn mark_in_the_way(&self, cluster: &Cluster, servers: &mut [Server]) -> Option<()> {
+        let is_waiting = |server: &&Server| server.is_new && server.phase == ServerPhase::Waiting;
+        let waiting = servers.iter().find(is_waiting)?.trial;
+        let sweep = cluster.sweep(waiting.sweep)?;
+        let mut load = self.load(cluster);
+        let fits = |sweep: &Sweep, load: &Load| self.free_slots(cluster, sweep, load).is_ok();
+        if self.proposed_trials().contains(&waiting) || fits(sweep, &load) {
+            return None;
+        }
+
+        let old_place = |server: &Server| {
+            let worker = cluster.worker(server.slot.filter(|_| !server.is_new)?.worker)?;
+            cluster
+                .places_on(worker)
+                .find(|(id, ..)| id.trial == server.trial)
+        };
+
+        for (_, old, place) in servers.iter().filter_map(old_place) {
+            load.remove(&old.spec, &place);
+        }
+
+        let rank = self.sweep_queues.rank(sweep.id)?;
+        let ahead = self.sweep_queues.heads().filter(|other| *other < rank);
+        if ahead
+            .filter_map(|rank| cluster.sweep(rank.sweep))
+            .any(|other| fits(other, &load))
+        {
+            return None;
+        }
+
+        let free = self.free_slots(cluster, sweep, &load).ok()?.concat();
+        // A new server may have found free slots, but too little memory.
+        let needs_memory = sweep.spec.resources.memory.is_some();
+        for server in servers {
+            server.is_in_the_way = old_place(server).is_some_and(|(.., old)| {
+                free.iter()
+                    .any(|new| new.overlaps(&old) || (needs_memory && new.worker == old.worker))
+            });
+        }
+
+        Some(())
+    }
+
+    fn status(
+        &self,
+        cluster: &Cluster,
+        replicas: usize,
+        servers: &[Server],
+        failed: Option<TrialId>,
+    ) -> Status {
+        let new = || servers.iter().filter(|server| server.is_new);
+        let ready = new()
+            .filter(|server| server.phase == ServerPhase::Ready)
+            .count();
+        let mut status = Status {
+            done: ready == replicas && servers.len() == replicas,
+            ready,
+            old: servers.len() - new().count(),
+            ..Status::default()
+        };
+        let next = new().find(|server| server.phase != ServerPhase::Ready);
+        if let Some(id) = next.map(|server| server.trial).or(failed)
+            && let (Some(sweep), Some(trial)) = (cluster.sweep(id.sweep), cluster.trial(id))
+        {
+            let last_failure = trial
+                .history
+                .iter()
+                .rfind(|record| record.failed_or_lost())
+                .and_then(|record| record.ended.as_ref());
+            let no_slot = (trial.state == TrialState::Pending)
+                .then(|| self.why_no_slot(cluster, sweep, &self.load(cluster)));
+            status.next = Some(sweep.label_of(id.number));
+            status.failures = trial.faults;
+            status.problem = no_slot
+                .flatten()
+                .or(last_failure.map(|(_, end)| end.to_string()));
+        }
+        status
+    }
+}
+
+fn observe(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
+    let server = |trial: &Trial| {
+        let is_announced = announced.attempts.contains(&sweep.attempt_of(trial));
+        let phase = match trial.slot {
+            _ if trial.is_ending() => ServerPhase::Stopping,
+            None => ServerPhase::Waiting,
+            // A server that must leave its worker starts again on another one.
+            Some(_) if is_announced && trial.stop_request.is_none() => ServerPhase::Ready,
+            Some(_) => ServerPhase::Starting,
+        };
+        Server {
+            trial: sweep.id_of(trial.number),
+            slot: trial.slot,
+            phase,
+            is_new: is_new && phase != ServerPhase::Stopping,
+            is_in_the_way: false,
+        }
+    };
+    sweep.open_trials().map(server).collect()
+}
+
+fn has_failed_on(sweep: &Sweep, worker: &str) -> bool {
+    let newest = sweep.next.saturating_sub(REMEMBERED_SERVERS)..sweep.next;
+    newest
+        .filter_map(|number| sweep.trial(number))
+        .any(|trial| {
+            let mut there = trial.history.iter().filter(|one| one.worker == worker);
+            there.any(|one| matches!(one.ended, Some((_, AttemptEnd::Failed { .. }))))
+        })
+}
+
+/// The newest server of a sweep, if it has failed within [`FAILED_PAUSE_MS`].
+fn just_failed(sweep: &Sweep, now: WallMs) -> Option<TrialId> {
+    let trial = sweep.trial(sweep.next.checked_sub(1)?)?;
+    let (ended, _) = trial.history.last()?.ended.as_ref()?;
+    let is_recent = ended.0.abs_diff(now.0) < FAILED_PAUSE_MS;
+    (trial.state == TrialState::Failed && is_recent).then(|| sweep.id_of(trial.number))
+}
+
+/// Adds a server to `target`, or else to a new sweep.
+fn start_command(
+    cluster: &Cluster,
+    wanted: &DesiredReplicas,
+    target: Option<&Sweep>,
+    at: WallMs,
+) -> Command {
+    let (sweep, number, spec) = match target {
+        Some(sweep) => (sweep.id, sweep.next, sweep.spec_text.to_string()),
+        None => (cluster.next_sweep(), 0, wanted.spec.canonical()),
+    };
+    Command::StartServer {
+        trial: TrialId { sweep, number },
+        name: wanted.spec.name.clone(),
+        spec,
+        at,
+    }
+}
+
+/// Ends a paused sweep, and keeps one of an earlier version from creating further servers by
+/// itself.
+fn take_over(cluster: &Cluster, sweep: &Sweep, at: WallMs) -> Option<Command> {
+    if sweep.state == SweepState::Paused {
+        let sweep = sweep.id;
+        let action = SweepAction::Cancel { save: true };
+        return Some(Command::ControlSweep { sweep, action, at });
+    }
+    (sweep.trials_left() > 0).then(|| Command::CreateTrials {
+        sweep: sweep.id,
+        first: sweep.next,
+        seen: cluster.applied(),
+        parameters: Vec::new(),
+        exhausted: Some("its deployment starts further servers".to_owned()),
+        at,
+    })
+}

@@ -1,0 +1,323 @@
+//! The record of a retraining: how far a deployment has got with replacing its model. [`decide`]
+//! says what the leader does next.
+//!
+//! Work that needs rows or weights is a [`RetrainingTask`], which runs on a worker as a trial and
+//! sends a [`JobResult`].
+
+mod decision;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::decision::{
+    DeploymentSituation, RetrainingStep, Rollout, RolloutSettings, decide, remove_job,
+};
+use crate::id::Digest;
+use crate::search::Goal;
+
+/// Number of retrainings that a deployment remembers.
+const KEPT_MAX: usize = 20;
+
+/// The states in their order. Without a comparison and a refit, `Packaging` follows `Searching`.
+/// Each state may lead to `Ended`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    #[default]
+    Wanted,
+    Chosen,
+    Searching,
+    Judging,
+    Judged,
+    Refitting,
+    Packaging,
+    Packaged,
+    Registered,
+    #[serde(rename = "rolling out")]
+    RollingOut,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetrainingTask {
+    /// Chooses the rows and columns, and holds out rows for the comparison.
+    Choose,
+    /// Evaluates the served and the new model on these rows.
+    Judge,
+    /// Stores the files of the new version.
+    Package,
+}
+
+/// The dataset versions of a retraining, each as `NAME@` and the complete digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Data {
+    /// The newest version of the dataset in the spec.
+    pub dataset: String,
+    pub rows: u64,
+    /// The same rows with the features of `data.join`.
+    pub all: String,
+    /// The newest labelled rows, which the search does not get.
+    pub held_out: Option<String>,
+    pub held_out_rows: u64,
+    /// The same rows with the features of the served version, if it has other views.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_out_of_served: Option<String>,
+    /// Whether the served version was trained on all its rows. Then the new one is refitted too,
+    /// even if no rows are held out.
+    #[serde(default)]
+    pub served_is_refitted: bool,
+}
+
+/// A metric of the served and the new model on the rows that were held out.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Comparison {
+    pub metric: String,
+    pub goal: Goal,
+    pub served: f64,
+    pub new: f64,
+    /// The largest difference that the choice of the rows could explain. 0 if it is not known.
+    #[serde(default)]
+    pub margin: f64,
+}
+
+impl Comparison {
+    /// For the margin, the rows are divided into this many parts.
+    pub const PARTS: usize = 20;
+
+    /// Sets the margin to half the width of the difference's 95 % confidence interval, by the
+    /// delete-a-group jackknife (Kott 2001).
+    ///
+    /// - `differences`: for each of the [`Comparison::PARTS`], that between the two models on all
+    ///   other rows.
+    #[must_use]
+    pub fn with_margin(self, differences: &[f64]) -> Comparison {
+        /// The quantile 0.975 of Student's t with 19 degrees of freedom.
+        const QUANTILE: f64 = 2.093;
+        let parts = Comparison::PARTS as f64;
+        let mean = differences.iter().sum::<f64>() / parts;
+        let squares: f64 = differences.iter().map(|one| (one - mean).powi(2)).sum();
+        let margin = match differences.len() {
+            0 => 0.0, // a custom metric
+            Comparison::PARTS if squares.is_finite() => {
+                QUANTILE * (squares * (parts - 1.0) / parts).sqrt()
+            }
+            // The metric rests on a single part, such as the one with the only positive row.
+            _ => (self.new - self.served).abs(),
+        };
+        Comparison { margin, ..self }
+    }
+
+    /// Whether the new model is better by more than the margin.
+    pub fn is_better(&self) -> bool {
+        self.goal.better(self.new, self.served) && (self.new - self.served).abs() > self.margin
+    }
+
+    pub fn is_worse(&self) -> bool {
+        self.goal.better(self.served, self.new)
+    }
+}
+
+/// A sweep that a job has prepared.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextSweep {
+    /// A canonical spec.
+    pub spec: String,
+    pub dataset: Option<Digest>,
+}
+
+/// The stored files of a model, which become a version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Package {
+    pub source: String,
+    pub run: String,
+    pub tags: Vec<(String, String)>,
+    /// See [`Retraining::other_classes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_classes: Option<String>,
+}
+
+/// What a job sends to the leader. In a `Result`, the error says why the models are not compared.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobResult {
+    Chosen {
+        data: Data,
+        not_compared: Option<String>,
+        search: NextSweep,
+    },
+    Judged {
+        comparison: Result<Comparison, String>,
+        refit: NextSweep,
+    },
+    Packaged(Package),
+    Failed(String),
+}
+
+/// Part of the document of a deployment. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Retraining {
+    /// Counts the retrainings of a deployment, from 1.
+    pub number: u32,
+    pub started: i64,
+    /// `drift` or `quality` for an alert, or `command`.
+    pub cause: String,
+    pub state: State,
+    /// The version that it is to replace.
+    pub served: Option<i64>,
+    pub data: Option<Data>,
+    /// The sweeps that search, and that train the best trial on all rows.
+    pub sweep: Option<String>,
+    pub refit: Option<String>,
+    pub comparison: Option<Comparison>,
+    /// Why there is no comparison.
+    pub not_compared: Option<String>,
+    /// How the classes of the new model differ from those of the served one, if they do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_classes: Option<String>,
+    /// The version that it has registered.
+    pub version: Option<i64>,
+    /// Whether this version has taken over.
+    pub replaced: bool,
+    pub ended: Option<i64>,
+    /// Why it has ended.
+    pub reason: Option<String>,
+    /// What a job has prepared for the next step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<NextSweep>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    package: Option<Package>,
+}
+
+impl Retraining {
+    /// Reads the retrainings of a deployment, the oldest first. Leaves out those of a later version
+    /// that cannot be read.
+    pub fn read_all(stored: &[Value]) -> Vec<Retraining> {
+        let read = |one| Retraining::deserialize(one).ok();
+        stored.iter().filter_map(read).collect()
+    }
+
+    /// A new retraining after `earlier` ones. `None` if the last one has not ended.
+    pub fn wanted(
+        earlier: &[Retraining],
+        cause: &str,
+        served: Option<i64>,
+        time: i64,
+    ) -> Option<Retraining> {
+        let last = earlier.last();
+        last.is_none_or(Retraining::has_ended).then(|| Retraining {
+            number: last.map_or(1, |last| last.number + 1),
+            started: time,
+            cause: cause.to_owned(),
+            served,
+            ..Retraining::default()
+        })
+    }
+
+    /// Continues with the search that an earlier version of bonfire has started.
+    #[must_use]
+    pub fn adopt(self, sweep: &str) -> Retraining {
+        Retraining {
+            state: State::Searching,
+            sweep: Some(sweep.to_owned()),
+            not_compared: Some("an earlier version of bonfire has started the search".to_owned()),
+            ..self
+        }
+    }
+
+    /// The retrainings of a deployment after this one was added or changed.
+    pub fn after(self, earlier: &[Retraining]) -> Vec<Retraining> {
+        let others = earlier.iter().filter(|other| other.number != self.number);
+        let mut all: Vec<Retraining> = others.cloned().collect();
+        all.drain(..all.len().saturating_sub(KEPT_MAX - 1));
+        all.push(self);
+        all
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.state == State::Ended
+    }
+
+    /// The job for whose result it waits.
+    pub fn job(&self) -> Option<RetrainingTask> {
+        match self.state {
+            State::Wanted => Some(RetrainingTask::Choose),
+            State::Judging => Some(RetrainingTask::Judge),
+            State::Packaging => Some(RetrainingTask::Package),
+            _ => None,
+        }
+    }
+
+    /// The sweep with the model that is to be registered.
+    pub fn last_sweep(&self) -> Option<&str> {
+        self.refit.as_deref().or(self.sweep.as_deref())
+    }
+
+    /// Why the new model must not take over by itself. `None` if labels have shown that it is
+    /// better, and clients know its classes.
+    fn doubt(&self) -> Option<String> {
+        match (&self.other_classes, &self.comparison) {
+            (Some(other), _) => Some(format!("has other classes ({other})")),
+            (None, None) => Some("was not compared with the served one".to_owned()),
+            (None, Some(found)) if found.is_better() => None,
+            (None, Some(_)) => Some("is not clearly better than the served one".to_owned()),
+        }
+    }
+
+    /// The record with the result of a job. `None` if it does not wait for such a result, for
+    /// example because that was sent twice.
+    pub fn accept(&self, result: JobResult, time: i64) -> Option<Retraining> {
+        let mut next = self.clone();
+        match (self.job()?, result) {
+            (_, JobResult::Failed(reason)) => return Some(self.end(reason, time)),
+            (
+                RetrainingTask::Choose,
+                JobResult::Chosen {
+                    data,
+                    not_compared,
+                    search,
+                },
+            ) => {
+                next.state = State::Chosen;
+                next.data = Some(data);
+                next.not_compared = not_compared;
+                next.next = Some(search);
+            }
+            (RetrainingTask::Judge, JobResult::Judged { comparison, refit }) => {
+                next.state = State::Judged;
+                next.next = Some(refit);
+                next.not_compared = comparison.as_ref().err().cloned();
+                next.comparison = comparison.ok();
+            }
+            (RetrainingTask::Package, JobResult::Packaged(package)) => {
+                next.other_classes.clone_from(&package.other_classes);
+                next.state = State::Packaged;
+                next.package = Some(package);
+            }
+            _ => return None,
+        }
+
+        Some(next)
+    }
+
+    #[must_use]
+    pub fn end(&self, reason: impl Into<String>, time: i64) -> Retraining {
+        Retraining {
+            ended: Some(time),
+            reason: Some(reason.into()),
+            ..self.in_state(State::Ended)
+        }
+    }
+
+    /// What a job has prepared is only for the step out of one state.
+    fn in_state(&self, state: State) -> Retraining {
+        Retraining {
+            state,
+            next: None,
+            package: None,
+            ..self.clone()
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Decides what sweeps do next, and asks samplers for the trials that can start.
+
+use std::collections::BTreeSet;
+
+use bonfire_search::SchedulerKind;
+
+use super::fair_share::Rank;
+use super::pass::SchedulingPass;
+use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
+use crate::id::{AttemptId, SweepId, WallMs};
+use crate::leader::{Action, Leader, Pending, Time};
+use crate::messages::order::Order;
+use crate::model::fault::AttemptEnd;
+use crate::placement::{Load, reuses_slots, takes_several};
+
+/// Time after which a trial that waits behind another one may move to an idle slot.
+const QUEUED_MS_MAX: u64 = 500;
+/// Time after which the order to give back a slot is repeated, in case it was lost.
+const REPEAT_ORDER_MS: u64 = 5_000;
+
+impl Leader {
+    /// Does everything that is possible now: ends sweeps, starts and promotes trials, and asks for
+    /// new ones.
+    pub(in crate::leader) fn schedule(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
+        let mut actions = self.answer_without_trial(cluster);
+        self.update_agenda(time, cluster);
+        self.forget_old_saves(time);
+        self.taken_back
+            .retain(|id, _| cluster.current(*id).is_some());
+        self.moving.retain(|id| cluster.current(*id).is_some());
+        self.reserved.clear();
+        let asked = self
+            .asks
+            .iter()
+            .filter_map(|(id, _)| self.sweep_queues.rank(*id));
+        let turns: BTreeSet<Rank> = self.first_turns().chain(asked).collect();
+        if turns.is_empty() {
+            return actions;
+        }
+
+        let load = self.load(cluster);
+        let has_queued = sweeps_with_queued_attempts(cluster);
+        let open: Vec<&Sweep> = turns
+            .iter()
+            .filter_map(|rank| cluster.sweep(rank.sweep))
+            .collect();
+        for &sweep in &open {
+            self.note_sampler(sweep);
+            actions.extend(self.finish_if_over(time, cluster, sweep));
+            if sweep.state == SweepState::Running && sweep.spec.is_external() {
+                actions.extend(self.assign_trials(time, sweep));
+            } else if sweep.state == SweepState::Running && has_queued.contains(&sweep.id) {
+                actions.extend(self.take_back(time, cluster, sweep, &load));
+            }
+        }
+
+        let needs_slots = self.sweep_queues.heads().next().is_some();
+        let (starts, load) = if needs_slots {
+            SchedulingPass::new(self, time, cluster, load).run(&turns)
+        } else {
+            (vec![], load)
+        };
+        actions.extend(starts);
+        actions.extend(self.move_from_full_disk(time, cluster, &load));
+        actions.extend(self.use_idle_slots(time, cluster, &open, &load));
+        actions.extend(self.add_member(time, cluster, &open, &load));
+        actions
+    }
+
+    pub(in crate::leader) fn update_agenda(&mut self, time: Time, cluster: &Cluster) {
+        for closed in self.sweep_queues.update(time, cluster) {
+            self.uses_results.remove(&closed);
+        }
+    }
+
+    /// Notes that an attempt has started.
+    pub(in crate::leader) fn record_start(&mut self, cluster: &Cluster, id: AttemptId) {
+        let sweep = id.trial.sweep;
+        self.reservation_holders
+            .retain(|_, keeper| keeper.sweep != sweep);
+        self.made_way.remove(&id.trial);
+        let before = cluster
+            .current(id)
+            .and_then(|t| t.history.iter().nth_back(1));
+        // A trial that continues after an interruption has had its turn already.
+        if !before.is_some_and(|before| matches!(before.ended, Some((_, AttemptEnd::Yielded)))) {
+            self.sweep_queues.record_turn(sweep, cluster.applied());
+        }
+    }
+
+    /// The sweeps that always get a turn: the active ones, and the first one of each queue. A sweep
+    /// may appear twice.
+    pub(in crate::leader) fn first_turns(&self) -> impl Iterator<Item = Rank> + '_ {
+        self.sweep_queues.active().chain(self.sweep_queues.heads())
+    }
+
+    /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not
+    /// use results, and no scheduler pauses or stops trials. Not while several sweeps need slots,
+    /// because slots with a queue never become free for others.
+    pub(in crate::leader) fn may_queue(&self, sweep: &Sweep) -> bool {
+        match &sweep.spec.search {
+            None => false,
+            Some(_) if self.sweep_queues.is_contended() || takes_several(&sweep.spec) => false,
+            // A job may end before the turn of a queued trial has come.
+            Some(_) if self.contacts.values().any(|contact| contact.is_job) => false,
+            Some(_) if sweep.spec.is_server() || reuses_slots(&sweep.spec) => false,
+            // After the loss of the worker, nobody would know whether a queued trial had begun in
+            // its folder.
+            Some(_) if sweep.spec.runs_in_place() => false,
+            Some(search) => {
+                search.scheduler == SchedulerKind::None && !self.sampler_uses_results(sweep)
+            }
+        }
+    }
+
+    fn sampler_uses_results(&self, sweep: &Sweep) -> bool {
+        self.uses_results.get(&sweep.id).copied().unwrap_or(true)
+    }
+
+    pub(in crate::leader) fn note_sampler(&mut self, sweep: &Sweep) {
+        let uses_results = self.uses_results.entry(sweep.id);
+        uses_results.or_insert_with(|| sampler_uses_results(sweep));
+    }
+
+    /// Whether an attempt or member was recently ordered to give back its slot.
+    pub(in crate::leader) fn is_taken_back(&self, time: Time, id: AttemptId) -> bool {
+        let ordered = self.taken_back.get(&id);
+        ordered.is_some_and(|at| time.now.since(*at) < REPEAT_ORDER_MS)
+    }
+
+    /// Moves trials that wait behind a long one to idle slots.
+    fn take_back(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+    ) -> Vec<Action> {
+        if sweep.trials_left() > 0 || !sweep.waiting().is_empty() {
+            return vec![];
+        }
+        let Ok(free) = self.free_slots(cluster, sweep, load) else {
+            return vec![];
+        };
+
+        let idle = free.iter().filter(|slots| load.is_idle(slots)).count();
+        let queued = |worker: &WorkerState| {
+            let queues = worker.slots.values();
+            let next = queues.flat_map(|queue| queue.iter().skip(1)).copied();
+            next.map(|attempt| (worker.id(), attempt))
+                .collect::<Vec<_>>()
+        };
+
+        // Those that are already moving will take idle slots, also if they belong to other sweeps.
+        let all = cluster.workers().flat_map(queued);
+        let moving = all.filter(|(_, id)| self.is_taken_back(time, *id)).count();
+        let mut orders = Vec::new();
+        for (worker, id) in cluster.workers().flat_map(queued) {
+            if moving + orders.len() >= idle {
+                break;
+            }
+            let trial = sweep.live_trial(id.trial.number);
+            let since = trial.and_then(|trial| trial.limit_start());
+            let has_waited = |since: WallMs| time.wall.0.saturating_sub(since.0) >= QUEUED_MS_MAX;
+            let must_move = id.trial.sweep == sweep.id && since.is_some_and(has_waited);
+            if must_move && !self.is_taken_back(time, id) {
+                self.taken_back.insert(id, time.now);
+                let order = Order::TakeBack { id };
+                orders.push(Action::Order { worker, order });
+            }
+        }
+
+        orders
+    }
+
+    /// Asks the sampler for trials, but for no more than the sweep may create. There is one request
+    /// at a time.
+    pub(in crate::leader) fn request_trials(&mut self, sweep: &Sweep, wanted: u32) -> Vec<Action> {
+        let count = wanted.min(sweep.trials_left()).min(self.config.suggest_max);
+        // A sampler that uses results waits for those that are proposed but not applied yet.
+        let uses_results = self.sampler_uses_results(sweep);
+        let must_wait = |p: &Pending| {
+            let has_end = || p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
+            p.creates == Some(sweep.id) || (uses_results && has_end())
+        };
+        if count == 0 || self.suggesting.contains(&sweep.id) || self.pending.values().any(must_wait)
+        {
+            return vec![];
+        }
+        self.suggesting.insert(sweep.id);
+        vec![Action::Suggest {
+            sweep: sweep.id,
+            first: sweep.next,
+            count,
+            seen: sweep.last_event(),
+        }]
+    }
+
+    /// Whether the sampler of this sweep is computing suggestions.
+    pub fn is_suggesting(&self, sweep: SweepId) -> bool {
+        self.suggesting.contains(&sweep)
+    }
+}
+
+/// Whether trials of a sweep wait for a slot, or further ones can be created or promoted.
+pub(in crate::leader) fn needs_slots(sweep: &Sweep) -> bool {
+    sweep.runs_on_workers()
+        && sweep.parallel_left() > 0
+        && (!sweep.waiting().is_empty() || sweep.trials_left() > 0 || sweep.next_move().is_some())
+}
+
+/// The sweeps with an attempt that waits behind another one on its slot.
+fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
+    let queues = cluster.workers().flat_map(|worker| worker.slots.values());
+    let queued = queues.flat_map(|queue| queue.iter().skip(1));
+    queued.map(|id| id.trial.sweep).collect()
+}
+
+/// Whether the sampler of a sweep uses results. False without a sampler.
+fn sampler_uses_results(sweep: &Sweep) -> bool {
+    let sampler = sweep.spec.sampler();
+    sampler.is_some_and(|sampler| sampler.uses_results())
+}

@@ -1,0 +1,231 @@
+//! Interrupts trials: at once for a sweep with `resources.preempt` and a higher priority, and, if
+//! the operator allows it, right after a save for any trial that is ahead of them in the order.
+//!
+//! Trials are only interrupted for trials that exist and can start, and no more of them than
+//! necessary. A trial that was interrupted before must first get further, so that it ends even if
+//! others keep coming.
+
+use std::cmp::Reverse;
+
+use super::backfill::ReservedSlots;
+use super::fair_share::{Position, size};
+use super::pass::SchedulingPass;
+use super::sweep_turn::{Fill, Need};
+use crate::cluster::{Cluster, Sweep, Trial};
+use crate::id::{AttemptId, Now, WallMs};
+use crate::leader::{Leader, Pending, Time};
+use crate::messages::command::Command;
+use crate::model::checkpoint::Checkpoint;
+
+/// After an interruption, a built-in model trains until its next checkpoint or for this long,
+/// before it can be interrupted again.
+const PROTECTED_MS: u64 = 60_000;
+
+/// A new checkpoint that a worker has reported.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::leader) struct Save {
+    step: u64,
+    at: Now,
+}
+
+impl<'a> SchedulingPass<'a> {
+    /// Keeps the slots of attempts that end or may be interrupted for the next trials of a sweep.
+    /// Returns the size of these trials.
+    ///
+    /// - `allowed`: the number of members that the sweep may get.
+    pub(in crate::leader) fn make_room(
+        &mut self,
+        sweep: &'a Sweep,
+        position: &Position,
+        fill: &mut Fill<'a>,
+        allowed: usize,
+    ) -> Option<u64> {
+        let preempts = sweep.spec.resources.preempt;
+        let may_ask = self.leader.config.interrupts && self.preemptions_left > 0;
+        if !preempts && !may_ask {
+            return None;
+        }
+
+        let load = self.load_with(|kept| self.would_delay(sweep, kept));
+        let load = load.as_ref().unwrap_or(&self.load);
+        let leaving = (0..self.holders.len()).filter(|index| self.holders[*index].is_leaving);
+        let mut candidates: Vec<usize> = leaving.collect();
+        let victims = if preempts {
+            self.victims(sweep)
+        } else {
+            vec![]
+        };
+        candidates.extend(&victims);
+        let fitting = |gone: &[usize]| match gone {
+            [] => 0,
+            _ => self.places_without(sweep, load, gone).len(),
+        };
+        let mut possible = if preempts { fitting(&candidates) } else { 0 };
+        let must_ask = possible == 0 && may_ask;
+        if must_ask {
+            let behind = self.behind(position).into_iter();
+            candidates.extend(behind.filter(|index| !victims.contains(index)));
+            // The next trial of the sweep stands further back, so fewer make way for it.
+            possible = fitting(&candidates).min(1);
+        }
+
+        if possible == 0 {
+            return None;
+        }
+
+        let members = usize::from(sweep.spec.resources.workers);
+        let count_max = self.turn_length(position, possible.min(allowed / members));
+        let mut count = 0;
+        let mut is_ready = None;
+        while count < count_max
+            && let Some(need) = fill.peek(self.leader, self.time, self.cluster, &self.proposed)
+        {
+            // A turn is either for trials that exist, or for those that the sampler is asked for.
+            let exists = matches!(need, Need::Start(_) | Need::Move(_));
+            if matches!(need, Need::Soon(_)) || *is_ready.get_or_insert(exists) != exists {
+                break;
+            }
+            fill.take();
+            count += 1;
+        }
+
+        let (chosen, groups) = self.decide_room(sweep, load, candidates, count);
+        let mut places = groups.concat();
+        places.truncate(allowed);
+        let got = size(&sweep.spec, places.len());
+        let wait = None;
+        self.kept.push(ReservedSlots {
+            sweep,
+            places,
+            wait,
+        });
+        self.preemptions_left -= usize::from(must_ask);
+        let may_stop =
+            is_ready == Some(true) && !self.leader.may_get_slots(self.time, self.cluster, sweep);
+
+        for index in chosen {
+            let holder = &mut self.holders[index];
+            let was_leaving = std::mem::replace(&mut holder.is_leaving, true);
+            let Some((trial, _)) = holder.running.as_ref().filter(|_| may_stop && !was_leaving)
+            else {
+                continue;
+            };
+            let id = holder.sweep.attempt_of(trial);
+            if victims.contains(&index) {
+                self.stops.push(Command::Preempt { id, by: sweep.id });
+            } else if self.leader.has_just_saved(id, trial) {
+                self.leader.made_way.insert(id.trial, sweep.id);
+                self.stops.push(Command::Resize { id });
+            }
+        }
+
+        Some(got)
+    }
+
+    /// The holders that a sweep with `resources.preempt` may interrupt, in the order of preference.
+    fn victims(&self, urgent: &Sweep) -> Vec<usize> {
+        let mut victims = Vec::new();
+        for (index, holder) in self.holders.iter().enumerate() {
+            let sweep = holder.sweep;
+            let priority = holder.sweep.spec.resources.priority;
+            if let Some((trial, _)) = holder.running.as_ref().filter(|_| !holder.is_leaving)
+                && priority < urgent.spec.resources.priority
+                && let is_queued = self.cluster.is_queued(sweep, trial)
+                && let Some(lost_ms) = decide_loss(self.time.wall, sweep, trial, is_queued)
+            {
+                let slots: usize = holder.places.iter().map(|place| place.slots.len()).sum();
+                victims.push((!is_queued, slots, lost_ms, priority, Reverse(index)));
+            }
+        }
+        victims.sort_unstable();
+        victims.into_iter().map(|(.., index)| index.0).collect()
+    }
+
+    /// The holders that make way for a waiting trial, the last in the order first.
+    fn behind(&self, waiting: &Position) -> Vec<usize> {
+        let mut behind = Vec::new();
+        for (index, holder) in self.holders.iter().enumerate() {
+            if let Some((_, position)) = holder.running.as_ref().filter(|_| !holder.is_leaving)
+                && position.yields_to(waiting)
+            {
+                behind.push((position.class(), position.ahead, index));
+            }
+        }
+        behind.sort_unstable();
+        behind.into_iter().rev().map(|(.., index)| index).collect()
+    }
+}
+
+impl Leader {
+    /// Whether a running trial may be told to make way after a save. It shows that it saves by its
+    /// first checkpoint.
+    pub(in crate::leader) fn is_preemptible(&self, sweep: &Sweep, trial: &Trial) -> bool {
+        // One that has saved its last epoch is about to end.
+        let has_more = |saved: &Checkpoint| saved.epoch < trial.target_epoch;
+        self.config.interrupts
+            && sweep.spec.resources.preemptible != Some(false)
+            && !sweep.spec.is_server()
+            && trial.last_checkpoint().is_some_and(has_more)
+    }
+
+    /// The checkpoint must be in the log, too: it may have been refused, or still be on its way.
+    fn has_just_saved(&self, id: AttemptId, trial: &Trial) -> bool {
+        let both = self.saves.get(&id).zip(trial.last_checkpoint());
+        both.is_some_and(|(save, last)| save.step == last.step)
+    }
+
+    pub(in crate::leader) fn record_save(&mut self, time: Time, id: AttemptId, step: u64) {
+        if self.config.interrupts {
+            let at = time.now;
+            self.saves.insert(id.without_member(), Save { step, at });
+        }
+    }
+
+    pub(in crate::leader) fn forget_old_saves(&mut self, time: Time) {
+        let ms = self.config.moment_ms();
+        self.saves.retain(|_, save| time.now.since(save.at) < ms);
+    }
+
+    /// Whether something is under way that changes how many slots the sweep lacks.
+    fn may_get_slots(&self, time: Time, cluster: &Cluster, sweep: &Sweep) -> bool {
+        let changes = |pending: &Pending| {
+            let starts = pending.starts.iter().map(|(trial, _)| trial);
+            let mut trials = starts.chain(pending.ends.iter().map(|(trial, _)| trial));
+            pending.preempts || trials.any(|trial| trial.sweep == sweep.id)
+        };
+        let is_leaving = |id: &AttemptId| {
+            self.is_taken_back(time, *id) && cluster.workers().any(|worker| worker.has_attempt(*id))
+        };
+        self.pending.values().any(changes) || self.taken_back.keys().any(is_leaving)
+    }
+}
+
+/// The milliseconds of work that a trial may lose if it is interrupted now; `None` if it must not
+/// be interrupted.
+fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Option<u64> {
+    let preemptible = sweep.spec.resources.preemptible;
+    if preemptible == Some(false) || sweep.spec.is_server() {
+        return None;
+    }
+    if is_queued {
+        return Some(0);
+    }
+    let started = trial.limit_start()?;
+    let from_step = trial.history.last()?.from_step;
+    let saved = trial
+        .last_checkpoint()
+        .filter(|saved| saved.step > from_step);
+    let since = |then: WallMs| now.0.saturating_sub(then.0);
+    let is_built_in = sweep.spec.program.is_none();
+    let has_got_further = saved.is_some() || (is_built_in && since(started) >= PROTECTED_MS);
+    let is_protected = sweep.was_preempted(trial.number) && !has_got_further;
+    if is_protected || !(sweep.can_continue(trial) || preemptible == Some(true)) {
+        return None;
+    }
+    // Built-in models save when they are told to. Programs may go back to their last checkpoint.
+    Some(if is_built_in {
+        0
+    } else {
+        since(saved.map_or(started, |saved| saved.written.max(started)))
+    })
+}

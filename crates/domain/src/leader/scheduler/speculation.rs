@@ -1,0 +1,120 @@
+//! Uses idle slots to train trials ahead of their promotion, while other trials of the sweep run.
+//!
+//! This delays no other trial: when their slot is needed, these trials save a checkpoint and wait
+//! again. They end with the sweep.
+
+use super::servers::Crowding;
+use super::slots::{start_command, take_slots};
+use crate::cluster::{Cluster, Sweep, TrialState};
+use crate::id::AttemptId;
+use crate::leader::{Action, Leader, Pending, Time};
+use crate::messages::command::Command;
+use crate::placement::Load;
+
+/// What to do with idle slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::leader) enum Idle {
+    /// Train one more trial ahead of its promotion.
+    Train,
+    /// Stop the trials that train ahead, because their slots are needed or no promotion is left.
+    Recall,
+    Nothing,
+}
+
+/// Decides what a sweep does with idle slots.
+///
+/// - `is_alone`: no other sweep needs slots.
+/// - `is_suggesting`: its sampler is computing suggestions.
+pub(in crate::leader) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggesting: bool) -> Idle {
+    let early = sweep.promoted_early();
+    let is_active = |number: &u32| {
+        let trial = sweep.live_trial(*number);
+        trial.is_some_and(|trial| match trial.state {
+            TrialState::Running => trial.stop_request.is_none(),
+            state => state == TrialState::Pending,
+        })
+    };
+    let is_regular = |number: &u32| !early.contains(number);
+    let has_waiting = sweep.waiting().iter().any(is_regular);
+    let needs_slots = has_waiting || sweep.trials_left() > 0 || sweep.next_move().is_some();
+    let others_run = sweep.running().iter().any(is_regular) && !sweep.is_confirming();
+    let has_idle_slots = is_alone && !needs_slots && others_run;
+    if !has_idle_slots && early.iter().any(is_active) {
+        Idle::Recall
+    } else if has_idle_slots && !is_suggesting && !sweep.early_candidates().is_empty() {
+        Idle::Train
+    } else {
+        Idle::Nothing
+    }
+}
+
+impl Leader {
+    /// Uses the slots that are left when every sweep has what it needs. `open`: the sweeps that
+    /// have had a turn.
+    pub(in crate::leader) fn use_idle_slots(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        open: &[&Sweep],
+        load: &Load,
+    ) -> Vec<Action> {
+        if !self.pending.is_empty() {
+            return vec![]; // the proposed commands may change the decision
+        }
+        let running = open.iter().copied().filter(|s| s.runs_on_workers());
+        let is_alone = self.sweep_queues.on_workers() == 1;
+        let mut actions = Vec::new();
+        for sweep in running {
+            match decide_idle(sweep, is_alone, self.is_suggesting(sweep.id)) {
+                Idle::Train => actions.extend(self.train_early(time, cluster, sweep, load)),
+                Idle::Recall => {
+                    let command = Command::Recall {
+                        sweep: sweep.id,
+                        at: time.wall,
+                    };
+                    actions.push(self.propose(vec![command], Pending::default()));
+                }
+                Idle::Nothing => {}
+            }
+        }
+        actions
+    }
+
+    fn train_early(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+    ) -> Option<Action> {
+        let next = sweep
+            .early_candidates()
+            .into_iter()
+            .next()
+            .filter(|_| sweep.parallel_left() > 0)?;
+        let trial = sweep.live_trial(next.number)?;
+        let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
+        let slots = take_slots(
+            cluster,
+            &sweep.spec,
+            load,
+            &mut free,
+            &trial.history[..],
+            &Crowding::new(),
+        )
+        .filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
+        let attempt = trial.attempt.next();
+        let at = time.wall;
+        let trial = sweep.id_of(next.number);
+        let commands = vec![
+            Command::PromoteEarly { trial, at },
+            start_command(AttemptId { trial, attempt }, slots.clone(), time),
+        ];
+        let pending = Pending {
+            promotes: vec![trial],
+            starts: slots.into_iter().map(|slot| (trial, slot)).collect(),
+            ..Pending::default()
+        };
+        Some(self.propose(commands, pending))
+    }
+}

@@ -1,0 +1,286 @@
+//! What one sweep does with the slots that it gets: waiting trials first, then a promotion or fork,
+//! then new trials.
+
+use std::collections::{BTreeSet, btree_set};
+use std::iter::Peekable;
+
+use super::servers::keeps_slot;
+use super::slots::start_command;
+use crate::cluster::{AttemptRecord, Cluster, Move, StopRequest, Sweep, Trial, TrialState};
+use crate::id::{Attempt, AttemptId, TrialId};
+use crate::leader::groups::awaits_old_members;
+use crate::leader::{Action, Leader, Pending, Time};
+use crate::messages::command::Command;
+use crate::model::place::Place;
+
+/// What a sweep wants the slots of one trial for.
+pub(in crate::leader) enum Need<'a> {
+    Start(&'a Trial),
+    Move(Move),
+    /// A trial that the sampler has to suggest first.
+    New,
+    /// A trial that can start soon. Free slots stay free for it, but nothing is done to get some.
+    Soon(&'a [AttemptRecord]),
+}
+
+/// The needs of a sweep during one decision, and the commands for those that were met.
+pub(in crate::leader) struct Fill<'a> {
+    sweep: &'a Sweep,
+    /// The need that was looked at and not met yet.
+    next: Option<Need<'a>>,
+    /// How many more needs `search.limit.parallel` allows.
+    left: usize,
+    waiting: Peekable<btree_set::Iter<'a, u32>>,
+    has_regular: bool,
+    /// Trials that are being interrupted, and will wait again.
+    returning: usize,
+    /// Further promotions or forks that may follow; `None` until the first one is looked at.
+    moves: Option<usize>,
+    is_promoting: bool,
+    /// The waiting trials that were looked at, and those of them that must pause after a failure.
+    seen: usize,
+    delayed: usize,
+    /// The new trials for which slots are held.
+    new: usize,
+    /// The most trials for which there were slots.
+    pub(in crate::leader) capacity: usize,
+    commands: Vec<Command>,
+    pub(in crate::leader) pending: Pending,
+}
+
+impl<'a> Need<'a> {
+    /// The earlier attempts of the trial, or of that from whose checkpoint it continues.
+    pub(in crate::leader) fn history(&self, sweep: &'a Sweep) -> &'a [AttemptRecord] {
+        let number = match self {
+            Need::Start(trial) => trial.number,
+            Need::Move(Move::Promote(promotion)) => promotion.number,
+            Need::Move(Move::Exploit { parent, .. }) => *parent,
+            Need::New => return &[],
+            Need::Soon(history) => return history,
+        };
+        let trial = sweep.live_trial(number);
+        trial.map_or(&[], |trial| trial.history.as_slice())
+    }
+}
+
+impl<'a> Fill<'a> {
+    pub(in crate::leader) fn new(leader: &Leader, sweep: &'a Sweep) -> Fill<'a> {
+        let is_regular = |number: &&u32| !sweep.promoted_early().contains(*number);
+        let is_returning = |number: &&u32| {
+            let trial = sweep.live_trial(**number);
+            trial.is_some_and(|trial| trial.stop_request == Some(StopRequest::Yield))
+        };
+        let running = sweep.running().iter().filter(is_regular);
+        Fill {
+            sweep,
+            next: None,
+            left: leader.starts_max(sweep),
+            waiting: sweep.waiting().iter().peekable(),
+            has_regular: sweep.waiting().iter().any(|number| is_regular(&number)),
+            returning: running.filter(is_returning).count(),
+            moves: None,
+            is_promoting: false,
+            seen: 0,
+            delayed: 0,
+            new: 0,
+            capacity: 0,
+            commands: Vec::new(),
+            pending: Pending::default(),
+        }
+    }
+
+    /// The next need. `proposed`: see [`Leader::proposed_trials`].
+    pub(in crate::leader) fn peek(
+        &mut self,
+        leader: &Leader,
+        time: Time,
+        cluster: &Cluster,
+        proposed: &BTreeSet<TrialId>,
+    ) -> Option<&Need<'a>> {
+        if self.next.is_none() && self.left > 0 {
+            let may_create = |fill: &Fill<'_>| {
+                let left = fill.sweep.trials_left() as usize;
+                left > 0 && fill.new < left.saturating_add(fill.delayed)
+            };
+            self.next = self
+                .next_waiting(leader, time, cluster, proposed)
+                .or_else(|| self.next_move(leader, proposed))
+                .or_else(|| may_create(self).then_some(Need::New));
+        }
+        self.next.as_ref()
+    }
+
+    /// Removes the need that [`Fill::peek`] has returned.
+    pub(in crate::leader) fn take(&mut self) -> Option<Need<'a>> {
+        let need = self.next.take()?;
+        self.left -= 1;
+        self.new += usize::from(matches!(need, Need::New));
+        Some(need)
+    }
+
+    /// Forgets that need, so that the next one is looked at.
+    pub(in crate::leader) fn skip(&mut self) {
+        self.next = None;
+    }
+
+    fn next_waiting(
+        &mut self,
+        leader: &Leader,
+        time: Time,
+        cluster: &Cluster,
+        proposed: &BTreeSet<TrialId>,
+    ) -> Option<Need<'a>> {
+        let sweep = self.sweep;
+        loop {
+            let trial = self.waiting.peek().and_then(|n| sweep.live_trial(**n));
+            // New trials never overtake interrupted ones, not even those that are still saving.
+            if self.returning > 0 && trial.is_none_or(|trial| trial.attempt == Attempt::NONE) {
+                self.returning -= 1;
+                return Some(Need::Soon(&[]));
+            }
+            let number = *self.waiting.next()?;
+            let id = sweep.id_of(number);
+            let is_ahead = self.has_regular && sweep.promoted_early().contains(&number);
+            let Some(trial) = trial.filter(|_| !is_ahead && !proposed.contains(&id)) else {
+                continue;
+            };
+            self.seen += 1;
+            match leader.not_before.get(&id).filter(|at| **at > time.now) {
+                Some(at) if !keeps_slot(sweep, time, *at) => self.delayed += 1,
+                None if !awaits_old_members(cluster, sweep, trial) => {
+                    return Some(Need::Start(trial));
+                }
+                _ => return Some(Need::Soon(&trial.history)),
+            }
+        }
+    }
+
+    /// Only one trial is promoted or forked at a time, because the next move depends on it.
+    fn next_move(&mut self, leader: &Leader, proposed: &BTreeSet<TrialId>) -> Option<Need<'a>> {
+        if let Some(moves) = &mut self.moves {
+            *moves = moves.checked_sub(1)?;
+            return Some(Need::Soon(&[]));
+        }
+        let sweep = self.sweep;
+        let pending = || leader.pending.values();
+        self.is_promoting = proposed.iter().any(|trial| trial.sweep == sweep.id)
+            && pending().any(|p| !p.promotes.is_empty());
+        self.moves = Some(0);
+        let next = sweep.next_move()?;
+        self.moves = Some((sweep.count(TrialState::Paused) as usize).saturating_sub(1));
+        // A population also compares results that are proposed but not applied yet.
+        let has_population = sweep.scheduler().kind().population().is_some();
+        let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
+        let must_wait = self.is_promoting || (has_population && pending().any(has_end));
+        Some(if must_wait {
+            Need::Soon(&[])
+        } else {
+            Need::Move(next)
+        })
+    }
+
+    /// Starts the trial of a need on these slots, if it is ready.
+    pub(in crate::leader) fn start(&mut self, time: Time, need: Need<'a>, on: &[Place]) {
+        let id = match need {
+            Need::Start(trial) => AttemptId {
+                trial: self.sweep.id_of(trial.number),
+                attempt: trial.attempt.next(),
+            },
+            Need::Move(next) => {
+                let (command, trial, id) = move_command(time, self.sweep, next);
+                self.is_promoting = true;
+                self.pending.promotes.push(trial);
+                self.commands.push(command);
+                id
+            }
+            Need::New | Need::Soon(_) => return,
+        };
+        let starts = on.iter().map(|place| (id.trial, place.clone()));
+        self.pending.starts.extend(starts);
+        let command = start_command(id, on.to_vec(), time);
+        self.commands.push(command);
+    }
+
+    /// Proposes the starts, and asks the sampler for the trials that have slots. If trials may
+    /// queue, it is asked for more in advance.
+    pub(in crate::leader) fn finish(self, leader: &mut Leader) -> Vec<Action> {
+        let mut actions = Vec::new();
+        if !self.commands.is_empty() {
+            actions.push(leader.propose(self.commands, self.pending));
+        }
+        let advance = if leader.may_queue(self.sweep) {
+            (2 * self.capacity).saturating_sub(self.seen - self.delayed)
+        } else {
+            0
+        };
+        // Trials that fail at once must not be replaced by ever more new ones.
+        let wanted = (self.new + advance).saturating_sub(self.delayed);
+        if !self.is_promoting {
+            let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+            actions.extend(leader.request_trials(self.sweep, wanted));
+        }
+        actions
+    }
+}
+
+impl Leader {
+    /// How many attempts of a sweep may start within `search.limit.parallel`. Counts proposed ones.
+    pub(in crate::leader) fn starts_max(&self, sweep: &Sweep) -> usize {
+        if sweep.spec.parallel_max().is_none() {
+            return usize::MAX;
+        }
+        let is_starting =
+            |id: &&TrialId| id.sweep == sweep.id && !sweep.running().contains(&id.number);
+        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let starting: BTreeSet<&TrialId> = starts.map(|(id, _)| id).filter(is_starting).collect();
+        sweep.parallel_left().saturating_sub(starting.len())
+    }
+
+    /// The trials whose start or promotion is proposed, but not applied yet.
+    pub(in crate::leader) fn proposed_trials(&self) -> BTreeSet<TrialId> {
+        let mut trials = BTreeSet::new();
+        for pending in self.pending.values() {
+            trials.extend(pending.starts.iter().map(|(trial, _)| *trial));
+            trials.extend(&pending.promotes);
+        }
+        trials
+    }
+}
+
+/// The command for a move, the trial that it promotes or replaces, and the attempt that follows.
+fn move_command(time: Time, sweep: &Sweep, next: Move) -> (Command, TrialId, AttemptId) {
+    let at = time.wall;
+    match next {
+        Move::Promote(promotion) => {
+            let trial = sweep.id_of(promotion.number);
+            let promoted = sweep.live_trial(promotion.number);
+            // A promoted trial always continues with a new attempt, which does not count against
+            // `retry`.
+            let attempt = promoted.map_or(Attempt::NONE, |trial| trial.attempt).next();
+            let id = AttemptId { trial, attempt };
+            (Command::Promote { trial, at }, trial, id)
+        }
+        Move::Exploit {
+            number: replaced,
+            parent,
+            step,
+            parameters,
+        } => {
+            let trial = sweep.id_of(replaced);
+            let number = sweep.next;
+            let command = Command::Exploit {
+                trial,
+                number,
+                parent,
+                step,
+                parameters,
+                at,
+            };
+            let id = AttemptId {
+                trial: sweep.id_of(number),
+                attempt: Attempt::NONE.next(),
+            };
+            (command, trial, id)
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Keeps the numbers of a restored fleet apart from those that workers and clients got before
+//! (decision 0039).
+//!
+//! A restored fleet counts sweeps, trials and attempts on from its backup, so it uses numbers that
+//! the lost fleet has given out. So the numbers that leave the coordinator are combined with a
+//! random [`RestoreMark`], which is taken off when they come back. What a survivor sends then
+//! belongs to no attempt of this fleet. The state, the log and the documents have the plain
+//! numbers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Attempt, AttemptId, SweepId, TrialId};
+use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
+
+/// A random number that each restore replaces. It is 0, and changes nothing, in a fleet that was
+/// never restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RestoreMark(pub u32);
+
+impl RestoreMark {
+    /// Converts between the id in the state and the id that workers know. The same function does
+    /// both directions.
+    pub fn trial(self, trial: TrialId) -> TrialId {
+        let sweep = SweepId(trial.sweep.0 ^ self.0);
+        TrialId { sweep, ..trial }
+    }
+
+    /// Like [`RestoreMark::trial`].
+    pub fn attempt(self, id: AttemptId) -> AttemptId {
+        let trial = self.trial(id.trial);
+        AttemptId { trial, ..id }
+    }
+
+    /// Converts an order for its worker.
+    pub fn order(self, order: &mut Order) {
+        let id = match order {
+            Order::Start(start) => &mut start.id,
+            Order::Stop { id, .. }
+            | Order::UploadAgain { id, .. }
+            | Order::TakeBack { id }
+            | Order::Discard { id }
+            | Order::StopAfterFailure { id }
+            | Order::RaiseLimits { id, .. }
+            | Order::Meet { id, .. }
+            | Order::Stacks { id, .. }
+            | Order::Attach { id, .. } => id,
+            Order::Acknowledge { .. } | Order::Leave | Order::Stay => return,
+        };
+        *id = self.attempt(*id);
+    }
+
+    /// Converts an event of a worker.
+    pub fn event(self, event: &mut WorkerEvent) {
+        let id = match event {
+            WorkerEvent::Observed { id, .. }
+            | WorkerEvent::Checkpointed { id, .. }
+            | WorkerEvent::Ended { id, .. }
+            | WorkerEvent::Measured { id, .. }
+            | WorkerEvent::Replaced { id, .. }
+            | WorkerEvent::Kept { id, .. }
+            | WorkerEvent::KeptLarge { id, .. }
+            | WorkerEvent::Warned { id, .. }
+            | WorkerEvent::Withdrawn { id, .. }
+            | WorkerEvent::CountsEpochs { id, .. }
+            | WorkerEvent::Imported { id, .. }
+            | WorkerEvent::SawFiles { id, .. }
+            | WorkerEvent::ImageResolved { id, .. } => id,
+            // Its key is a digest, which means the same in every fleet.
+            WorkerEvent::Prepared { .. } => return,
+        };
+        *id = self.attempt(*id);
+    }
+
+    /// Converts the status of a worker.
+    pub fn status(self, status: &mut WorkerStatus) {
+        // Without `..`, so that a new field does not compile until it is decided here whether it
+        // has ids.
+        let WorkerStatus {
+            attempts,
+            loading,
+            waiting_for_disk,
+            unreachable,
+            listening,
+            uploading,
+            unstarted,
+            leaving: _,
+            first_unacknowledged: _,
+            replaces: _,
+            disk_full: _,
+            disk_error: _,
+            gpus: _,
+            job_time: _,
+            health_conditions: _,
+        } = status;
+        let ids = attempts.iter_mut().chain(waiting_for_disk).chain(unstarted);
+        let ids = ids
+            .chain(loading.iter_mut().map(|entry| &mut entry.id))
+            .chain(unreachable.iter_mut().map(|entry| &mut entry.id))
+            .chain(uploading.iter_mut().map(|entry| &mut entry.id));
+        for id in ids.chain(listening.iter_mut().map(|entry| &mut entry.id)) {
+            *id = self.attempt(*id);
+        }
+    }
+
+    /// The number that the client of an external trial gets. It names the trial in words, so only
+    /// this number can carry the mark.
+    pub fn for_client(self, attempt: Attempt) -> u32 {
+        attempt.0 + self.client_offset()
+    }
+
+    /// The attempt for which a client has this number. `None` if this fleet cannot have given it
+    /// out.
+    pub fn of_client(self, number: u32) -> Option<Attempt> {
+        let attempt = number.checked_sub(self.client_offset())?;
+        (attempt > 0).then_some(Attempt(attempt))
+    }
+
+    /// The last three digits stay those of the attempt, and the sum fits into 31 bits.
+    fn client_offset(self) -> u32 {
+        match self.0 {
+            0 => 0,
+            mark => (mark % 2_000_000 + 1) * 1_000,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MARKS: [RestoreMark; 4] = [
+        RestoreMark(0),
+        RestoreMark(0x5eed_f00d),
+        RestoreMark(1_999_999),
+        RestoreMark(u32::MAX),
+    ];
+
+    #[test]
+    fn a_number_only_comes_back_to_the_fleet_that_gave_it_out() {
+        let sweep = SweepId(3);
+        let number = 17;
+        let attempt = Attempt(2);
+        let trial = TrialId { sweep, number };
+        let id = AttemptId { trial, attempt };
+        for from in MARKS {
+            assert!(i32::try_from(from.for_client(Attempt(u32::MAX).without_member())).is_ok());
+            for to in MARKS {
+                assert_eq!(to.attempt(from.attempt(id)) == id, from == to);
+                let told = to.of_client(from.for_client(attempt));
+                assert_eq!(told == Some(attempt), from == to);
+            }
+        }
+        assert_eq!(MARKS[0].attempt(id), id);
+        assert_eq!(MARKS[0].for_client(attempt), 2);
+    }
+}

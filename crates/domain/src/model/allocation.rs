@@ -1,0 +1,165 @@
+//! Workers that run as jobs of a cluster: how much time they have, and when they end by themselves.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::Now;
+use crate::model::worker_timeouts::WorkerTimeouts;
+
+/// The label of a worker that runs as a job. Its value names the job.
+pub const JOB_LABEL: &str = "cluster-job";
+/// The label with the name of the pool that has asked for a worker.
+pub const POOL_LABEL: &str = "pool";
+/// Variables with the cores, and the memory in bytes, that the pod of a worker has asked for; 0 if
+/// it has asked for none.
+pub const POD_CPUS: &str = "BONFIRE_POD_CPUS";
+pub const POD_MEMORY: &str = "BONFIRE_POD_MEMORY";
+/// The variable with a folder of shared memory that only the trials of this worker use.
+pub const POD_SHM: &str = "BONFIRE_POD_SHM";
+
+/// Why a cluster has ended a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Eviction {
+    pub reason: String,
+    /// Whether the job exceeded its own limit of disk or memory. Otherwise its trials may be
+    /// innocent, as when others fill its node.
+    pub is_over_limit: bool,
+}
+
+/// A worker with less time than this takes no trial, unless its whole job is short.
+const START_MS: u64 = 30_000;
+/// While trials run, a worker waits at least this long for its coordinator, so that a restart or an
+/// outage costs no work.
+const AWAY_MS_MIN: u64 = WorkerTimeouts::DEFAULT.outage_ms;
+
+/// The time of a worker until it begins to hand over its trials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTime {
+    pub left_ms: u64,
+    /// What was left at its start.
+    pub total_ms: u64,
+}
+
+impl JobTime {
+    /// Whether a trial may start that needs `save_ms` until its work is safe.
+    pub fn is_enough(self, save_ms: u64) -> bool {
+        self.left_ms >= save_ms.max(START_MS.min(self.total_ms / 10))
+    }
+}
+
+/// Why a worker ends by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Departure {
+    #[error("there is no work")]
+    Idle,
+    #[error("the coordinator is away")]
+    CoordinatorUnreachable,
+    #[error("the time of the job is almost over")]
+    TimeOver,
+}
+
+/// Decides when a worker ends by itself. Its clock is 0 at the start of the worker.
+#[derive(Clone, Copy, Debug)]
+pub struct Lifetime {
+    idle_ms: Option<u64>,
+    hand_over: Option<Now>,
+    last_needed: Now,
+    last_connected: Now,
+}
+
+impl Lifetime {
+    /// - `idle_ms`: how long it stays without work; `None`: for ever.
+    /// - `job_ms`: the time until its job is ended, if that is known.
+    /// - `drain_ms`: the time that it may need to save its trials. A short job gets a quarter of
+    ///   its time for that.
+    pub fn new(idle_ms: Option<u64>, job_ms: Option<u64>, drain_ms: u64) -> Lifetime {
+        Lifetime {
+            idle_ms,
+            hand_over: job_ms.map(|ms| Now(ms - drain_ms.min(ms / 4))),
+            last_needed: Now(0),
+            last_connected: Now(0),
+        }
+    }
+
+    pub fn job_time(&self, now: Now) -> Option<JobTime> {
+        self.hand_over.map(|end| JobTime {
+            left_ms: end.since(now),
+            total_ms: end.0,
+        })
+    }
+
+    /// The worker is needed, so its idle time begins again.
+    pub fn keep(&mut self, now: Now) {
+        self.last_needed = now;
+    }
+
+    /// Whether the worker must end now. Call this whenever one of the arguments may have changed.
+    pub fn check(&mut self, now: Now, is_connected: bool, is_busy: bool) -> Option<Departure> {
+        if is_busy {
+            self.last_needed = now;
+        }
+        if is_connected {
+            self.last_connected = now;
+        }
+        if self.hand_over.is_some_and(|at| now >= at) {
+            return Some(Departure::TimeOver);
+        }
+        let idle_ms = self.idle_ms?;
+        let is_idle = !is_busy && now.since(self.last_needed) >= idle_ms;
+        let is_away = now.since(self.last_connected) >= idle_ms.max(AWAY_MS_MIN);
+        if is_connected {
+            is_idle.then_some(Departure::Idle)
+        } else {
+            (is_idle || is_away).then_some(Departure::CoordinatorUnreachable)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first second at which a worker ends. `state`: whether it is connected and busy at a
+    /// second.
+    fn end(mut lifetime: Lifetime, state: fn(u64) -> (bool, bool)) -> Option<(u64, Departure)> {
+        (0..20_000).find_map(|second| {
+            let (is_connected, is_busy) = state(second);
+            let departure = lifetime.check(Now(second * 1_000), is_connected, is_busy);
+            Some((second, departure?))
+        })
+    }
+
+    #[test]
+    fn a_worker_without_limits_stays() {
+        assert_eq!(end(Lifetime::new(None, None, 0), |_| (false, false)), None);
+    }
+
+    #[test]
+    fn a_worker_ends_without_work_or_without_its_coordinator() {
+        let idle = |seconds: u64| Lifetime::new(Some(seconds * 1_000), None, 0);
+        let away = Departure::CoordinatorUnreachable;
+        assert_eq!(
+            end(idle(5), |s| (true, s <= 9)),
+            Some((14, Departure::Idle))
+        );
+        assert_eq!(end(idle(5), |_| (false, false)), Some((5, away)));
+        assert_eq!(end(idle(5), |s| (s <= 9, true)), Some((609, away)));
+        assert_eq!(end(idle(900), |s| (s <= 9, true)), Some((909, away)));
+        assert_eq!(end(idle(5), |s| (s % 20 == 0, true)), None);
+    }
+
+    #[test]
+    fn trials_are_handed_over_before_the_job_ends() {
+        let job = |seconds: u64| Lifetime::new(None, Some(seconds * 1_000), 120_000);
+        let over = Departure::TimeOver;
+        assert_eq!(end(job(3_600), |_| (true, true)), Some((3_480, over)));
+        assert_eq!(end(job(60), |_| (true, true)), Some((45, over)));
+    }
+
+    #[test]
+    fn no_trial_starts_shortly_before_the_end() {
+        let is_enough = |left_ms, total_ms, save| JobTime { left_ms, total_ms }.is_enough(save);
+        assert!(is_enough(30_000, 3_600_000, 0) && !is_enough(29_000, 3_600_000, 0));
+        assert!(is_enough(5_000, 45_000, 0) && !is_enough(4_000, 45_000, 0));
+        assert!(!is_enough(599_000, 3_600_000, 600_000));
+    }
+}

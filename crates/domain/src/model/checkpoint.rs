@@ -1,0 +1,228 @@
+//! What the log records of a checkpoint: when in training it was written, and which blobs hold it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::dataset::BlobRef;
+use crate::id::{Attempt, Digest, WallMs};
+
+/// A published checkpoint of a trial. Its id is (trial, step): written `name/17@1200`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// Optimiser steps applied.
+    pub step: u64,
+    /// Completed epochs, the unit in which schedulers count.
+    pub epoch: u64,
+    pub attempt: Attempt,
+    /// The blob with the [`CheckpointManifest`]; `None` for a trial without state (`noop`).
+    pub manifest: Option<BlobRef>,
+    /// All blobs that the manifest names. They are kept as long as the checkpoint is.
+    pub chunks: Vec<BlobRef>,
+    /// The objective, if the trial was evaluated at this step.
+    pub value: Option<f64>,
+    pub written: WallMs,
+}
+
+impl Checkpoint {
+    /// All blobs of the checkpoint, the manifest last.
+    pub fn blobs(&self) -> impl Iterator<Item = &BlobRef> {
+        self.chunks.iter().chain(&self.manifest)
+    }
+}
+
+/// Describes the parts of a checkpoint. It is written last, as JSON in a blob of its own.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CheckpointManifest {
+    pub format: u16,
+    pub step: u64,
+    pub epoch: u64,
+    /// Best objective of the trial so far.
+    pub best: Option<f64>,
+    /// Digest of the spec with the trial's own parameters.
+    pub spec: Digest,
+    /// Digest of the prepared data's manifest.
+    pub prepared: Option<Digest>,
+    /// Numerics class of the worker. Results are bit-identical only within one class.
+    pub numerics: String,
+    /// False if an earlier attempt ran in another numerics class.
+    pub exact: bool,
+    /// Threads of the executor that wrote it; `None` in old manifests.
+    #[serde(default)]
+    pub threads: Option<u32>,
+    /// Metrics of the evaluation at this step.
+    pub metrics: Vec<(String, f64)>,
+    pub parts: Vec<CheckpointPart>,
+}
+
+/// The file in a checkpoint of `checkpoint.files` that says where the program has written the
+/// checkpoint.
+pub const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
+
+/// The format number written into new manifests.
+pub const CHECKPOINT_FORMAT: u16 = 1;
+/// Maximum size of a manifest in bytes, enough for as many chunks as a checkpoint may have.
+pub const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+
+impl CheckpointManifest {
+    /// Parses a manifest.
+    ///
+    /// # Errors
+    /// The JSON is invalid, the format is that of another version, or the chunks of a part do not
+    /// add up to its size.
+    pub fn parse(json: &[u8]) -> Result<CheckpointManifest, String> {
+        let manifest: CheckpointManifest =
+            serde_json::from_slice(json).map_err(|e| e.to_string())?;
+        if manifest.format != CHECKPOINT_FORMAT {
+            return Err(format!(
+                "it has format {}, this program reads {CHECKPOINT_FORMAT}",
+                manifest.format
+            ));
+        }
+        for part in &manifest.parts {
+            let add = |sum: u64, chunk: &BlobRef| sum.checked_add(chunk.bytes);
+            if part.chunks.iter().try_fold(0, add) != Some(part.bytes) {
+                return Err(format!(
+                    "part {} has {} bytes, but its chunks do not add up to that",
+                    part.name, part.bytes
+                ));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// All chunks, without duplicates.
+    pub fn chunks(&self) -> BTreeSet<BlobRef> {
+        let parts = self.parts.iter();
+        parts.flat_map(|part| part.chunks.iter().copied()).collect()
+    }
+}
+
+/// A named part: `weights` and `optimizer` are safetensors by parameter path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointPart {
+    pub name: String,
+    pub bytes: u64,
+    /// The part is the concatenation of these chunks.
+    pub chunks: Vec<BlobRef>,
+}
+
+/// Size of the first chunks of a part, and of all chunks that earlier versions wrote, in bytes.
+pub const CHUNK_BYTES: usize = 4 << 20;
+/// Size of the largest chunks, in bytes.
+pub const CHUNK_BYTES_MAX: u64 = 256 << 20;
+
+/// The size in bytes of the chunk that begins at this offset of a part, unless the part ends
+/// before.
+///
+/// Each chunk takes about 70 bytes of the replicated state, so chunks grow with their part: each
+/// has up to a quarter of what came before it. The size depends on nothing else, so data that stays
+/// in its place has the same chunks in each checkpoint, and is stored once.
+pub fn chunk_bytes(offset: u64) -> u64 {
+    let bytes = (offset / 4).clamp(CHUNK_BYTES as u64, CHUNK_BYTES_MAX);
+    1 << bytes.ilog2()
+}
+
+/// Decides which checkpoints of a trial to delete, and returns their steps in ascending order.
+///
+/// Keeps the latest `keep_last`, the best `keep_best`, and those whose steps are in `pinned`.
+/// Checkpoints without a value do not count as best; of equal ones the earlier one is better.
+///
+/// - `checkpoints`: step and objective value of each, oldest first.
+/// - `better`: orders objective values with the best first.
+pub(crate) fn decide_retention(
+    checkpoints: &[(u64, Option<f64>)],
+    keep_last: u32,
+    keep_best: u32,
+    pinned: &[u64],
+    better: impl Fn(f64, f64) -> std::cmp::Ordering,
+) -> Vec<u64> {
+    let mut keep: Vec<u64> = checkpoints
+        .iter()
+        .rev()
+        .take(keep_last as usize)
+        .map(|(step, _)| *step)
+        .collect();
+    let mut ranked: Vec<(f64, u64)> = checkpoints
+        .iter()
+        .filter_map(|(step, value)| Some(((*value)?, *step)))
+        .collect();
+    ranked.sort_by(|a, b| better(a.0, b.0).then(a.1.cmp(&b.1)));
+    keep.extend(ranked.iter().take(keep_best as usize).map(|r| r.1));
+    keep.extend_from_slice(pinned);
+    let steps = checkpoints.iter().map(|(step, _)| *step);
+    steps.filter(|step| !keep.contains(step)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(values: &[Option<f64>], last: u32, best: u32, pinned: &[u64], deleted: &[u64]) {
+        let all: Vec<(u64, Option<f64>)> = (1..).zip(values.iter().copied()).collect();
+        let found = decide_retention(&all, last, best, pinned, |a, b| b.total_cmp(&a));
+        assert_eq!(found, deleted, "{values:?} last={last} best={best}");
+    }
+
+    #[test]
+    fn chunks_grow_so_that_large_checkpoints_have_few() {
+        let count = |bytes: u64| {
+            let offsets = std::iter::successors(Some(0), |at| Some(at + chunk_bytes(*at)));
+            offsets.take_while(|offset| *offset < bytes).count()
+        };
+        assert_eq!(count(32 << 20), 8);
+        assert_eq!(count(1 << 30), 28);
+        assert_eq!(count(2 << 40), 8_216);
+        // 1,024 workers, each with its share of 2 TiB. Released coordinators accept 65,536 chunks.
+        assert_eq!(1_024 * count(2 << 30), 32_768);
+    }
+
+    #[test]
+    fn a_manifest_with_a_wrong_format_or_size_is_an_error() {
+        let chunk = BlobRef {
+            digest: Digest([1; 32]),
+            bytes: 5,
+        };
+        let manifest = |bytes, format| CheckpointManifest {
+            format,
+            step: 10,
+            epoch: 1,
+            best: Some(0.5),
+            spec: Digest([1; 32]),
+            prepared: None,
+            numerics: "x".into(),
+            exact: true,
+            threads: None,
+            metrics: vec![("valid.loss".into(), 0.5)],
+            parts: vec![CheckpointPart {
+                name: "weights".into(),
+                bytes,
+                chunks: vec![chunk, chunk],
+            }],
+        };
+
+        let parse = |manifest: &CheckpointManifest| {
+            CheckpointManifest::parse(&serde_json::to_vec(manifest).unwrap_or_default())
+        };
+        let valid = manifest(10, CHECKPOINT_FORMAT);
+        assert_eq!(valid.chunks(), BTreeSet::from([chunk]));
+        assert_eq!(parse(&valid), Ok(valid));
+        let check_error = |manifest, word: &str| {
+            let error = parse(&manifest).unwrap_err();
+            assert!(error.contains(word), "{error}");
+        };
+        check_error(manifest(9, CHECKPOINT_FORMAT), "add up");
+        check_error(manifest(10, 9), "format 9");
+        assert!(CheckpointManifest::parse(b"{").is_err());
+    }
+
+    #[test]
+    fn retention_keeps_the_last_the_best_and_pinned_checkpoints() {
+        check(&[Some(0.1), Some(0.9), Some(0.5)], 1, 1, &[], &[1]);
+        check(&[Some(0.9), Some(0.9), Some(0.9)], 0, 1, &[], &[2, 3]);
+        check(&[None, None, None], 1, 1, &[], &[1, 2]);
+        check(&[Some(0.9), None, None], 1, 0, &[1], &[2]);
+        check(&[], 1, 1, &[], &[]);
+    }
+}

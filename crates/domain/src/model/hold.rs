@@ -1,0 +1,127 @@
+//! A hold sets a worker or one of its GPUs aside: no trial starts there.
+//!
+//! Holds have three sources. Users close and drain ([`Cordon`], in the replicated state), workers
+//! report trouble in their heartbeats, and the leader draws conclusions from failures
+//! (`leader/health/blame.rs`). Placement and all views only see [`Hold`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{SweepId, WallMs, WorkerId};
+use crate::model::worker::WorkerInfo;
+
+/// Of several holds on a whole worker, the first one in this order is its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HoldKind {
+    Draining,
+    Closed,
+    Unhealthy,
+    Quarantined,
+    Occupied,
+    Checking,
+    /// Like `Quarantined`, for one sweep.
+    Avoided,
+    /// The GPUs have no slots, so this bars none.
+    NoDriver,
+    /// It only bars trials with an image.
+    NoEngine,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold<'a> {
+    pub worker: WorkerId,
+    pub name: &'a str,
+    /// A GPU, or else the whole worker.
+    pub device: Option<&'a str>,
+    pub kind: HoldKind,
+    /// May be empty.
+    pub reason: &'a str,
+    /// The only sweep to which it applies.
+    pub sweep: Option<SweepId>,
+    /// The name of a token.
+    pub by: Option<&'a str>,
+    pub since: Option<WallMs>,
+    pub until: Option<WallMs>,
+}
+
+/// A user has closed or drained a worker or a GPU. It outlasts the worker's process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cordon {
+    /// The latest process.
+    pub worker: WorkerId,
+    pub name: String,
+    /// See [`machine_of`].
+    pub machine: String,
+    pub device: Option<String>,
+    /// Running trials are told to save and leave. Otherwise they finish.
+    pub drains: bool,
+    pub reason: String,
+    pub by: Option<String>,
+    pub since: WallMs,
+}
+
+impl HoldKind {
+    /// The name in documents and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            HoldKind::Draining => "draining",
+            HoldKind::Closed => "closed",
+            HoldKind::Unhealthy => "unhealthy",
+            HoldKind::Quarantined => "quarantined",
+            HoldKind::Occupied => "occupied",
+            HoldKind::Checking => "checking",
+            HoldKind::Avoided => "avoided",
+            HoldKind::NoDriver => "no-driver",
+            HoldKind::NoEngine => "no-engine",
+        }
+    }
+}
+
+impl<'a> Hold<'a> {
+    /// One for all sweeps and the whole worker, without a known beginning or end.
+    pub fn new(worker: &'a WorkerInfo, kind: HoldKind, reason: &'a str) -> Hold<'a> {
+        Hold {
+            worker: worker.worker,
+            name: &worker.name,
+            device: None,
+            kind,
+            reason,
+            sweep: None,
+            by: None,
+            since: None,
+            until: None,
+        }
+    }
+
+    /// Whether it bars one of these devices of its worker, whatever the trial.
+    pub fn covers(&self, devices: &[&str]) -> bool {
+        !matches!(self.kind, HoldKind::NoDriver | HoldKind::NoEngine)
+            && self.device.is_none_or(|own| devices.contains(&own))
+    }
+}
+
+impl Cordon {
+    pub fn hold(&self) -> Hold<'_> {
+        Hold {
+            worker: self.worker,
+            name: &self.name,
+            device: self.device.as_deref(),
+            kind: if self.drains {
+                HoldKind::Draining
+            } else {
+                HoldKind::Closed
+            },
+            reason: &self.reason,
+            sweep: None,
+            by: self.by.as_deref(),
+            since: Some(self.since),
+            until: None,
+        }
+    }
+}
+
+/// What tells machines apart: the name of a worker, without the digits that a default name has
+/// after the host name.
+pub fn machine_of(worker: &WorkerInfo) -> &str {
+    let digits = format!("-{:04}", worker.worker.0 % 10_000);
+    worker.name.strip_suffix(&digits).unwrap_or(&worker.name)
+}

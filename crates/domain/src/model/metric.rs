@@ -1,0 +1,177 @@
+//! Points of metrics, and which of them are valid.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Attempt, TrialId, WallMs};
+
+/// Prefix of metrics on the test rows. No decision of a search may depend on them.
+pub const TEST_PREFIX: &str = "test.";
+/// Prefix of metrics about processors, memory and GPUs. They are measured by the clock, so their
+/// step is the time in seconds since 1970.
+pub const SYSTEM_PREFIX: &str = "system.";
+
+/// Number of training rows that were used in an epoch.
+pub const ROWS_COUNTED: &str = "rows.counted";
+/// 1 if each training row was used exactly once in an epoch, else 0.
+pub const ROWS_COMPLETE: &str = "rows.complete";
+
+/// One value of a metric. (trial, key, step) identifies it, so that repeated points change nothing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Point {
+    /// For example `train.loss` or `valid.accuracy`.
+    pub key: String,
+    pub step: u64,
+    /// Completed epochs, including the fraction of the current one.
+    pub epoch: f64,
+    pub value: f64,
+    pub time: WallMs,
+}
+
+/// A summary of the values of a `system.` metric.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    pub mean: f64,
+    pub peak: f64,
+    pub samples: u64,
+}
+
+impl Usage {
+    pub fn of(value: f64) -> Usage {
+        Usage {
+            mean: value,
+            peak: value,
+            samples: 1,
+        }
+    }
+
+    /// Includes the samples of another summary. No value is negative.
+    pub fn add(&mut self, other: Usage) {
+        self.samples += other.samples;
+        self.mean += (other.mean - self.mean) * other.samples as f64 / self.samples.max(1) as f64;
+        self.peak = self.peak.max(other.peak);
+    }
+}
+
+/// A log line of an executor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLine {
+    pub time: WallMs,
+    pub text: String,
+}
+
+/// Metrics and log lines of an attempt. Batches are ordered by `sequence`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReportBatch {
+    pub trial: TrialId,
+    pub attempt: Attempt,
+    /// The step at which this attempt started. Points of earlier attempts after this step are not
+    /// valid any more.
+    pub from_step: u64,
+    /// Counts the batches of an attempt, from 1.
+    pub sequence: u64,
+    pub points: Vec<Point>,
+    pub logs: Vec<LogLine>,
+}
+
+/// A smaller difference between the clocks of a worker and the coordinator cannot be told from the
+/// time that a batch is under way.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 2_000;
+
+impl ReportBatch {
+    /// Converts the times of points and log lines to the coordinator's clock.
+    ///
+    /// - `sent`: what the worker's clock showed when it sent the batch.
+    /// - `received`: what the coordinator's clock showed when the batch arrived.
+    pub fn correct_times(&mut self, sent: WallMs, received: WallMs) {
+        if sent.0.abs_diff(received.0) <= CLOCK_DIFFERENCE_MS_MAX {
+            return;
+        }
+        let points = self.points.iter_mut().map(|point| &mut point.time);
+        for time in points.chain(self.logs.iter_mut().map(|line| &mut line.time)) {
+            time.0 = received.0.saturating_sub(sent.0.saturating_sub(time.0));
+        }
+    }
+}
+
+/// Longest metric name, in bytes.
+pub const METRIC_NAME_BYTES_MAX: usize = 128;
+/// Maximum number of points in a report batch.
+pub const REPORT_POINTS_MAX: usize = 10_000;
+/// Longest log line, in bytes. The rest is cut off.
+pub const LOG_LINE_BYTES_MAX: usize = 4_096;
+
+/// Whether a worker records this metric by itself, see [`SYSTEM_PREFIX`].
+pub fn is_system(key: &str) -> bool {
+    key.starts_with(SYSTEM_PREFIX)
+}
+
+/// Whether a metric measures time or memory. Only these may differ between an interrupted and an
+/// uninterrupted run.
+pub fn measures_time(key: &str) -> bool {
+    is_system(key)
+        || matches!(
+            key.rsplit('.').next(),
+            Some("samples_per_second" | "seconds" | "memory_bytes")
+        )
+}
+
+/// Whether a point is valid. It is not if a later attempt started before its step. `starts`: the
+/// first step of each attempt.
+pub fn is_valid_point(attempt: Attempt, step: u64, starts: &[(Attempt, u64)]) -> bool {
+    // If several workers run an attempt, its id also contains the number of the member that has
+    // reported.
+    let order = |attempt: Attempt| (attempt.without_member(), attempt.member());
+    starts
+        .iter()
+        .all(|(later, from)| order(*later) <= order(attempt) || step <= *from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_converted_to_the_clock_of_the_coordinator() {
+        let check = |time, sent, expected| {
+            let key = "loss".to_owned();
+            let text = String::new();
+            let time = WallMs(time);
+            let sweep = crate::id::SweepId(0);
+            let number = 0;
+            let point = Point {
+                key,
+                step: 1,
+                epoch: 1.0,
+                value: 0.5,
+                time,
+            };
+            let mut batch = ReportBatch {
+                trial: TrialId { sweep, number },
+                attempt: Attempt(1),
+                from_step: 0,
+                sequence: 1,
+                points: vec![point],
+                logs: vec![LogLine { time, text }],
+            };
+            batch.correct_times(WallMs(sent), WallMs(500_000));
+            let found = (batch.points[0].time.0, batch.logs[0].time.0);
+            assert_eq!(found, (expected, expected));
+        };
+        check(899_700, 900_000, 499_700); // the worker's clock is ahead
+        check(99_700, 100_000, 499_700); // it is behind
+        check(100_000, 499_900, 100_000); // it is right, and the coordinator was away
+        check(u64::MAX, 900_000, 500_000); // it was set back before the batch was sent
+    }
+
+    #[test]
+    fn a_later_attempt_replaces_the_points_after_its_start() {
+        let starts = [(Attempt(1), 0), (Attempt(2), 50), (Attempt(3), 40)];
+        assert!(is_valid_point(Attempt(1), 40, &starts));
+        assert!(!is_valid_point(Attempt(1), 41, &starts));
+        assert!(!is_valid_point(Attempt(2), 45, &starts));
+        assert!(is_valid_point(Attempt(3), 45, &starts));
+        let member = Attempt(1).of_member(1);
+        assert!(is_valid_point(member, 40, &starts));
+        assert!(!is_valid_point(member, 41, &starts));
+    }
+}

@@ -1,0 +1,193 @@
+//! What a worker and the coordinator tell each other about outputs: the files that an attempt of a
+//! program has written.
+//!
+//! A worker asks for the [`OutputPolicy`], uploads what they allow, and sends a [`Delivery`]. These
+//! are calls and not events, because a worker must know the answer before it deletes a file, and
+//! because it may make them long after the attempt (decision 0044).
+
+mod links;
+mod manifest;
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::links::{Links, follow_links, link_target};
+pub use self::manifest::{FileManifest, ManifestFile, Span};
+use crate::dataset::BlobRef;
+use crate::id::AttemptId;
+
+/// The most files that the fleet stores of one attempt, and their most bytes if `keep` names them.
+pub const FILES_MAX: usize = 100_000;
+pub const NAMED_BYTES_MAX: u64 = 2 << 40;
+/// The default for the time after which a worker deletes outputs that the fleet has not stored.
+pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
+
+/// The end of the line in a trial's log that counts the replaced checkpoints. `run` repeats that
+/// line.
+pub const REPLACED_NOTE: &str =
+    "deleted; to keep more, raise checkpoint.keep.last, or name the files in keep";
+/// The endings of files with weights.
+#[rustfmt::skip]
+pub const WEIGHTS: &[&str] = &[
+    "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
+    "ubj", "cbm", "model", "weights",
+];
+
+/// The ends of paths at which common tools keep keys, tokens and passwords.
+#[rustfmt::skip]
+const CREDENTIALS: &[&str] = &[
+    ".ssh", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", ".gnupg", ".netrc", ".env", ".git-credentials", ".config/git/credentials",
+    ".config/gh/hosts.yml", ".aws", ".azure", ".config/gcloud", ".boto", ".s3cfg", "rclone.conf", ".kube", ".docker/config.json",
+    ".config/containers/auth.json", ".pypirc", ".cargo/credentials", ".cargo/credentials.toml", ".pgpass", ".my.cnf", ".vault-token",
+    ".databrickscfg", ".kaggle", "kaggle.json", ".huggingface/token", "huggingface/token", "huggingface/stored_tokens",
+];
+
+/// Whether a file or folder is a well-known place of credentials.
+pub fn is_credentials(path: &Path) -> bool {
+    CREDENTIALS.iter().any(|end| path.ends_with(end))
+}
+
+/// The attempt, or the member of an attempt, whose outputs are meant.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Writer {
+    pub id: AttemptId,
+    /// The name of the trial, since another fleet has the same ids. `None` for results that version
+    /// 0.3.0 has left to send.
+    pub trial: Option<String>,
+    /// Whether the program has come to its end, or to that of a rung.
+    pub has_finished: bool,
+}
+
+/// `POST /v1/outputs/terms`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Inquiry {
+    pub writer: Writer,
+    /// The bytes that the worker is about to upload. The coordinator keeps room for them until the
+    /// delivery.
+    pub bytes: u64,
+}
+
+/// The response to an [`Inquiry`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OutputPolicy {
+    pub standing: WriterStatus,
+    /// The operator's limit for an attempt whose spec has no `keep`.
+    pub bytes_max: u64,
+    /// What fits on the coordinator's disk.
+    pub room_bytes: u64,
+    pub blob_bytes_max: u64,
+    /// See [`KEEP_SECONDS`].
+    pub keep_seconds: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum WriterStatus {
+    /// The attempt belongs to another fleet, or to the time before a restore.
+    Unknown,
+    SweepDeleted,
+    Known(AttemptFacts),
+}
+
+/// What the replicated state says about an attempt.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AttemptFacts {
+    /// Whether a member may still report a checkpoint.
+    pub is_running: bool,
+    /// Whether the attempt has failed or was lost, so that checkpoints may not have counted.
+    pub is_broken: bool,
+    pub is_cancelled: bool,
+    /// Whether the trial can be beaten at all, and whether a better trial has already stored its
+    /// own large files.
+    pub competes: bool,
+    pub is_beaten: bool,
+    /// The steps of its checkpoints that the fleet has now, and the last step of any that the fleet
+    /// is known to have had.
+    pub stored_steps: Vec<u64>,
+    pub newest_step: Option<u64>,
+    /// What earlier deliveries of this attempt have stored.
+    pub stored_files: usize,
+    pub stored_bytes: u64,
+    /// How many more files of the trial may have an entry in the state. Further files need a
+    /// manifest.
+    pub entries_left: usize,
+}
+
+/// `POST /v1/outputs`. The log stores this type and those below, so they never change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Delivery {
+    pub writer: Writer,
+    /// The trial keeps the `usual` files for good, and the `large` files until it is beaten.
+    pub usual: FileSet,
+    pub large: FileSet,
+    /// Notes for users on files that the worker has deleted.
+    pub deleted: Vec<String>,
+    /// Notes on files that stay on the worker. They replace those of the attempt's earlier
+    /// deliveries.
+    pub left: Vec<String>,
+    /// What the ranks on this worker have first passed to a `bonfire.save` without `shard=True`.
+    pub parts: Vec<RankPart>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FileSet {
+    /// Files that are one blob each.
+    pub entries: Vec<(String, BlobRef)>,
+    pub packed: Option<PackedFiles>,
+}
+
+/// The files of a [`FileManifest`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PackedFiles {
+    pub manifest: BlobRef,
+    pub chunks: Vec<BlobRef>,
+    pub files: u32,
+}
+
+/// Ranks have saved different parts if both texts differ. One shared file has the same `place`, and
+/// equal copies the same `content`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RankPart {
+    pub place: String,
+    pub content: String,
+}
+
+impl FileSet {
+    pub fn files(&self) -> usize {
+        self.entries.len()
+            + self
+                .packed
+                .as_ref()
+                .map_or(0, |packed| packed.files as usize)
+    }
+
+    pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
+        let packed = self
+            .packed
+            .iter()
+            .flat_map(|packed| packed.chunks.iter().chain([&packed.manifest]));
+        self.entries
+            .iter()
+            .map(|(_, blob)| blob)
+            .chain(packed)
+            .copied()
+    }
+}
+
+impl Delivery {
+    /// A delivery without files and notes.
+    pub fn new(writer: Writer) -> Delivery {
+        Delivery {
+            writer,
+            usual: FileSet::default(),
+            large: FileSet::default(),
+            deleted: Vec::new(),
+            left: Vec::new(),
+            parts: Vec::new(),
+        }
+    }
+
+    pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
+        self.usual.blobs().chain(self.large.blobs())
+    }
+}

@@ -1,0 +1,128 @@
+//! Reasons on which later decisions depend.
+//!
+//! The log, snapshots and documents have them as sentences, without a code. So these sentences
+//! never change, and only this file and `view/reasons.rs` recognise them.
+
+use std::fmt;
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::model::fault::AttemptEnd;
+
+/// The beginning of the description of an edit in the history of a sweep.
+pub(crate) const EDIT: &str = "changed ";
+
+/// Follows the exit code in the detail of a program's failure.
+pub const FILLED_DISK: &str = "its files have filled the worker's disk";
+
+/// The beginning of the reason of a trial in place that must not start again by itself.
+pub(crate) const PAUSED_IN_PLACE: &str = "paused to protect its folder: ";
+/// The beginning of the reason of a running sweep in which only such trials are left, and only the
+/// owner can continue them.
+pub(crate) const AWAITS_OWNER: &str = "waits for its owner: ";
+/// The reason of a sweep in place after a restore. The sweep's name follows.
+pub(crate) const RESTORED_IN_PLACE: &str = "restored from a backup, so its folder may have newer results, and an old copy may still run. \
+    To continue from the backup's state: bonfire sweep resume";
+
+/// Whether a sweep with this reason does nothing more until its owner resumes a trial.
+pub fn awaits_owner(reason: Option<&str>) -> bool {
+    reason.is_some_and(|reason| reason.starts_with(AWAITS_OWNER))
+}
+
+/// Whether the worker has found that a program has failed on a disk that the program itself has
+/// filled.
+pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
+    matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))
+}
+
+/// Why a trial is in its state, or why a sweep gets no more trials. It is stored and shown as its
+/// sentence.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "String")]
+pub enum Reason {
+    /// An edit has cancelled the trial before it started.
+    Withdrawn,
+    /// The trial has trained ahead of its promotion, and ended with its sweep.
+    NotItsTurn,
+    /// A user has reopened the sweep for single trials, so the sampler creates no more.
+    Reopened,
+    /// A reason that is only shown. Create it with `into`, which recognises the others.
+    Other(String),
+}
+
+impl Deref for Reason {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        match self {
+            Reason::Withdrawn => "the search was changed before this trial started",
+            Reason::NotItsTurn => "went on while slots were idle, and its turn did not come",
+            Reason::Reopened => "the trials for which it was reopened have ended",
+            Reason::Other(text) => text,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self)
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Reason {
+        let mut known = [Reason::Withdrawn, Reason::NotItsTurn, Reason::Reopened].into_iter();
+        let found = known.find(|reason| **reason == *text);
+        found.unwrap_or(Reason::Other(text))
+    }
+}
+
+impl From<&str> for Reason {
+    fn from(text: &str) -> Reason {
+        text.to_owned().into()
+    }
+}
+
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self)
+    }
+}
+
+/// The description of an edit in the history of a sweep.
+pub fn describe_edit(changes: &[String]) -> String {
+    format!("{EDIT}{}", changes.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn reasons_are_stored_as_the_sentences_of_released_versions() {
+        for (reason, sentence) in [
+            (
+                Reason::Withdrawn,
+                "the search was changed before this trial started",
+            ),
+            (
+                Reason::NotItsTurn,
+                "went on while slots were idle, and its turn did not come",
+            ),
+            (
+                Reason::Reopened,
+                "the trials for which it was reopened have ended",
+            ),
+            (
+                Reason::Other("stopped by a user".to_owned()),
+                "stopped by a user",
+            ),
+        ] {
+            let stored = postcard::to_stdvec(sentence).unwrap();
+            assert_eq!(postcard::to_stdvec(&reason).unwrap(), stored);
+            assert_eq!(postcard::from_bytes::<Reason>(&stored).unwrap(), reason);
+        }
+    }
+}

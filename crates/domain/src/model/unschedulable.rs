@@ -1,0 +1,111 @@
+//! Reasons why a trial cannot start now.
+
+use std::collections::BTreeSet;
+
+/// Why there is no slot for a trial. The order decides between the reasons of different workers;
+/// see [`Unschedulable::and`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Unschedulable {
+    #[error("no worker is connected")]
+    NoWorkers,
+    #[error("{what}")]
+    AllBusy { what: Busy },
+    /// There are free slots for some of the members, but all must start together.
+    #[error(
+        "it needs {wanted} workers at once (resources.workers), and there are free slots for {free}{}",
+        if *has_unlike { "; other free ones have another GPU model or numerics class" } else { "" }
+    )]
+    TooFew {
+        free: usize,
+        wanted: usize,
+        has_unlike: bool,
+    },
+    #[error("no worker has {device}")]
+    NoSlotWithDevice { device: String },
+    #[error(
+        "no worker has {} with at least {:.1} GiB of memory (resources.gpu_memory)",
+        if *gpus == 1 { "a GPU".to_owned() } else { format!("{gpus} GPUs") },
+        *bytes as f64 / f64::from(1 << 30)
+    )]
+    NoGpuWithMemory { gpus: u16, bytes: u64 },
+    /// The problem says what to install or to change.
+    #[error("built-in models cannot use {device}: {problem}")]
+    UnusableGpu { device: String, problem: String },
+    #[error("no worker has label {label}: {value}")]
+    NoSlotWithLabel { label: String, value: String },
+    #[error("no worker has {bytes} bytes of memory")]
+    NoWorkerWithMemory { bytes: u64 },
+    #[error("no worker runs commands: they were started with --no-programs, or are older versions")]
+    NoWorkerForPrograms,
+    #[error("no worker has the folder {folder} (bonfire worker --shared)")]
+    NoWorkerWithFolder { folder: String },
+    #[error("no worker has --accounts, which the programs of a token with an account need")]
+    NoWorkerWithAccounts,
+    #[error(
+        "no worker has permission to run programs for a token without an account (bonfire token create --account)"
+    )]
+    NoAccount,
+    #[error("no worker has the model {name:?}")]
+    NoWorkerWithModel { name: String },
+    /// Each worker lacks one of these, although others may have it.
+    #[error("no worker has all of these: {}", needs.iter().cloned().collect::<Vec<_>>().join("; "))]
+    NoWorkerWithAll { needs: BTreeSet<String> },
+    #[error("no worker was built with LibTorch (train.engine: torch)")]
+    NoWorkerWithTorch,
+    #[error(
+        "build.product needs {needed}, but a worker has {found}: build on a machine like the workers, or cross-compile for them"
+    )]
+    NoWorkerWithPlatform { needed: String, found: String },
+    #[error("workers of an earlier version cannot {lack}")]
+    NoWorkerWithCapability { lack: &'static str },
+    #[error("the jobs of the free workers end before a trial could save its work")]
+    TooLittleTime,
+    #[error("every suitable worker is draining")]
+    AllDraining,
+    #[error(
+        "every suitable worker is quarantined: {reason}; bonfire fleet resume lets it run trials again"
+    )]
+    AllQuarantined { reason: String },
+    #[error("it needs the worker {name}, which is away: start it again, or add another one")]
+    Away { name: String },
+}
+
+impl Unschedulable {
+    /// One reason for the workers of both. "No worker has a label" would be false if those that
+    /// have it only lack a GPU.
+    #[must_use]
+    pub fn and(self, other: Unschedulable) -> Unschedulable {
+        match (self.needs(), other.needs()) {
+            (Some(one), Some(two)) if one != two => {
+                Unschedulable::NoWorkerWithAll { needs: &one | &two }
+            }
+            _ => self.max(other),
+        }
+    }
+
+    fn needs(&self) -> Option<BTreeSet<String>> {
+        match self {
+            Unschedulable::NoWorkerWithAll { needs } => Some(needs.clone()),
+            _ => Some([self.to_string().strip_prefix("no worker has ")?.to_owned()].into()),
+        }
+    }
+}
+
+/// What others have taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Busy {
+    /// With the number of members that the workers have room for.
+    #[error("{}", match slots {
+        1 => "the only suitable slot is busy".to_owned(),
+        _ => format!("all {slots} suitable slots are busy"),
+    })]
+    Slots { slots: u32 },
+    /// With the number that a member needs.
+    #[error("{}", match gpus {
+        1 => "all suitable GPUs are busy".to_owned(),
+        _ => format!("no worker has {gpus} free GPUs of one model"),
+    })]
+    Gpus { gpus: u16 },
+    #[error("running trials leave too little memory for it (resources.memory)")]
+    Memory,
+}

@@ -1,0 +1,35 @@
+//! How a worker describes itself and its slots.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::WorkerId;
+
+/// How a worker describes itself when it joins.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WorkerInfo {
+    pub worker: WorkerId,
+    /// Name for users: the host name and four random digits.
+    pub name: String,
+    pub slots: Vec<SlotInfo>,
+    pub labels: BTreeMap<String, String>,
+    /// Memory of the machine in bytes.
+    pub memory: u64,
+    /// Only for users. Decisions use its [capabilities](super::capability).
+    pub version: String,
+    /// Build, engine and processor. Results are bit-identical only within one class.
+    pub numerics: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotInfo {
+    /// For example `cpu` or `cuda:0`.
+    pub device: String,
+}
+
+impl AsRef<str> for SlotInfo {
+    fn as_ref(&self) -> &str {
+        &self.device
+    }
+}

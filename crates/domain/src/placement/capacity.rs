@@ -1,0 +1,309 @@
+//! Where the members of attempts fit on one worker.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::load::slot_id;
+use super::{CPU, Load, gpu, is_mig_slice};
+use crate::id::Slot;
+use crate::model::place::Place;
+use crate::model::unschedulable::Unschedulable;
+use crate::model::worker::WorkerInfo;
+use crate::spec::{DeviceSpec, Spec};
+
+/// A slot, or all slots of a GPU.
+type Unit = Range<usize>;
+
+/// Units that are all alike to a spec: the slots without a GPU, the slots of one shared GPU, or the
+/// GPUs of one model.
+pub(crate) struct Kind<'a> {
+    /// Of the GPUs. Empty if it does not matter.
+    pub model: &'a str,
+    pub units: Vec<Unit>,
+    /// The number of units that a member needs.
+    needed: usize,
+}
+
+/// What a member may be given.
+#[derive(Clone, Copy)]
+pub(crate) struct Rules {
+    /// False for workers of earlier releases, which are only told the first slot.
+    pub any_slots: bool,
+    /// A slot with fewer attempts is free.
+    pub attempts_max: usize,
+}
+
+/// A place that is free. Better ones are smaller.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Free<'a> {
+    /// Those behind which the member would wait.
+    attempts: usize,
+    /// A GPU that is shared already comes before all idle ones.
+    takes_idle_gpu: bool,
+    /// The fullest machine comes first, so that others stay empty for large trials. 0 for members
+    /// without a GPU: they go by the order of the workers, since each slot has cores of its own.
+    idle_gpu_slots: usize,
+    gpu_percent_left: u64,
+    pub place: Place,
+    pub model: &'a str,
+}
+
+/// What a worker with these labels and slots has for the members of a spec. `by_model`: whether the
+/// models of GPUs are told apart.
+///
+/// # Errors
+/// It has too little for one member.
+pub(crate) fn kinds<'a>(
+    spec: &Spec,
+    labels: &'a BTreeMap<String, String>,
+    devices: &[impl AsRef<str>],
+    by_model: bool,
+) -> Result<Vec<Kind<'a>>, Unschedulable> {
+    let resources = &spec.resources;
+    let singly = |slots: Unit| slots.map(|slot| slot..slot + 1);
+    let mut kinds: Vec<Kind<'a>> = Vec::new();
+    let mut problem: Option<Unschedulable> = None;
+    let mut end = 0;
+    while end < devices.len() {
+        let slots = slots_of_device(devices, end);
+        let device = devices[end].as_ref();
+        end = slots.end;
+        if !is_wanted(spec, device) {
+            continue;
+        }
+
+        if let Err(why) = gpu::check(spec, labels, device) {
+            problem = problem.max(Some(why));
+            continue;
+        }
+
+        let model = if by_model && device != CPU {
+            gpu::model(labels, device)
+        } else {
+            ""
+        };
+        let (units, needed): (Vec<Unit>, usize) = match resources.gpu {
+            0.0 => (singly(slots).collect(), resources.slots.max(1).into()),
+            gpu if gpu < 1.0 => (singly(slots.clone()).collect(), part_of(spec, slots.len())),
+            gpu => (vec![slots], gpu as usize),
+        };
+        let alike = kinds.iter_mut().find(|kind| kind.model == model);
+        match alike.filter(|_| !shares_gpu(spec)) {
+            Some(kind) => kind.units.extend(units),
+            None => kinds.push(Kind {
+                model,
+                units,
+                needed,
+            }),
+        }
+    }
+
+    kinds.retain(|kind| kind.units.len() >= kind.needed);
+    if kinds.is_empty() {
+        Err(problem.unwrap_or_else(|| lack_of_device(spec)))
+    } else {
+        Ok(kinds)
+    }
+}
+
+impl<'a> Kind<'a> {
+    /// How many members fit if nothing else runs. Memory is not counted.
+    pub fn members_max(&self, spec: &Spec, any_slots: bool) -> usize {
+        let members = if any_slots || self.needed == 1 {
+            self.units.len() / self.needed
+        } else {
+            combine(&self.units, self.needed, false).len()
+        };
+        members.min(members_in_share(spec, 100))
+    }
+
+    /// The places that are free. They fit at once, if the worker has the memory.
+    pub fn free(
+        &self,
+        spec: &Spec,
+        worker: &WorkerInfo,
+        load: &Load,
+        rules: Rules,
+    ) -> Vec<Free<'a>> {
+        let attempts = |slot: usize| load.attempts(slot_id(worker, slot));
+        let is_free =
+            |unit: &&Unit| (unit.start..unit.end).all(|s| attempts(s) < rules.attempts_max);
+        let units: Vec<Unit> = self.units.iter().filter(is_free).cloned().collect();
+        if units.len() < self.needed {
+            return Vec::new();
+        }
+
+        let taken = |unit: &Unit| load.gpu_percent(slot_id(worker, unit.start));
+        let gpu_percent_left = if shares_gpu(spec) {
+            100_u64.saturating_sub(self.units.iter().map(taken).sum())
+        } else {
+            100
+        };
+        let is_idle_gpu = |slot: &usize| worker.slots[*slot].device != CPU && attempts(*slot) == 0;
+        let idle_gpu_slots = if spec.resources.gpu > 0.0 {
+            (0..worker.slots.len()).filter(is_idle_gpu).count()
+        } else {
+            0
+        };
+
+        let free = |slots: Vec<Slot>| {
+            let worker = worker.worker;
+            let place = Place { worker, slots };
+            Free {
+                attempts: load.attempts(place.first()),
+                takes_idle_gpu: gpu_percent_left == 100,
+                idle_gpu_slots,
+                gpu_percent_left,
+                place,
+                model: self.model,
+            }
+        };
+
+        let places = combine(&units, self.needed, rules.any_slots).into_iter();
+        let members = members_in_share(spec, gpu_percent_left);
+        places.take(members).map(free).collect()
+    }
+}
+
+/// Makes as many places of `needed` units as possible. Neighbours come first, since they often have
+/// the fastest links.
+fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
+    let place = |units: &[Unit]| -> Vec<Slot> {
+        let slots = units.iter().cloned().flatten();
+        slots.map(|slot| Slot(slot as u16)).collect()
+    };
+    let mut places = Vec::new();
+    let mut rest = Vec::new();
+    for neighbours in units.chunk_by(|a, b| a.end == b.start) {
+        let whole = neighbours.chunks_exact(needed);
+        rest.extend_from_slice(whole.remainder());
+        places.extend(whole.map(place));
+    }
+    if any_slots {
+        places.extend(rest.chunks_exact(needed).map(place));
+    }
+    places
+}
+
+/// How many members fit into this many bytes of memory.
+pub(crate) fn members_in_memory(spec: &Spec, bytes: u64) -> usize {
+    let members = spec
+        .resources
+        .memory
+        .and_then(|each| bytes.checked_div(each));
+    members.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX))
+}
+
+/// How many members fit into a part of a GPU, if they share it.
+fn members_in_share(spec: &Spec, percent: u64) -> usize {
+    if shares_gpu(spec) {
+        (percent / u64::from(spec.resources.gpu_percent())) as usize
+    } else {
+        usize::MAX
+    }
+}
+
+fn shares_gpu(spec: &Spec) -> bool {
+    spec.resources.gpu > 0.0 && spec.resources.gpu < 1.0
+}
+
+/// The number of slots for a fraction of a GPU that has `slots`. Hundredths are rounded down, so
+/// that fractions that fit on a GPU together always find slots.
+fn part_of(spec: &Spec, slots: usize) -> usize {
+    let resources = &spec.resources;
+    if resources.gpu_in_percent {
+        (resources.gpu_percent() as usize * slots / 100).max(1)
+    } else {
+        (resources.gpu * slots as f64).ceil() as usize
+    }
+}
+
+/// The slots from `first` on that have its device.
+fn slots_of_device(devices: &[impl AsRef<str>], first: usize) -> Unit {
+    let same = devices[first..]
+        .iter()
+        .take_while(|other| other.as_ref() == devices[first].as_ref());
+    first..first + same.count()
+}
+
+/// Whether a spec asks for this device, or for any of its sort.
+pub(crate) fn is_wanted(spec: &Spec, device: &str) -> bool {
+    let gpu = spec.resources.gpu;
+    // Programs cannot use GPUs that only the tensor library has found. A process that has a MIG
+    // slice sees no other GPU.
+    if (device.starts_with("gpu:") && spec.program.is_some()) || (gpu > 1.0 && is_mig_slice(device))
+    {
+        return false;
+    }
+    let is_named = match spec.train.device {
+        DeviceSpec::Cuda(n) => device == format!("cuda:{n}"),
+        DeviceSpec::Gpu(Some(n)) => device.split_once(':').map(|(_, n)| n) == Some(&n.to_string()),
+        _ => true,
+    };
+    is_named && (device == CPU) == (gpu == 0.0)
+}
+
+/// Number of adjacent slots that a member needs on a worker if it starts at the slot `first`.
+/// `None` if it cannot start there.
+///
+/// This is what a first slot alone means, in the log and in orders, so the result must never change
+/// for a stored spec.
+///
+/// `devices`: those of the worker's slots. A GPU has several consecutive slots, so that attempts
+/// can use a part of it.
+pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> Option<usize> {
+    let device = devices.get(first)?.as_ref();
+    let gpu = spec.resources.gpu;
+    if !is_wanted(spec, device) {
+        return None;
+    }
+    if gpu == 0.0 {
+        let wanted = usize::from(spec.resources.slots.max(1));
+        let next = devices[first..].iter().take(wanted);
+        let is_enough = next.filter(|device| device.as_ref() == CPU).count() == wanted;
+        return is_enough.then_some(wanted);
+    }
+    let start = devices.iter().position(|other| other.as_ref() == device)?;
+    if gpu < 1.0 {
+        let slots = slots_of_device(devices, start);
+        let count = part_of(spec, slots.len());
+        return (first + count <= slots.end).then_some(count);
+    }
+    let mut end = first;
+    for _ in 0..gpu as usize {
+        let device = devices.get(end)?.as_ref();
+        let fits = device != CPU && (gpu == 1.0 || !is_mig_slice(device));
+        end = fits.then(|| slots_of_device(devices, end).end)?;
+    }
+    (first == start).then_some(end - first)
+}
+
+/// Whether a place is just what a member needs.
+pub fn is_place_for(spec: &Spec, worker: &WorkerInfo, place: &Place) -> bool {
+    let has = |slot: usize| place.slots.contains(&Slot(slot as u16));
+    let is_part = |kind: &Kind<'_>| {
+        let units = kind
+            .units
+            .iter()
+            .filter(|unit| (unit.start..unit.end).all(has));
+        let (count, slots) = units.fold((0, 0), |(n, slots), unit| (n + 1, slots + unit.len()));
+        count == kind.needed && slots == place.slots.len()
+    };
+    let kinds = kinds(spec, &worker.labels, &worker.slots, false);
+    kinds.is_ok_and(|kinds| kinds.iter().any(is_part))
+}
+
+/// Names the device or slots that a member needs.
+pub(crate) fn lack_of_device(spec: &Spec) -> Unschedulable {
+    let gpu = spec.resources.gpu;
+    let slots = spec.resources.slots;
+    let device = match &spec.train.device {
+        DeviceSpec::Cuda(n) => format!("cuda:{n}"),
+        DeviceSpec::Gpu(Some(n)) => format!("GPU {n}"),
+        _ if gpu > 0.0 && gpu <= 1.0 => "a GPU".to_owned(),
+        _ if gpu > 0.0 => format!("{gpu} GPUs"),
+        _ if slots > 1 => format!("{slots} slots"),
+        _ => "a slot for the CPU".to_owned(),
+    };
+    Unschedulable::NoSlotWithDevice { device }
+}

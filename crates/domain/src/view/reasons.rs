@@ -1,0 +1,57 @@
+//! Reads the [reasons](crate::model::reason) in documents.
+
+use super::{SweepDocument, TrialRow, TrialStatus};
+use crate::model::fault::Failure;
+use crate::model::reason::{EDIT, PAUSED_IN_PLACE};
+use crate::spec::SearchLimit;
+
+impl TrialRow {
+    /// If the trial is paused to protect its folder: what a new start risks.
+    pub fn risk_of_restart(&self) -> Option<&str> {
+        let reason = self.reason.as_ref()?.strip_prefix(PAUSED_IN_PLACE)?;
+        // The last sentence names the command.
+        Some(reason.rsplit_once(". ")?.0)
+    }
+}
+
+impl SweepDocument {
+    /// The trial of a program that runs once, without an objective.
+    pub fn only_trial(&self) -> Option<&TrialRow> {
+        let first = self.trials.first();
+        first.filter(|first| self.objective.metric.is_empty() && first.parameters.is_empty())
+    }
+
+    /// The exit code with which the program of that trial has failed.
+    pub fn exit_code(&self) -> Option<u8> {
+        let trial = self
+            .only_trial()
+            .filter(|trial| trial.state == TrialStatus::Failed)?;
+        let start = format!("{}: exit code ", Failure::Command);
+        let (_, rest) = trial.reason.as_ref()?.split_once(&start)?;
+        rest.split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    }
+
+    /// Whether the sweep was edited, so that its file no longer describes it.
+    pub fn was_edited(&self) -> bool {
+        self.history.iter().any(|act| act.what.starts_with(EDIT))
+    }
+
+    /// Whether no trial has a value, although a program has run to its end.
+    pub fn has_missed_objective(&self) -> bool {
+        let failure = Failure::NoObjective.to_string();
+        let mut reasons = self
+            .trials
+            .iter()
+            .filter_map(|trial| trial.reason.as_deref());
+        self.best.is_none() && reasons.any(|reason| reason.starts_with(&failure))
+    }
+
+    /// Whether the sweep was stopped at `search.limit.failed_trials`.
+    pub fn has_too_many_failures(&self) -> bool {
+        let reason = self.reason.as_deref();
+        reason.is_some_and(|reason| reason.contains(SearchLimit::FAILED))
+    }
+}

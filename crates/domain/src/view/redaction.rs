@@ -1,0 +1,64 @@
+//! Hides the values in `env` from those who may not see them.
+//!
+//! The files of such a program are hidden too, because they usually include its spec.
+
+use serde_json::Value;
+
+use super::TrialDocument;
+
+const HIDDEN: &str = "***";
+
+/// Hides the values of the `env` in a spec, a program or a deployment. Returns whether it has any
+/// variables.
+pub fn hide_env(parent: &mut Value) -> bool {
+    match parent.get_mut("env") {
+        Some(Value::Object(values)) => {
+            values.values_mut().for_each(|value| *value = HIDDEN.into());
+            !values.is_empty()
+        }
+        Some(Value::Array(items)) => {
+            for item in items.iter_mut() {
+                if let Some((name, _)) = item.as_str().and_then(|text| text.split_once('=')) {
+                    *item = format!("{name}={HIDDEN}").into();
+                }
+            }
+            !items.is_empty()
+        }
+        _ => false,
+    }
+}
+
+/// A canonical spec without the variables of the shell, which nobody may see.
+pub fn without_shell(canonical: String) -> String {
+    let mut spec: Value = serde_json::from_str(&canonical).unwrap_or_default();
+    match spec.pointer_mut("/program/here/shell") {
+        Some(shell) => *shell = serde_json::json!({}),
+        None => return canonical,
+    }
+    spec.to_string()
+}
+
+/// [`hide_env`] for a canonical spec.
+pub fn without_env(canonical: &str) -> String {
+    let mut spec: Value = serde_json::from_str(canonical).unwrap_or_default();
+    if !spec.get_mut("program").is_some_and(hide_env) {
+        return canonical.to_owned();
+    }
+    spec["program"]["archive"] = Value::Null;
+    spec.to_string()
+}
+
+/// The same for the description of a registered model. Returns whether it has any variables.
+pub fn hide_env_of_model(description: &mut Value) -> bool {
+    if let Some(Value::Object(values)) = description.pointer_mut("/program/shell_env") {
+        values.values_mut().for_each(|value| *value = HIDDEN.into());
+    }
+    description.get_mut("spec").is_some_and(hide_env)
+}
+
+impl TrialDocument {
+    pub fn hide_env(&mut self) {
+        self.env_hidden = hide_env(&mut self.spec);
+        self.files.take_if(|_| self.env_hidden);
+    }
+}

@@ -1,0 +1,46 @@
+//! The values that clients report for external trials.
+
+use serde_json::json;
+
+use super::time_text;
+use crate::cluster::{Cluster, TrialState};
+use crate::id::TrialId;
+
+/// The reported values of an external trial, each with its key, unit and time. The time of a final
+/// value is the end of the last attempt.
+pub fn reported_values(cluster: &Cluster, id: TrialId) -> Vec<serde_json::Value> {
+    let Some(sweep) = cluster.sweep(id.sweep) else {
+        return vec![];
+    };
+    let Some(trial) = sweep.trial(id.number) else {
+        return vec![];
+    };
+
+    let ended = trial
+        .history
+        .last()
+        .and_then(|r| r.ended.as_ref())
+        .filter(|_| trial.state == TrialState::Completed);
+    let last = trial.observations.len().saturating_sub(1);
+    let times = sweep.report_times.get(&id.number);
+    // In the same order as the observations. A final value has no time of its own.
+    let mut times = times.into_iter().flat_map(|times| times.iter()).peekable();
+
+    let points = trial
+        .observations
+        .iter()
+        .enumerate()
+        .map(|(i, observation)| {
+            let time = times.next_if(|(unit, _)| *unit == observation.step);
+            let ended = ended.filter(|_| i == last);
+            let time = time.map(|(_, at)| *at).or(ended.map(|(at, _)| *at));
+            json!({
+                "key": sweep.spec.objective.metric,
+                "step": observation.step,
+                "epoch": observation.epoch,
+                "value": observation.value,
+                "time": time.map(time_text),
+            })
+        });
+    points.collect()
+}

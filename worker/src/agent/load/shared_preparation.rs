@@ -1,0 +1,121 @@
+//! Prepares images or features together with the other workers that need them. Each takes the next
+//! free part until none is left.
+
+use bonfire_data::{DataError, Division, PendingPart, PrepareStep};
+use bonfire_domain::Slot;
+use bonfire_domain::dataset::{DatasetManifest, Preparation};
+use bonfire_domain::leader::lease::{LeaseAnswer, WHOLE};
+use bonfire_domain::messages::order::Activity;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+
+use super::Loader;
+use super::lease::Waiting;
+use super::prepare::Task;
+
+impl Loader {
+    /// Returns the manifest as JSON, which is not reported yet. `None` if the fleet has the data by
+    /// now, or if one worker must prepare it.
+    pub(super) async fn prepare_together(
+        &self,
+        preparation: &Preparation,
+        slot: Slot,
+    ) -> Result<Option<String>, AttemptEnd> {
+        let whole = self.whole_task(preparation).await?;
+        let read = |json: &str| {
+            serde_json::from_str::<DatasetManifest>(json).map_err(|e| failed(Failure::Io, e))
+        };
+        let dataset = read(&whole.dataset)?;
+        let valid = whole.valid.as_deref().map(read).transpose()?;
+        let Some(division) = Division::of(&dataset, valid.as_ref(), preparation) else {
+            return Ok(None);
+        };
+        let mut results = Vec::new();
+        for step in division.steps() {
+            match self.do_step(&whole, &division, *step, &results, slot).await {
+                Ok(Some(of_step)) => results.push(of_step),
+                // Nothing refers to the files of earlier steps, so they may be gone. If it is the
+                // dataset, preparing it alone says so.
+                Ok(None)
+                | Err(AttemptEnd::Failed {
+                    failure: Failure::DamagedData,
+                    ..
+                }) => return Ok(None),
+                Err(end) => return Err(end),
+            }
+        }
+        let manifest = division.join(&results).map_err(invalid)?;
+        let json = serde_json::to_string(&manifest);
+        json.map(Some).map_err(|e| failed(Failure::Io, e))
+    }
+
+    /// Does free parts of the step after those with `results`, until all are done. Returns their
+    /// results, unless the work has ended.
+    async fn do_step(
+        &self,
+        whole: &Task<'_>,
+        division: &Division<'_>,
+        step: PrepareStep,
+        results: &[Vec<String>],
+        slot: Slot,
+    ) -> Result<Option<Vec<String>>, AttemptEnd> {
+        let activity = match step {
+            PrepareStep::Decode => Activity::DecodingImages,
+            PrepareStep::Split | PrepareStep::Write => Activity::WritingImages,
+            PrepareStep::Features => Activity::ComputingFeatures,
+        };
+        let parts = division.parts(results).map_err(invalid)? as u32;
+        let stage = self.progress.begin(activity, 0);
+        let step_number = WHOLE + 1 + results.len() as u32;
+        let mut waiting = Waiting::default();
+
+        loop {
+            let taken = self.take_lease(whole.preparation, step_number, parts);
+            let Some((reply, lease)) = taken.await? else {
+                return Ok(None);
+            };
+            if step != PrepareStep::Split {
+                stage.set((activity, reply.done, reply.total));
+            }
+            let lease = match (reply.answer, lease) {
+                (LeaseAnswer::Results(results), _) => return Ok(Some(results)),
+                (LeaseAnswer::Prepared, _) => return Ok(None),
+                (_, Some(lease)) => lease,
+                (_, None) => {
+                    waiting.pause().await;
+                    continue;
+                }
+            };
+            let number = lease.part as usize;
+            let result = self.do_part(whole, division, PendingPart { results, number }, slot);
+            if !lease.finish(result.await?).await {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn do_part(
+        &self,
+        whole: &Task<'_>,
+        division: &Division<'_>,
+        part: PendingPart<'_>,
+        slot: Slot,
+    ) -> Result<String, AttemptEnd> {
+        if let Some(key) = division.stored_key(part.number)
+            && let Some(stored) = self.fetch_accepted(key).await?
+        {
+            return Ok(stored);
+        }
+        let task = Task {
+            dataset: whole.dataset.clone(),
+            valid: whole.valid.clone(),
+            files: division.inputs(part).map_err(invalid)?,
+            part: Some((part.results.to_vec(), part.number)),
+            ..*whole
+        };
+        self.run_task(task, slot).await
+    }
+}
+
+fn invalid(error: DataError) -> AttemptEnd {
+    failed(Failure::Io, error)
+}

@@ -1,0 +1,144 @@
+//! Polls the folders that are set aside: stores each file as soon as the fleet accepts it, and
+//! deletes what may be deleted.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::model::outputs::{KEEP_SECONDS, OutputPolicy, WriterStatus};
+use bonfire_runtime::machine::clock;
+
+use super::calls::request_policy;
+use super::folder::{AttemptFolders, empty_trash};
+use super::permission::{DeletionPermits, Permission};
+use super::{OutputStorage, blocking};
+
+/// The pause between two polls. Each folder lengthens the pause, since each folder costs the
+/// coordinator a call.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const POLL_INTERVAL_PER_FOLDER: Duration = Duration::from_millis(200);
+/// The time after which a failed upload is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The last try for each folder. Reading a folder may take long, so a folder is only read again if
+/// the result may differ.
+pub(super) type StoreTriesByFolder = BTreeMap<PathBuf, LastStoreTry>;
+
+/// The policy under which the worker last tried to store a folder, and when that try failed, if it
+/// did.
+pub(super) struct LastStoreTry {
+    policy: Option<OutputPolicy>,
+    failed_at: Option<Instant>,
+}
+
+impl LastStoreTry {
+    fn is_outdated(&self, policy: Option<&OutputPolicy>) -> bool {
+        let has_changed = match (&self.policy, policy) {
+            // The free space changes all the time, so only a clear gain counts.
+            (Some(old), Some(new)) => {
+                let gain = new.room_bytes.saturating_sub(old.room_bytes);
+                gain > old.room_bytes / 20
+                    || (&old.standing, old.bytes_max) != (&new.standing, new.bytes_max)
+            }
+            (old, new) => old.is_some() != new.is_some(),
+        };
+        has_changed || self.failed_at.is_some_and(|at| at.elapsed() >= RETRY_DELAY)
+    }
+}
+
+impl OutputStorage {
+    /// Polls the folders that are set aside. Never returns.
+    pub async fn keep(self) {
+        loop {
+            let folder_count = self.poll_folders().await;
+            tokio::time::sleep(POLL_INTERVAL + POLL_INTERVAL_PER_FOLDER * folder_count).await;
+        }
+    }
+
+    /// Whether files that are set aside are being stored.
+    pub fn is_busy(&self) -> bool {
+        self.is_storing.load(Ordering::Relaxed)
+    }
+
+    /// The last poll before the worker exits. Gives up after `stall_timeout` without progress.
+    pub async fn finish(&self, stall_timeout: Duration) {
+        self.deletions.close();
+        let mut last = std::pin::pin!(async {
+            self.deletions.wait().await;
+            self.poll_folders().await
+        });
+        loop {
+            let sent = self.fetcher.sent_bytes.load(Ordering::Relaxed);
+            if tokio::time::timeout(stall_timeout, &mut last).await.is_ok()
+                || self.fetcher.sent_bytes.load(Ordering::Relaxed) == sent
+            {
+                return;
+            }
+        }
+    }
+
+    /// Returns the number of folders.
+    async fn poll_folders(&self) -> u32 {
+        let mut last_tries = self.last_tries.lock().await;
+        let data_folder = self.data_folder.clone();
+        let mut earlier = std::mem::take(&mut *last_tries);
+        for folder in blocking(move || AttemptFolders::all_aside(&data_folder)).await {
+            let path = folder.aside.clone();
+            let tried = self.poll_folder(folder, earlier.remove(&path)).await;
+            last_tries.insert(path, tried);
+        }
+        last_tries.len() as u32
+    }
+
+    async fn poll_folder(
+        &self,
+        mut folder: AttemptFolders,
+        last: Option<LastStoreTry>,
+    ) -> LastStoreTry {
+        let policy = match &folder.record.writer {
+            Some(writer) => request_policy(&self.fetcher, writer, 0).await.ok(),
+            None => None,
+        };
+        let keep_seconds = policy
+            .as_ref()
+            .map_or(KEEP_SECONDS, |policy| policy.keep_seconds);
+        let expired = folder
+            .record
+            .since
+            .and_then(|since| Permission::by_time_limit(since, clock::wall(), keep_seconds));
+        let is_first = last.is_none();
+
+        if let Some(last) = last.filter(|last| {
+            (expired.is_none() || last.failed_at.is_some()) && !last.is_outdated(policy.as_ref())
+        }) {
+            return last;
+        }
+
+        self.is_storing.store(true, Ordering::Relaxed);
+        let (mut permits, report) = self.store_folder(&mut folder).await;
+        // No fleet will ask for these files. The files of a known attempt expire in `store_folder`,
+        // after a last try to store them.
+        let is_foreign = folder.record.writer.is_none()
+            || policy
+                .as_ref()
+                .is_some_and(|policy| !matches!(policy.standing, WriterStatus::Known(_)));
+        if is_foreign && !matches!(permits, DeletionPermits::Everything(_)) {
+            folder.record.since.get_or_insert(clock::wall());
+            permits = expired.map_or(permits, DeletionPermits::Everything);
+        }
+
+        let path = folder.aside.clone();
+        blocking(move || empty_trash(super::delete(&folder, &permits))).await;
+        self.is_storing.store(false, Ordering::Relaxed);
+        if is_first && is_foreign && path.exists() {
+            let days = keep_seconds / 86_400;
+            tracing::warn!(path = %path.display(), "a trial that this fleet does not know has left files; they are deleted after {days} days");
+        }
+
+        LastStoreTry {
+            policy,
+            failed_at: report.has_failed.then(Instant::now),
+        }
+    }
+}

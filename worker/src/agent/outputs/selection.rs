@@ -1,0 +1,234 @@
+//! Decides whether each output is stored, deleted with a permission, or left on the worker. No I/O.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::model::outputs::{AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, OutputPolicy};
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::folder::OutputRecord;
+use super::list::{OutputFile, OutputRole};
+use super::permission::Permission;
+
+const MB: u64 = 1_000_000;
+/// The number of files and of bytes that a beaten trial keeps.
+const USUAL_BUDGET: StorageBudget = StorageBudget {
+    files: 100,
+    bytes: 100 * MB,
+};
+const ABOVE_LIMIT: &str =
+    "above the fleet's limits.output_bytes_max; what keep names has no such limit";
+const ABOVE_ALL_LIMITS: &str = "above the limit of 100,000 files and 2 TiB";
+const NO_FREE_SPACE: &str = "the coordinator's disk has no room";
+
+/// What happens to one output file.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum OutputDecision {
+    /// `is_large`: the fleet keeps the file only until the trial is beaten.
+    Store {
+        is_large: bool,
+    },
+    Delete(Permission),
+    /// The file stays on the worker, for this reason.
+    Leave(String),
+    /// The decision depends on how the other members end.
+    Wait,
+}
+
+/// Everything that determines which outputs of an attempt are stored.
+pub(super) struct SelectionRules<'a> {
+    pub record: &'a OutputRecord,
+    pub policy: &'a OutputPolicy,
+    pub facts: &'a AttemptFacts,
+    /// The start of the names of the artifacts.
+    pub prefix: &'a str,
+    /// A temporary worker's disk may disappear with the worker, so the operator's limit does not
+    /// apply.
+    pub is_temporary: bool,
+}
+
+/// How many more files and bytes fit.
+struct StorageBudget {
+    files: usize,
+    bytes: u64,
+}
+
+impl StorageBudget {
+    fn take(&mut self, file: &OutputFile) -> bool {
+        let rest = self
+            .files
+            .checked_sub(1)
+            .zip(self.bytes.checked_sub(file.bytes));
+        rest.map(|(files, bytes)| *self = StorageBudget { files, bytes })
+            .is_some()
+    }
+}
+
+impl SelectionRules<'_> {
+    /// Returns the files in order of importance, and the errors in the `keep` patterns.
+    pub fn choose(
+        &self,
+        mut files: Vec<OutputFile>,
+    ) -> (Vec<(OutputFile, OutputDecision)>, Vec<String>) {
+        let facts = self.facts;
+        let mut problems = Vec::new();
+        let keep = self
+            .record
+            .keep
+            .as_ref()
+            .map(|patterns| compile_patterns(patterns, &mut problems));
+        // A pattern with a mistake may have been meant to name the weights.
+        let keep = keep.filter(|_| problems.is_empty());
+        // Of equally important files the newest come first, because a training writes its result at
+        // the end.
+        files.sort_by_cached_key(|file| {
+            (
+                !self.is_rescued(file),
+                importance_rank(&file.name),
+                Reverse(file.modified),
+            )
+        });
+        let empty = Permission::empty(files.iter().filter(|file| file.role == OutputRole::Unsaved));
+
+        let after_stored = |limit: StorageBudget| StorageBudget {
+            files: limit.files.saturating_sub(facts.stored_files),
+            bytes: limit.bytes.saturating_sub(facts.stored_bytes),
+        };
+        let mut usual_budget = after_stored(USUAL_BUDGET);
+        let mut total_budget = after_stored(StorageBudget {
+            files: FILES_MAX,
+            bytes: NAMED_BYTES_MAX,
+        });
+        let mut allowed_bytes = self.policy.bytes_max.saturating_sub(facts.stored_bytes);
+        let mut free_bytes = self.policy.room_bytes;
+        let mut decide = |file: &OutputFile| {
+            if let Some(decision) = self.decide_without_limits(file, keep.as_ref(), empty) {
+                return decision;
+            }
+            let is_wanted = keep.is_some() || self.is_rescued(file);
+            let is_large = !is_wanted && facts.competes && !usual_budget.take(file);
+            if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
+                return OutputDecision::Delete(permission);
+            }
+            let reason = match check_artifact_name(&format!("{}{}", self.prefix, file.name)) {
+                _ if file.role == OutputRole::Unreadable => "the folder cannot be read",
+                _ if file.name.contains(char::REPLACEMENT_CHARACTER) => "its name is not UTF-8",
+                Err(problem) => {
+                    return OutputDecision::Leave(format!(
+                        "its name is not valid for an artifact: {problem}"
+                    ));
+                }
+                Ok(()) if file.bytes > allowed_bytes && !is_wanted && !self.is_temporary => {
+                    ABOVE_LIMIT
+                }
+                Ok(()) if file.bytes > free_bytes => NO_FREE_SPACE,
+                Ok(()) if !total_budget.take(file) => ABOVE_ALL_LIMITS,
+                Ok(()) => {
+                    allowed_bytes =
+                        allowed_bytes.saturating_sub(if is_wanted { 0 } else { file.bytes });
+                    free_bytes -= file.bytes;
+                    return OutputDecision::Store { is_large };
+                }
+            };
+            OutputDecision::Leave(reason.to_owned())
+        };
+        let decisions: Vec<OutputDecision> = files.iter().map(&mut decide).collect();
+        (files.into_iter().zip(decisions).collect(), problems)
+    }
+
+    /// `None` for a file that is stored if the limits allow.
+    fn decide_without_limits(
+        &self,
+        file: &OutputFile,
+        keep: Option<&Gitignore>,
+        empty: Option<Permission>,
+    ) -> Option<OutputDecision> {
+        let role = file.role;
+        let facts = self.facts;
+        let patterns = self.record.keep.as_deref().unwrap_or_default();
+        let is_named = keep.map(|keep| {
+            keep.matched_path_or_any_parents(&file.name, false)
+                .is_ignore()
+        });
+        let checkpoint_permission =
+            Permission::in_checkpoint(role, facts).or(Permission::by_checkpoint_keep(role, facts));
+        let keeps_nothing = keep.is_some() && patterns.is_empty();
+
+        let permission = match role {
+            // A pattern such as `**` is not meant to include credentials.
+            OutputRole::Credentials
+                if !patterns
+                    .iter()
+                    .any(|pattern| Path::new(&file.name).ends_with(pattern)) =>
+            {
+                Permission::no_output(role)
+            }
+            OutputRole::Unsaved if empty.is_some() => empty,
+            _ if is_named == Some(true) => None,
+            // `keep: []` gives up what may be a checkpoint. After a crash or a loss, the file may
+            // be the newest whole checkpoint.
+            OutputRole::Unsaved | OutputRole::PossiblyBest
+                if keeps_nothing && !self.record.is_cut_short =>
+            {
+                Permission::by_keep(is_named)
+            }
+            OutputRole::Unreadable if keeps_nothing => Permission::by_keep(is_named),
+            OutputRole::Shared if facts.is_running => return Some(OutputDecision::Wait),
+            // `keep` does not apply to checkpoints, and so never gives up a checkpoint that the
+            // fleet lacks.
+            OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved => {
+                checkpoint_permission.or(Permission::by_cancel(self.record.is_discarded, facts))
+            }
+            OutputRole::PossiblyBest | OutputRole::Unreadable => None,
+            OutputRole::Cache | OutputRole::Credentials | OutputRole::Other => {
+                Permission::by_keep(is_named).or(Permission::no_output(role))
+            }
+        };
+        permission.map(OutputDecision::Delete)
+    }
+
+    /// Whether a file may be the best weights or, after an error, all that is left of the training.
+    /// Such a file counts as named by `keep`.
+    fn is_rescued(&self, file: &OutputFile) -> bool {
+        let belongs_to_checkpoint = matches!(
+            file.role,
+            OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved
+        );
+        file.role == OutputRole::PossiblyBest || (self.record.has_failed && belongs_to_checkpoint)
+    }
+}
+
+/// Weights come first, and hidden files last.
+fn importance_rank(name: &str) -> u8 {
+    match name {
+        _ if name
+            .split('.')
+            .skip(1)
+            .any(|ending| bonfire_domain::model::outputs::WEIGHTS.contains(&ending)) =>
+        {
+            0
+        }
+        _ if name.split('/').any(|part| part.starts_with('.')) => 2,
+        _ => 1,
+    }
+}
+
+pub(super) fn compile_patterns(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
+    let mut builder = GitignoreBuilder::new(".");
+    for pattern in patterns {
+        let line = pattern
+            .strip_prefix('.')
+            .filter(|rest| rest.starts_with('/'));
+        if let Err(error) = builder.add_line(None, line.unwrap_or(pattern)) {
+            problems.push(format!("keep: {error}"));
+        }
+    }
+    builder.build().unwrap_or_else(|error| {
+        problems.push(format!("keep: {error}"));
+        Gitignore::empty()
+    })
+}
+
+#[cfg(test)]
+mod tests;

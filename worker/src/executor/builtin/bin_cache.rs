@@ -1,0 +1,69 @@
+//! The binned rows of an executor's last trial of trees, which its next trial can use instead of
+//! reading and sorting the rows again.
+
+use bonfire_domain::Digest;
+use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::spec::TreeMethod;
+use bonfire_engine::{BinnedRows, RoundTrainer};
+use bonfire_runtime::executor::trial::Trial;
+
+use super::model_data::{EvalSplit, ModelData};
+use super::threads::ThreadControl;
+use super::train::from_train_error;
+
+/// It only has the rows of one trial: one entry, or one for each fold.
+#[derive(Default)]
+pub struct KeptBins {
+    /// The key is all that decides the bins: the digest of the prepared rows, and the method.
+    entries: Vec<((Digest, TreeMethod), BinnedRows)>,
+}
+
+impl KeptBins {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    /// Frees the rows that a trial cannot use. This comes before it reads its own, so that both are
+    /// never in memory together.
+    ///
+    /// - `digests`: those of its prepared rows.
+    pub(super) fn keep_only(&mut self, digests: &[Digest], method: TreeMethod) {
+        self.entries
+            .retain(|(key, _)| digests.contains(&key.0) && key.1 == method);
+    }
+
+    /// The binned training rows of a model. They are read unless they were kept.
+    ///
+    /// # Errors
+    /// How the attempt ends if that is not possible.
+    pub(super) fn rows(
+        &mut self,
+        trial: &Trial<'_>,
+        data: &ModelData,
+        trainer: &dyn RoundTrainer,
+        threads: &mut ThreadControl,
+    ) -> Result<BinnedRows, AttemptEnd> {
+        let key = (data.digest, trial.spec.tree_method());
+        if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
+            return Ok(rows.clone());
+        }
+        let count = data.rows(EvalSplit::Train);
+        let mut downloaded = Ok(());
+        eprintln!("sorting {count} rows into bins");
+        let mut batches = data
+            .read(trial, EvalSplit::Train, 0..count)?
+            .inspect(|_| threads.take_all(trial))
+            .map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
+        let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);
+        drop(batches);
+        // After an interruption, these are only some of the rows.
+        downloaded?;
+        let rows = rows.map_err(from_train_error)?;
+        self.entries.push((key, rows.clone()));
+        Ok(rows)
+    }
+}

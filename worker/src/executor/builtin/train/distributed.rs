@@ -1,0 +1,203 @@
+//! Training steps on several workers, and what happens when workers are added or lost.
+
+use bonfire_collective::GroupError;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::LARGE_MODEL_PARAMETERS;
+use bonfire_engine::StepReport;
+use bonfire_runtime::executor::trial::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{Training, from_train_error};
+use crate::executor::builtin::epoch_totals::EpochTotals;
+use crate::executor::builtin::stopwatch::Activity;
+use crate::executor::checkpoint_files::ChunkReader;
+
+/// What a worker that is behind gets from another one, besides the models.
+#[derive(Serialize, Deserialize)]
+struct SharedState {
+    step: u64,
+    totals: Vec<(String, f64)>,
+    last_report: Option<SharedReport>,
+}
+
+/// A [`StepReport`] without its metrics, which follow from the tally.
+#[derive(Serialize, Deserialize)]
+struct SharedReport {
+    loss: Option<f64>,
+    grad_norm: f64,
+    lr: f64,
+    samples: u64,
+    marks: u64,
+    tally: Vec<f64>,
+}
+
+impl Training<'_> {
+    /// Trains the current step together with the other workers. `None` if the attempt must end, or
+    /// if this worker continues at another step.
+    pub(super) fn step_together(
+        &mut self,
+        report: bool,
+        until: u64,
+    ) -> Result<Option<StepReport>, AttemptEnd> {
+        let Some(training_group) = &mut self.training_group else {
+            return Ok(None);
+        };
+        match self
+            .models
+            .step_with(&self.trial, training_group, self.step, report)?
+        {
+            Ok(step_report) => Ok(Some(step_report)),
+            Err(error) => {
+                let was_reporter = self.trial.is_reporter();
+                let step_report = self.connect(Some(error), until)?;
+                if !was_reporter && step_report.is_none() && self.trial.is_reporter() {
+                    self.repeat_evaluation(until)?;
+                }
+                Ok(step_report)
+            }
+        }
+    }
+
+    /// From time to time, compares the speed of the workers and gives the slow ones fewer shards.
+    pub(super) fn balance(&mut self, until: u64) -> Result<(), AttemptEnd> {
+        let saves_memory = self.models.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
+        let training_group = self.training_group.as_mut();
+        if training_group.is_some_and(|group| group.balance(&self.trial, saves_memory)) {
+            self.load(until)?;
+        }
+        Ok(())
+    }
+
+    /// The position after the last completed step.
+    pub(super) fn position(&self, until: u64) -> Position {
+        Position {
+            step: self.step,
+            epoch: self.step / self.steps_per_epoch,
+            epoch_ends: self.step.is_multiple_of(self.steps_per_epoch),
+            last: self.step == until,
+        }
+    }
+
+    /// Repeats the last evaluation, because the previous attempt or reporter may have ended before
+    /// it sent the result. The coordinator ignores a result that it already has.
+    pub(super) fn repeat_evaluation(&mut self, until: u64) -> Result<(), AttemptEnd> {
+        let at = self.position(until);
+        if at.step > 0 && self.trial.is_reporter() && self.trial.evaluates_at(at) {
+            self.caught_up = true; // the other workers do not help
+            self.evaluate(at)?;
+        }
+        if at.epoch_ends {
+            self.totals = EpochTotals::default();
+        }
+        Ok(())
+    }
+
+    /// Connects to the current workers, and gets their state if this worker is behind.
+    ///
+    /// `error`: why the workers have to connect again. Returns the report of a step that this
+    /// worker had missed.
+    pub(super) fn connect(
+        &mut self,
+        mut error: Option<GroupError>,
+        until: u64,
+    ) -> Result<Option<StepReport>, AttemptEnd> {
+        self.models.stopwatch.begin(Activity::Exchange);
+        loop {
+            if let Some(error) = &error {
+                eprintln!("{error}");
+            }
+            let Some(training_group) = &mut self.training_group else {
+                return Ok(None);
+            };
+            let Some(connected) = training_group.connect(&self.trial, error.as_ref())? else {
+                return Ok(None);
+            };
+            let missed_step = match connected {
+                Ok(()) => self.catch_up()?,
+                Err(error) => Err(error),
+            };
+            match missed_step {
+                Ok(step_report) => {
+                    self.caught_up = step_report.is_some();
+                    // The caller counts the missed step, but the batches must already begin after
+                    // it.
+                    self.step += u64::from(step_report.is_some());
+                    let loaded = self.load(until);
+                    self.step -= u64::from(step_report.is_some());
+                    return loaded.map(|()| step_report);
+                }
+                Err(new_error) => error = Some(new_error),
+            }
+        }
+    }
+
+    /// Catches up with the most advanced worker. If that worker was one step ahead, returns the
+    /// report of this step.
+    fn catch_up(&mut self) -> Result<Result<Option<StepReport>, GroupError>, AttemptEnd> {
+        let Some(training_group) = &mut self.training_group else {
+            return Ok(Ok(None));
+        };
+
+        let steps = match training_group.gather_steps(self.step) {
+            Ok(steps) if steps.lowest == steps.highest => return Ok(Ok(None)),
+            Ok(steps) => steps,
+            Err(error) => return Ok(Err(error)),
+        };
+        if training_group.is_source(&steps) {
+            let state = SharedState {
+                step: self.step,
+                totals: self.totals.to_manifest(),
+                last_report: training_group.last_report().map(|report| SharedReport {
+                    loss: report.loss,
+                    grad_norm: report.grad_norm,
+                    lr: report.lr,
+                    samples: report.samples,
+                    marks: report.marks,
+                    tally: report.tally.clone(),
+                }),
+            };
+            let state = postcard::to_stdvec(&state).map_err(|e| failed(Failure::Io, e))?;
+            let snapshots = self.models.snapshots().map_err(from_train_error)?;
+            return Ok(training_group.send_state(&state, snapshots)?.map(|()| None));
+        }
+
+        // Nothing is loaded before all has arrived, since this worker needs its own state if the
+        // other one is lost meanwhile.
+        let is_behind = self.step < steps.highest;
+        let mut parts = match training_group.receive_state(&steps, is_behind) {
+            Ok(parts) if is_behind => parts.into_iter(),
+            Ok(_) => return Ok(Ok(None)),
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut next_part = || parts.next().unwrap_or_default();
+        let state: SharedState =
+            postcard::from_bytes(&next_part().concat()).map_err(|e| failed(Failure::Io, e))?;
+
+        for trainer in self.models.trainers() {
+            let weights = next_part().concat();
+            let loaded = trainer.load_from(weights, &mut ChunkReader::new(next_part().into_iter()));
+            loaded.map_err(from_train_error)?;
+        }
+
+        let last_report = state.last_report.map(|report| StepReport {
+            loss: report.loss,
+            grad_norm: report.grad_norm,
+            lr: report.lr,
+            samples: report.samples,
+            marks: report.marks,
+            metrics: self.models.metrics_of(&report.tally),
+            tally: report.tally,
+        });
+        training_group.keep_report(last_report.clone());
+
+        if last_report.is_some() && state.step == self.step + 1 {
+            return Ok(Ok(last_report));
+        }
+
+        self.step = state.step;
+        self.saved_step = state.step;
+        self.totals = EpochTotals::from_manifest(&state.totals);
+        eprintln!("continues from step {}", self.step);
+        Ok(Ok(None))
+    }
+}

@@ -1,0 +1,137 @@
+//! What a worker has found at its start, and what may have changed since: a driver that starts
+//! later, a lost GPU that returns, and the numbers that CUDA gives to GPUs.
+
+use std::time::Duration;
+
+use super::{Gpu, nvidia, variables};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The GPUs of a worker.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    pub gpus: Vec<Gpu>,
+    /// Set if a driver is installed, but does not start.
+    pub driver_error: Option<String>,
+}
+
+impl Found {
+    /// Waits until the driver describes a GPU that it could not describe at the start. Tells
+    /// `on_error` its error after each try.
+    pub async fn wait_for_more(&self, on_error: impl Fn(Option<String>)) {
+        let lost: Vec<&Gpu> = self.gpus.iter().filter(|gpu| gpu.was_lost).collect();
+        let had_error = self.driver_error.is_some();
+        if lost.is_empty() && !had_error {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let listed = nvidia::list().await;
+            if had_error {
+                on_error(listed.as_ref().err().cloned());
+            }
+            let is_new = |now: &Gpu| had_error || lost.iter().any(|gpu| is_same(gpu, now));
+            if listed.iter().flatten().any(is_new) {
+                return;
+            }
+        }
+    }
+}
+
+/// Like [`variables`], but asks the driver again if the answer from the start may not do. Also
+/// returns whether the wish for numbers, if there is one, is fulfilled. A number that might name
+/// another GPU is never given.
+pub async fn current_variables(
+    devices: &[&str],
+    all: &[Gpu],
+    wants_numbers: bool,
+) -> (Vec<(String, String)>, bool) {
+    let mut all = all.to_vec();
+    // With AMD's GPUs, `CUDA_VISIBLE_DEVICES` always has numbers.
+    let is_chosen = |gpu: &&mut Gpu| gpu.is_nvidia() && devices.contains(&gpu.device.as_str());
+    let mut chosen: Vec<&mut Gpu> = all.iter_mut().filter(is_chosen).collect();
+    let mut is_fulfilled = true;
+    if chosen.iter().any(|gpu| wants_numbers || gpu.was_lost) {
+        let listed = nvidia::list_in_time().await.unwrap_or_default();
+        is_fulfilled = rename(&mut chosen, &listed, wants_numbers);
+    }
+    (variables(devices, &all), is_fulfilled)
+}
+
+/// Gives GPUs the ids that select them now. Returns `false` if they were to be numbers, and are
+/// not.
+fn rename(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool {
+    let mut numbers: Vec<Option<usize>> = Vec::new();
+    for gpu in chosen.iter_mut() {
+        match listed.iter().find(|now| is_same(gpu, now)) {
+            Some(now) => {
+                gpu.id.clone_from(&now.id);
+                numbers.push(now.cuda_number);
+            }
+            // Without a driver that can tell, the numbers of the configuration count.
+            None => numbers.push(gpu.id.parse().ok()),
+        }
+    }
+    let numbers: Option<Vec<usize>> = numbers.into_iter().collect();
+    match numbers.filter(|_| wants_numbers) {
+        Some(numbers) => {
+            for (gpu, number) in chosen.iter_mut().zip(numbers) {
+                gpu.id = number.to_string();
+            }
+            true
+        }
+        None => !wants_numbers,
+    }
+}
+
+/// Whether a GPU from the start is one that the driver now describes. Only one that had no UUID
+/// goes by its number.
+fn is_same(gpu: &Gpu, now: &Gpu) -> bool {
+    let had_uuid = gpu.card.is_some() && !gpu.was_lost;
+    !now.was_lost && (now.id == gpu.id || (!had_uuid && now.has_name(&gpu.id)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gpu(index: usize, uuid: &str, cuda_number: Option<usize>) -> Gpu {
+        Gpu {
+            id: uuid.to_owned(),
+            card: Some((index, uuid.to_owned())),
+            cuda_number,
+            ..Gpu::unlisted(&index.to_string())
+        }
+    }
+
+    #[track_caller]
+    fn check(mut chosen: Vec<Gpu>, listed: &[Gpu], wants_numbers: bool, expected: (&str, bool)) {
+        let mut each: Vec<&mut Gpu> = chosen.iter_mut().collect();
+        let is_fulfilled = rename(&mut each, listed, wants_numbers);
+        let ids: Vec<&str> = chosen.iter().map(|gpu| gpu.id.as_str()).collect();
+        assert_eq!((ids.join(",").as_str(), is_fulfilled), expected);
+    }
+
+    #[test]
+    fn numbers_are_those_of_now_or_none() {
+        let b = gpu(1, "GPU-b", Some(1));
+        let c = gpu(2, "GPU-c", Some(2));
+        let both = || vec![b.clone(), c.clone()];
+        check(both(), &both(), true, ("1,2", true));
+        let moved_up = [gpu(0, "GPU-b", Some(0)), gpu(1, "GPU-c", Some(1))];
+        check(both(), &moved_up, true, ("0,1", true));
+        let unsure = [b.clone(), gpu(2, "GPU-c", None)];
+        check(both(), &unsure, true, ("GPU-b,GPU-c", false));
+        check(both(), &[], true, ("GPU-b,GPU-c", false));
+        check(vec![Gpu::unlisted("4")], &[], true, ("4", true));
+    }
+
+    #[test]
+    fn a_gpu_that_was_lost_gets_its_uuid() {
+        let lost = Gpu {
+            was_lost: true,
+            ..gpu(1, "1", None)
+        };
+        check(vec![lost], &[gpu(1, "GPU-b", None)], false, ("GPU-b", true));
+    }
+}
