@@ -22,7 +22,7 @@ use store::parse_store_address;
 
 /// The default port for workers and clients.
 pub const PORT: u16 = address::PORT;
-/// The least `limits.worker_timeout_seconds`. Workers send a heartbeat every two seconds.
+/// The minimum of `limits.worker_timeout_seconds`. Workers send a heartbeat every two seconds.
 pub const WORKER_TIMEOUT_SECONDS_MIN: u64 = 5;
 /// Maximum number of `certificate_names`.
 const CERTIFICATE_NAMES_MAX: usize = 100;
@@ -32,12 +32,12 @@ const CERTIFICATE_NAMES_MAX: usize = 100;
 pub struct CoordinatorConfig {
     /// The data directory. Created if it does not exist.
     pub data: PathBuf,
-    /// The object store for blobs, such as `s3://bucket/fleet`. By default the one that the data
-    /// directory had before, if any.
+    /// The object store for blobs, such as `s3://bucket/fleet`. The default is the store that the
+    /// data directory used before, if any.
     pub store: Option<String>,
     /// The folders, and the prefixes of buckets, below which datasets may stay in place.
     pub in_place: Vec<String>,
-    /// The address to listen on. Port 0 chooses a free one.
+    /// The address to listen on. Port 0 chooses a free port.
     pub listen: SocketAddr,
     /// Do not encrypt connections from other machines, although the token is then sent in plain
     /// text.
@@ -45,23 +45,23 @@ pub struct CoordinatorConfig {
     /// Encrypt connections even if the coordinator only listens on this machine.
     pub encrypt: bool,
     /// Files with a certificate chain and its key, for browsers and other programs. By default,
-    /// these also get a certificate of the fleet's own authority.
+    /// such programs also get a certificate of the fleet's own authority.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// Further host names and IP addresses for which the certificate of the fleet's own authority
     /// is valid.
     pub certificate_names: Vec<String>,
     /// The workers ran in the same process as the previous coordinator and have ended with it, so
-    /// this one does not wait for them.
+    /// this coordinator does not wait for them.
     pub workers_gone: bool,
-    /// Those of these workers that have left no process behind, so that their jobs in place may
-    /// start again.
+    /// The workers that ended with the previous coordinator and left no process behind. Their jobs
+    /// that run in place may start again.
     pub ended_workers: Vec<bonfire_domain::WorkerId>,
     /// The coordinator is part of a command that has opened the data directory itself. Clients of
-    /// external trials can do the same at any time, so the deadlines of these trials also pass
-    /// while no coordinator runs.
+    /// external trials can also open the directory at any time, so the deadlines of external trials
+    /// also pass while no coordinator runs.
     pub for_command: bool,
-    /// That command changes nothing. The store stays with its owner, which may be the original of
-    /// this data directory.
+    /// The command that runs this coordinator (`for_command`) changes nothing. The object store
+    /// keeps its owner, which may be the data directory from which this one was copied.
     pub only_reads: bool,
     /// Addresses of all coordinators, including this one. Empty if there is only one.
     pub join: Vec<String>,
@@ -69,11 +69,11 @@ pub struct CoordinatorConfig {
     pub anew: bool,
     /// The fleet's token. Only needed for a new data directory that joins other coordinators.
     pub token: Option<Token>,
-    /// Where to report that workers and GPUs are set aside.
+    /// Where to report that workers and GPUs are taken out of service.
     pub notify: Notify,
     pub limits: Limits,
     pub queue: QueueConfig,
-    /// Where the leader asks for workers.
+    /// The pools from which the leader requests workers.
     pub pools: Vec<PoolConfig>,
 }
 
@@ -81,9 +81,10 @@ pub struct CoordinatorConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct QueueConfig {
-    /// Right after a save, a trial makes way for one that is ahead of it in the order.
+    /// Right after a trial has saved a checkpoint, it is preempted for a trial that is ahead of it
+    /// in the queue.
     pub interrupt: bool,
-    /// A job that runs for less is short.
+    /// A job counts as short if it runs for less than this time.
     pub short_ms: NonZeroU64,
 }
 
@@ -101,17 +102,18 @@ impl Default for QueueConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Maximum number of open connections. Further ones are refused. A worker has two, and more
-    /// while it transfers files.
+    /// Maximum number of open connections. Further connections are refused. A worker has two
+    /// connections, and more while it transfers files.
     pub connections_max: usize,
     /// Maximum number of open streams on one connection.
     pub streams_max: u32,
     /// Maximum size of a blob.
     pub blob_bytes_max: u64,
-    /// The most outputs that are stored of one attempt of a program, unless its spec has `keep`.
-    /// The rest stays on the worker.
+    /// Maximum total size of the stored outputs of one attempt of a program, unless its spec has
+    /// `keep`. The remaining outputs stay on the worker.
     pub output_bytes_max: u64,
-    /// `limits.time` of specs that have none, and the highest one that specs may have.
+    /// The default `limits.time` for specs that set none, and the highest `limits.time` that a spec
+    /// may set.
     pub trial_seconds_default: Option<std::num::NonZeroU32>,
     pub trial_seconds_max: Option<std::num::NonZeroU32>,
     /// An interactive job ends after this time with idle GPUs and no input.
@@ -120,7 +122,7 @@ pub struct Limits {
     pub output_keep_seconds: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
     pub blob_orphan_seconds: u64,
-    /// How long the files that a backup names stay in the store.
+    /// How long the object store keeps the files that a backup refers to.
     pub backup_keep_seconds: u64,
     /// A journal of metrics is turned into a segment when it reaches this size.
     pub journal_bytes_max: u64,
@@ -136,10 +138,10 @@ pub struct Limits {
     pub call_seconds_max: u64,
     /// Time for open calls to finish at shutdown.
     pub drain_ms: u64,
-    /// Maximum number of orders that wait to be sent to a worker. Further ones are dropped, and
-    /// sent again after its next heartbeat.
+    /// Maximum number of orders that wait to be sent to a worker. Further orders are dropped, and
+    /// sent again after the worker's next heartbeat.
     pub orders_max: usize,
-    /// A snapshot is taken when the log entries since the last one have this total size.
+    /// A snapshot is taken when the log entries since the last snapshot have this total size.
     pub snapshot_log_bytes: u64,
 }
 
@@ -368,6 +370,7 @@ impl CoordinatorConfig {
         let join = file.join.into_iter().map(|address| {
             parse_join_address(&address).map_err(|problem| ConfigError::Join { address, problem })
         });
+
         let has_scheme = |scheme: &&str| file.notify.starts_with(*scheme);
         if !file.notify.is_empty() && !["http://", "https://"].iter().any(has_scheme) {
             return Err(ConfigError::Notify);
@@ -404,10 +407,10 @@ impl CoordinatorConfig {
     }
 }
 
-/// `HOST:PORT` of one of several coordinators. They also use the port after this one.
+/// Parses the `HOST:PORT` of a coordinator in a group. Such a coordinator also uses `PORT` + 1.
 ///
 /// # Errors
-/// What is expected instead.
+/// A message that describes the expected format.
 pub fn parse_join_address(text: &str) -> Result<String, String> {
     let address = address::of_coordinator(text);
     let parts = address

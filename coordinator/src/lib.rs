@@ -61,8 +61,8 @@ use server::listen::{bind, log_listening, publish_address};
 /// Starts a coordinator. When this returns, a single coordinator has applied its log and accepts
 /// requests. One of several coordinators may still be waiting for the others.
 ///
-/// Cancel `shutdown` to end it: workers get a farewell message, open calls finish, and the log is
-/// written.
+/// Cancel `shutdown` to stop the coordinator: workers get a farewell message, open calls finish,
+/// and the log is written.
 ///
 /// # Errors
 /// [`StartError::InUse`] if another coordinator uses the data directory; otherwise the problem and
@@ -78,12 +78,14 @@ pub async fn start(
     if is_joined(&config.data) {
         return Err(StartError::Joined { data: config.data });
     }
+
     // For a new data directory, the port is opened first, so that no directory is created if the
-    // port is in use. For an existing one, the lock is checked first.
+    // port is in use. For an existing directory, the directory's lock is checked first.
     let early_listener = match config.data.try_exists() {
         Ok(false) => Some(bind(config.listen).await?),
         _ => None,
     };
+
     let config = Arc::new(config);
     let disk_config = Arc::clone(&config);
     let opened = tokio::task::spawn_blocking(move || {
@@ -93,9 +95,11 @@ pub async fn start(
     });
     let (mut disk, (log, recovered)) = opened.await.map_err(|_| RunError::Panicked)??;
     disk.attach_store(&config).await?;
-    // One of several coordinators only deletes old files, because its database may lack the last
-    // changes in the log.
+
+    // A single coordinator deletes unused files of any age. A coordinator in a group only deletes
+    // old files, because its database may lack the last changes in the log.
     disk.runs.delete_unused_files(Duration::ZERO).await;
+
     let listener = match early_listener {
         Some(listener) => listener,
         None => bind(config.listen).await?,
@@ -127,8 +131,8 @@ pub async fn start(
     match ready.await {
         Ok(Ok(())) => {}
         Ok(Err(disk_full)) => {
-            // The main loop must end before `disk` releases the lock of the directory, because it
-            // writes there.
+            // The main loop must end before `disk` releases the lock of the data directory, because
+            // the loop writes to that directory.
             let _ = app.send(Input::Stop).await;
             let _ = end.await;
             return Err(StartError::Log(disk_full));
@@ -140,11 +144,13 @@ pub async fn start(
             });
         }
     }
+
     for &worker in &config.ended_workers {
         let ended = bonfire_domain::leader::Input::WorkerEnded { worker };
-        // Fails only if the main loop has ended, which its result shows.
+        // Sending fails only if the main loop has ended, and the loop's result reports that.
         let _ = app.send(Input::Leader(ended)).await;
     }
+
     let parts = LeaderServicesParts {
         disk: &disk,
         config: &config,
@@ -166,12 +172,14 @@ pub async fn start(
             return Err(error);
         }
     };
+
     publish_address(&disk, address);
     log_listening(&disk, address);
     let token = disk.tokens.fleet();
     let path = disk.data.path().to_path_buf();
     let worker_token = disk.worker_token.clone();
     let pools = Some(services.pools());
+
     let handle = tokio::spawn(async move {
         let result = services
             .run(end, &shutdown, || disk.data.remove_address())
@@ -179,6 +187,7 @@ pub async fn start(
         drop(disk); // releases the lock after everything else has ended
         result
     });
+
     Ok(RunningCoordinator {
         address,
         token,

@@ -1,4 +1,4 @@
-//! Addresses of coordinators, as people write them.
+//! Normalizes the coordinator addresses that users type.
 
 use std::net::Ipv6Addr;
 

@@ -1,8 +1,8 @@
-//! Growing pauses between retries.
+//! Exponential backoff between retries.
 
 use std::time::Duration;
 
-/// A sequence of pauses. Each is twice as long as the previous one, up to a maximum.
+/// A sequence of pauses. Each pause is twice as long as the previous pause, up to a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Pauses {
     first: Duration,
@@ -21,8 +21,7 @@ impl Pauses {
     }
 }
 
-/// Goes through [`Pauses`] with random variation, so that many clients do not return at the same
-/// time.
+/// Steps through [`Pauses`] with jitter, so that many clients do not retry at the same time.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     pauses: Pauses,
@@ -31,7 +30,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The random variation comes from `seed`.
+    /// `seed` seeds the jitter.
     pub fn new(pauses: Pauses, seed: u64) -> Backoff {
         Backoff {
             pauses,

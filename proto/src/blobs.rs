@@ -1,6 +1,6 @@
 //! Uploads and downloads blobs over HTTP/1.1, which is faster than HTTP/2 for large data.
-//! Interrupted transfers continue where they stopped, and both sides verify the digest. If the
-//! coordinator has an object store, the bytes go directly to and from that where they can.
+//! Interrupted transfers resume where they stopped, and both sides verify the digest. If the
+//! coordinator has an object store, the bytes go directly to and from that store where possible.
 
 pub mod claim;
 mod detour;
@@ -49,8 +49,8 @@ const READ_BYTES: usize = 256 << 10;
 const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of an error message in a response.
 const ERROR_BYTES_MAX: usize = 4 << 10;
-/// Number of blobs that should be transferred at a time if there is a store, whose single
-/// connections are slow.
+/// The number of blobs to transfer in parallel with an object store, where a single connection is
+/// slow.
 const STORE_TRANSFERS: usize = 8;
 const COORDINATOR_TRANSFERS: usize = 4;
 /// Response header with the number of bytes that the coordinator has from an interrupted upload.
@@ -68,9 +68,10 @@ pub struct HttpClient {
     http: Client<Connector, Body>,
     store: Arc<SignedClient>,
     addresses: Arc<ranges::Addresses>,
-    /// A permit for each byte of the pieces that may be on their way to the store.
+    /// Limits the memory of the chunks in flight to the store, with one permit per byte.
     piece_memory: Arc<tokio::sync::Semaphore>,
-    /// How long a failed transfer is repeated at least, so that it waits for a new leader.
+    /// The minimum time for which a failed transfer is retried, so that the transfer outlasts a
+    /// change of leader.
     retry_time: Duration,
     on_progress: Arc<dyn Fn(u64) + Send + Sync>,
     claim: Option<String>,
@@ -80,7 +81,7 @@ pub struct HttpClient {
 #[derive(Clone)]
 enum Content {
     Bytes(Bytes),
-    /// A range of a file, as far as the file reaches.
+    /// A byte range of a file, cut off at the end of the file.
     File(PathBuf, Range<u64>),
 }
 
@@ -126,7 +127,7 @@ impl HttpClient {
     }
 
     /// A client that calls `on_progress` with the position that a transfer has reached in its blob.
-    /// A repeated one goes back.
+    /// The position may move backwards on a retry.
     #[must_use]
     pub fn with_progress(&self, on_progress: Arc<dyn Fn(u64) + Send + Sync>) -> HttpClient {
         HttpClient {
@@ -148,14 +149,13 @@ impl HttpClient {
         Ok((length, BodyExt::boxed(body.map_frame(count))))
     }
 
-    /// Whether the coordinator keeps blobs in an object store. False until it has responded to a
-    /// request for a blob.
+    /// Whether the coordinator keeps blobs in an object store. False until the coordinator has
+    /// answered a request for a blob.
     pub fn has_store(&self) -> bool {
         self.store.is_offered.load(Ordering::Relaxed)
     }
 
-    /// The number of blobs that should be transferred at a time. It may rise after the first
-    /// transfer.
+    /// The number of blobs to transfer in parallel. The number may rise after the first transfer.
     pub fn transfers_max(&self) -> usize {
         if self.has_store() {
             STORE_TRANSFERS
@@ -223,8 +223,8 @@ impl HttpClient {
         }
     }
 
-    /// Uploads a blob, and continues after a lost connection. Small blobs are sent at once; for
-    /// others, it first asks how much of them the coordinator has.
+    /// Uploads a blob, and resumes after a lost connection. A small blob is sent at once. For a
+    /// large blob, the client first asks how much the coordinator already has.
     async fn upload(&self, digest: Digest, content: Content) -> Result<(), ClientError> {
         if !self.has_store() {
             let complete = content.body(0).await?;
@@ -328,7 +328,7 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request for a blob. `problem`: the last error of a signed address.
+    /// Sends a request for a blob. `problem`: the last error from a presigned URL.
     async fn request(
         &self,
         mut request: http::request::Builder,
@@ -375,7 +375,8 @@ impl HttpClient {
             ClientError::InvalidRequest("the token cannot be sent in a header".to_owned())
         })?;
         request.headers_mut().insert(header::AUTHORIZATION, bearer);
-        // A file is sent as a stream, whose length only the header has.
+
+        // A file is sent as a stream, so only the header tells its length.
         let length = request
             .headers()
             .get(header::CONTENT_LENGTH)
@@ -399,7 +400,7 @@ impl HttpClient {
     async fn response_error(&self, response: Response<Incoming>) -> ClientError {
         let status = response.status();
         let mut bytes = BytesMut::new();
-        // If the body is too long or breaks off, the error has the text up to there.
+        // If the body is too long or breaks off, the error contains the text read so far.
         let _ = self
             .read(response, &mut bytes, ERROR_BYTES_MAX as u64)
             .await;
@@ -437,9 +438,9 @@ impl HttpClient {
 
 /// How much of a blob the coordinator has.
 enum Stored {
-    /// All of it, with its size in bytes.
+    /// The whole blob, with its size in bytes.
     Complete(u64),
-    /// The first bytes, from an interrupted upload. Usually 0.
+    /// The number of bytes left from an interrupted upload. Usually 0.
     Partial(u64),
 }
 
@@ -447,7 +448,7 @@ fn blob_path(digest: Digest) -> String {
     format!("/v1/blobs/{}", digest.hex())
 }
 
-/// The signed address in a response.
+/// The presigned URL in a response.
 fn signed_address(response: &Response<Incoming>) -> Result<bonfire_web::Url, ClientError> {
     let location = response.headers().get(header::LOCATION);
     let address = location.and_then(|text| text.to_str().ok()?.parse().ok());
@@ -485,6 +486,7 @@ async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, 
         }
         Ok((file, length, content))
     };
+
     let opened = tokio::task::spawn_blocking(open_file).await;
     let opened: std::io::Result<(std::fs::File, u64, Vec<u8>)> =
         opened.map_err(std::io::Error::other)?;
@@ -492,6 +494,7 @@ async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, 
     if length <= SMALL_BLOB_BYTES_MAX {
         return Ok((content.len() as u64, full_body(content.into())));
     }
+
     let file = tokio::fs::File::from_std(file);
     let frames = ReaderStream::with_capacity(AsyncReadExt::take(file, length), READ_BYTES)
         .map(|read| read.map(Frame::data));

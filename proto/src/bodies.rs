@@ -16,7 +16,8 @@ pub use bonfire_records::{
     Rollout, RolloutState, Run, Version, is_view,
 };
 
-/// What the command line needs to know whether its user has accepted the source of a dataset.
+/// The data from which the command line decides whether its user has accepted the source of a
+/// dataset.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SourceConsent {
     /// Identifies the fleet, whatever its address is.
@@ -25,11 +26,11 @@ pub struct SourceConsent {
     pub unchanged: Option<Value>,
 }
 
-/// An error. Some are sent as plain text instead.
+/// The body of an error response. Some errors are sent as plain text instead.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ErrorBody {
-    /// The message again, for clients of served models. MLflow's API does not have it.
+    /// A copy of the message, for clients of served models. MLflow's API does not have this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Only in MLflow's API.
@@ -49,7 +50,7 @@ pub struct ErrorBody {
 pub struct ProblemBody {
     /// The key; empty for the whole spec.
     pub path: String,
-    /// From 1; `None` if the text of the spec does not have the key.
+    /// The line number, from 1. `None` if the text of the spec does not contain the key.
     pub line: Option<u32>,
     pub column: Option<u32>,
     pub message: String,
@@ -122,7 +123,7 @@ pub struct Edited {
     pub sweep: String,
     /// A description of each change.
     pub changes: Vec<String>,
-    /// Probable mistakes that the edit brings.
+    /// Probable mistakes that the edit introduces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -164,7 +165,7 @@ pub struct Removed {
     /// Size of the log lines and metrics of deleted sweeps.
     #[serde(default)]
     pub report_bytes: u64,
-    /// A worker of an earlier version, because of which all prepared rows stay.
+    /// A worker of an earlier version that prevents the deletion of any prepared rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older_worker: Option<String>,
 }
@@ -237,7 +238,7 @@ pub struct Announcement {
     /// The token that the server expects in requests.
     #[serde(default)]
     pub token: String,
-    /// The trial as which the server runs.
+    /// The trial that runs the server.
     #[serde(default)]
     pub trial: String,
     /// The version of the model.
@@ -250,11 +251,11 @@ pub struct Announcement {
 /// What `gc` says about backups.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct BackupSpace {
-    /// Number of backups whose blobs stay.
+    /// The number of backups whose blobs are kept.
     pub count: usize,
-    /// Size of the blobs that only these need.
+    /// The size of the blobs that only the kept backups need.
     pub bytes: u64,
-    /// Size of the blobs that only the backups need that are given up.
+    /// The size of the blobs that only the discarded backups needed.
     pub freed_bytes: u64,
 }
 

@@ -15,7 +15,7 @@ pub fn write(worker: WorkerId, id: AttemptId) -> HeaderValue {
     HeaderValue::try_from(text).expect("digits and hyphens are allowed in headers")
 }
 
-/// `None` if [`write`] has not written the value.
+/// Parses the header. `None` if the value is not in the format of [`write`].
 pub fn read(value: &HeaderValue) -> Option<(WorkerId, AttemptId)> {
     let mut parts = value.to_str().ok()?.splitn(4, '-');
     let worker = WorkerId(parts.next()?.parse().ok()?);

@@ -1,7 +1,7 @@
-//! What coordinators and the servers of models share to write Prometheus' text format.
+//! Helpers for Prometheus' text format, shared by coordinators and model servers.
 
-/// A text as the value of a label. The library does not escape them, and one invalid line makes
-/// Prometheus refuse all metrics.
+/// Escapes a text for use as a label value. The library does not escape label values, and one
+/// invalid line makes Prometheus reject all metrics.
 pub fn escape_label(text: &str) -> String {
     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
     // The format has no escape for a carriage return.

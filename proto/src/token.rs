@@ -1,5 +1,5 @@
-//! The fleet's token: 256 random bits, sent with each request. It has no `Display`, and `Debug`
-//! does not show it.
+//! The fleet's token: 256 random bits, sent with each request. The token has no `Display`, and
+//! `Debug` hides the secret.
 
 use std::fmt;
 use std::path::Path;

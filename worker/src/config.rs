@@ -18,16 +18,16 @@ use crate::launch::Launch;
 pub struct WorkerConfig {
     /// `host:port`, tried in this order.
     pub coordinators: Vec<String>,
-    /// A file with the address of the current coordinator. While it exists, it is used instead of
-    /// `coordinators`.
+    /// A file with the address of the current coordinator. While the file exists, its address is
+    /// used instead of `coordinators`.
     pub address_file: Option<PathBuf>,
     pub token: Token,
-    /// Name for users; `None`: the host name and four random digits.
+    /// The worker's name as users see it. `None`: the host name and four random digits.
     pub name: Option<String>,
-    /// `None`: one for each core.
+    /// The number of slots. `None`: one slot per core.
     pub slots: Option<u16>,
     pub labels: BTreeMap<String, String>,
-    /// Whether it runs users' programs, besides built-in models.
+    /// Whether the worker runs users' programs, besides built-in models.
     pub programs: bool,
     /// Whether programs run under the accounts of their users.
     pub accounts: bool,
@@ -40,31 +40,32 @@ pub struct WorkerConfig {
     pub address: Option<String>,
     /// Ports for connections of other workers; `None`: any.
     pub ports: Option<PortRange>,
-    /// For cached blobs and temporary files. Each worker needs its own.
+    /// The folder for cached blobs and temporary files. Each worker needs its own folder.
     pub data_dir: PathBuf,
     /// Maximum size of the cache.
     pub cache_bytes_max: u64,
-    /// Maximum size of metrics and log lines that the coordinator has not stored yet. When it is
-    /// reached, executors have to wait.
+    /// Maximum size of the metrics and log lines that the coordinator has not stored yet. At this
+    /// limit, executors have to wait.
     pub report_bytes_max: u64,
     pub heartbeat: Duration,
-    /// After the worker was told to end: how long it goes on without progress in saving and
-    /// reporting.
+    /// How long a worker that was told to shut down keeps waiting while saving and reporting make
+    /// no progress.
     pub drain_max: Duration,
-    /// It ends after this time without work or without a coordinator; `None`: it waits.
+    /// The worker exits after this time without work or without a coordinator. `None`: the worker
+    /// waits forever.
     pub idle: Option<Duration>,
-    /// When its job is ended. It hands over its trials before.
+    /// When the batch job that runs this worker ends. The worker hands over its trials before then.
     pub job_end: Option<Instant>,
     pub check: CheckConfig,
     pub executor: ExecutorConfig,
 }
 
-/// The operator's check of the machine. While it fails, the worker takes no trials.
+/// The operator's health check of the machine. While the check fails, the worker takes no trials.
 #[derive(Clone, Debug)]
 pub struct CheckConfig {
-    /// For `/bin/sh`; `None`: there is no check.
+    /// The command for `/bin/sh`. `None`: there is no check.
     pub command: Option<String>,
-    /// From the end of one check to the start of the next.
+    /// The time from the end of one check to the start of the next.
     pub interval: Duration,
     /// A check that takes longer has failed.
     pub time_max: Duration,
@@ -74,7 +75,7 @@ impl CheckConfig {
     /// Applies the flags `--check`, `--check-every` and `--check-timeout`.
     ///
     /// # Errors
-    /// A time is too short, or there is no command for it.
+    /// A time is too short, or is given without a check command.
     pub fn apply(
         &mut self,
         command: Option<&str>,
@@ -130,7 +131,7 @@ pub enum ConfigError {
     Token(#[from] TokenError),
 }
 
-/// Values from the command line that replace the keys which a file must otherwise have.
+/// Command-line values that stand in for keys that the configuration file would otherwise require.
 #[derive(Default)]
 pub struct Flags {
     pub coordinators: Vec<String>,
@@ -225,7 +226,7 @@ impl WorkerConfig {
         }
     }
 
-    /// If this process is part of a Slurm job, marks the worker as a job and finds out when that
+    /// If this process is part of a Slurm job, marks the worker as a job and finds out when the job
     /// ends.
     pub async fn detect_job(&mut self) {
         if let Some(job) = SlurmJob::current() {
@@ -235,7 +236,7 @@ impl WorkerConfig {
         }
     }
 
-    /// For a worker that starts now.
+    /// The lifetime of a worker that starts now.
     pub(crate) fn lifetime(&self) -> Lifetime {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let left = self

@@ -1,5 +1,5 @@
-//! Finds the GPUs of this worker, and selects them for programs. A GPU has a number in the fleet,
-//! but processes get its UUID, because each library numbers GPUs in its own way.
+//! Finds the GPUs of this worker, and selects GPUs for programs. A GPU has a number in the fleet,
+//! but processes get the GPU's UUID, because each library numbers GPUs in its own way.
 
 mod amd;
 mod cache;
@@ -51,25 +51,26 @@ pub enum Gpus {
 pub struct Gpu {
     /// Name in the fleet: `cuda:0`, `cuda:MIG-UUID`, `rocm:0`, or `gpu:0` if only Vulkan knows it.
     pub device: String,
-    /// What selects it for a process: its UUID, or its number if it has none.
+    /// The value that selects this GPU for a process: the UUID, or the number if the GPU has no
+    /// UUID.
     pub id: String,
     /// Number and UUID of the whole GPU.
     pub card: Option<(usize, String)>,
-    /// Such as `0000:3b:00.0`. Finds the GPU among those of Vulkan.
+    /// The PCI address, such as `0000:3b:00.0`. Identifies this GPU in Vulkan's list.
     pub pci_address: Option<String>,
     pub name: Option<String>,
     /// In bytes.
     pub memory: Option<u64>,
     pub driver: Option<String>,
-    /// The result of its test.
+    /// The result of the GPU's test.
     pub support: GpuSupport,
-    /// What the process of a failed test has said, for the report of `worker check`.
+    /// The output of a failed test's process, for the report of `worker check`.
     pub failure_details: Vec<String>,
-    /// How built-in models use it, if they can.
+    /// How built-in models use this GPU. `None` if they cannot.
     pub for_models: Option<LocalGpu>,
-    /// Its number in CUDA when it was listed, if that is certain.
+    /// The GPU's CUDA device number at the time of listing, if that number is certain.
     pub cuda_number: Option<usize>,
-    /// Whether the driver could not describe it, because it was lost or broken.
+    /// Whether the driver could not describe the GPU, because the GPU was lost or broken.
     pub was_lost: bool,
 }
 
@@ -83,16 +84,16 @@ impl Gpu {
         }
     }
 
-    /// Logs the result of its test.
+    /// Logs the result of the GPU's test.
     fn log(&self) {
         let device = &self.device;
         let problem = self.support.problem.as_deref();
         match (&self.support.numerics, problem.unwrap_or_default()) {
             (Some(gpu), "") => tracing::info!("built-in models use {device} as {gpu}"),
             (Some(gpu), why) => tracing::warn!("built-in models use {device} as {gpu}: {why}"),
-            // One line for all of these GPUs names the build that is needed.
+            // A single log line for all such GPUs says which build is needed.
             (None, _) if !HAS_GPU && self.is_nvidia() => {}
-            // Whoever runs a build for CPUs on this machine needs no warning.
+            // A user who runs a CPU-only build on this machine needs no warning.
             (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
             (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
         }
@@ -121,8 +122,8 @@ impl Gpu {
         }
     }
 
-    /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` means this GPU: by its number, or
-    /// by the start of its UUID.
+    /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` names this GPU, by number or by a
+    /// prefix of the UUID.
     fn has_name(&self, name: &str) -> bool {
         let (number, uuid) = self.card.clone().unzip();
         let is_start = |uuid: &String| name.contains('-') && uuid.starts_with(name);
@@ -145,6 +146,7 @@ pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Found, String> {
     if *wanted == Gpus::These(Vec::new()) || of_job.as_ref().is_some_and(Vec::is_empty) {
         return Ok(Found::default());
     }
+
     let probe = Probe::new(folder);
     let listed = nvidia::list_in_time().await;
     let mut all = listed.clone().unwrap_or_default();
@@ -159,6 +161,7 @@ pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Found, String> {
         };
         all = (0..probe.vulkan().await.len()).map(listed).collect();
     }
+
     let has_driver = all.iter().any(|gpu| !gpu.device.starts_with("gpu:"));
     let gpus = match (wanted, &of_job) {
         (Gpus::These(names), _) => configured(&all, names)?,
@@ -187,12 +190,12 @@ pub async fn advice_on_cuda() -> Option<&'static str> {
     (!usable.is_empty()).then_some(BUILD_WITH_CUDA)
 }
 
-/// The GPUs that the environment variables of the worker leave to it.
+/// The GPUs that the worker's environment variables leave visible.
 fn visible(all: Vec<Gpu>, variable: impl Fn(&str) -> Option<String>) -> Vec<Gpu> {
     match all.first().and_then(|gpu| gpu.device.split(':').next()) {
         Some("cuda") => select(all, variable(CUDA_VISIBLE)),
         Some("rocm") => {
-            // HIP selects among the GPUs that ROCr has left, and numbers them anew.
+            // HIP selects among the GPUs that ROCr leaves visible, and renumbers them.
             let mut left = select(all, variable(ROCR_VISIBLE));
             for (number, gpu) in left.iter_mut().enumerate() {
                 gpu.card = Some((number, gpu.id.clone()));
@@ -203,8 +206,8 @@ fn visible(all: Vec<Gpu>, variable: impl Fn(&str) -> Option<String>) -> Vec<Gpu>
     }
 }
 
-/// The GPUs that a list names, in its order. As in CUDA, the list ends at the first name without a
-/// GPU.
+/// The GPUs that a list names, in the list's order. As in CUDA, the list ends at the first name
+/// that matches no GPU.
 fn select(mut all: Vec<Gpu>, list: Option<String>) -> Vec<Gpu> {
     let Some(list) = list else {
         return all;
@@ -220,7 +223,7 @@ fn select(mut all: Vec<Gpu>, list: Option<String>) -> Vec<Gpu> {
     selected
 }
 
-/// The GPUs that the configuration names. If no driver can confirm a name, it is taken as it is.
+/// The GPUs that the configuration names. A name that no driver can confirm is accepted unchecked.
 fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
     let has_driver = all.iter().any(|gpu| !gpu.device.starts_with("gpu:"));
     let mut gpus = Vec::new();
@@ -271,14 +274,15 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
 
 /// Environment variables that select GPUs for a process.
 ///
-/// - `devices`: the names in the fleet of its GPUs; `all`: the GPUs of the worker.
+/// - `devices`: the fleet names of the process's GPUs; `all`: the GPUs of the worker.
 pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
     let gpu = |device: &&str| all.iter().find(|gpu| gpu.device == *device);
     let ids: Vec<&str> = devices.iter().filter_map(gpu).map(|g| &*g.id).collect();
     let numbers: Vec<String> = (0..ids.len()).map(|number| number.to_string()).collect();
+
     let variables = if !all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
         // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest
-        // one.
+        // GPU.
         vec![
             (CUDA_VISIBLE, ids.join(",")),
             ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
@@ -287,13 +291,15 @@ pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
         // HIP does not accept an empty list. -1 hides all devices.
         vec![(HIP_VISIBLE, "-1".to_owned())]
     } else {
-        // HIP reads the other two as well, so the worker's values must not reach it.
+        // HIP also reads the other two variables, so the process must not inherit the worker's
+        // values.
         vec![
             (ROCR_VISIBLE, ids.join(",")),
             (HIP_VISIBLE, numbers.join(",")),
             (CUDA_VISIBLE, numbers.join(",")),
         ]
     };
+
     let owned = |(name, value): (&str, String)| (name.to_owned(), value);
     variables.into_iter().map(owned).collect()
 }

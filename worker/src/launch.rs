@@ -33,7 +33,7 @@ impl Launch {
         }
     }
 
-    /// The same with further environment variables.
+    /// A copy of this launch command with additional environment variables.
     pub fn with_variables(&self, variables: &[(String, String)]) -> Launch {
         let mut launch = self.clone();
         let variables = variables.iter().map(|(name, v)| (name.into(), v.into()));
@@ -47,12 +47,12 @@ impl Launch {
             .arg0("bonfire")
             .args(&self.args)
             // By default, glibc returns the memory of large tensors to the system and allocates it
-            // again in each step. With these settings it keeps the memory, and the executor returns
-            // it between trials.
+            // again in each step. With these settings glibc keeps the memory, and the executor
+            // returns the memory between trials.
             .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
             .env("MALLOC_MMAP_MAX_", "0")
             .env(THREADS_VARIABLE, self.threads.to_string())
-            // The token of the worker is not for users' code.
+            // Users' code must not see the worker's token.
             .env_remove("BONFIRE_TOKEN")
             .env_remove(bonfire_runtime::machine::account::VARIABLE)
             .envs(self.envs.iter().cloned())
@@ -62,15 +62,15 @@ impl Launch {
             .process_group(0)
             .kill_on_drop(true);
 
-        // glibc then asks for huge pages, and grows the heap by whole ones. With pages of 4 KiB
-        // they have 2 MiB, but with the 16 or 64 KiB of some systems on ARM they have 32 or 512
-        // MiB, which would count against `resources.memory`.
+        // With this tunable, glibc asks for huge pages, and grows the heap by whole huge pages.
+        // With 4 KiB pages, a huge page has 2 MiB. With the 16 or 64 KiB pages of some ARM systems,
+        // a huge page has 32 or 512 MiB, which would count against `resources.memory`.
         if sysconf(SysconfVar::PAGE_SIZE) == Ok(Some(4_096)) {
             command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         }
 
         if bonfire_engine::HAS_GPU && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
-            // If it is not set, graphics drivers print a warning for each trial.
+            // If the variable is not set, graphics drivers print a warning for each trial.
             command.env("XDG_RUNTIME_DIR", std::env::temp_dir());
         }
 

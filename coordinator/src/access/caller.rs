@@ -10,11 +10,11 @@ pub(crate) struct Caller {
     /// The name of the token; `None` for the fleet's own token.
     pub(crate) name: Option<String>,
     pub(crate) party: Party,
-    /// Set for a token of that role, and for the trials of its sweeps.
+    /// Set for a token with the role `submitter`, and for the trials of that submitter's sweeps.
     pub(crate) submitter: Option<Submitter>,
 }
 
-/// A user who may only change its own work.
+/// A user who may only change their own work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Submitter {
     pub(crate) name: String,
@@ -26,7 +26,7 @@ impl Submitter {
         owner == Some(self.name.as_str())
     }
 
-    /// Why it may not change `what`; `None` if it is the owner.
+    /// Why this submitter may not change `what`; `None` if the submitter is the owner.
     pub(crate) fn refusal(&self, what: &str, owner: Option<&str>) -> Option<String> {
         (!self.is(owner)).then(|| {
             format!(
@@ -43,8 +43,8 @@ tokio::task_local! {
     pub(crate) static CALLER: Option<Caller>;
 }
 
-/// The name of the named token that the current request has sent. `None` if it has sent the fleet's
-/// own token.
+/// The name of the named token that the current request has sent. `None` if the request has sent
+/// the fleet's own token.
 ///
 /// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check
 /// permissions only in the handler itself.
@@ -52,8 +52,8 @@ pub(crate) fn caller() -> Option<String> {
     current()?.name
 }
 
-/// Whose work the current request creates. Unlike [`caller`], never the token of a worker that
-/// forwards it.
+/// The user who owns the work that the current request creates. Unlike [`caller`], this is never
+/// the name of a worker that forwards the request.
 pub(crate) fn user() -> Option<String> {
     let caller = current()?;
     caller
@@ -61,8 +61,8 @@ pub(crate) fn user() -> Option<String> {
         .filter(|_| matches!(caller.party, Party::Token(_)))
 }
 
-/// The submitter for whom the current request is made, if there is one. As for [`caller`], only ask
-/// in the handler itself.
+/// The submitter for whom the current request is made, if there is one. Like [`caller`], this
+/// function only works in the handler itself.
 pub(crate) fn submitter() -> Option<Submitter> {
     current()?.submitter
 }

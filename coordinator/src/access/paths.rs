@@ -1,4 +1,5 @@
-//! How the path of a request is read. The table of permissions and the handlers must agree on this.
+//! Parses the path of a request. The table of permissions and the handlers must parse paths in the
+//! same way.
 
 use percent_encoding::percent_decode_str;
 
@@ -19,7 +20,7 @@ pub(crate) const PAGE_PATHS: [&str; 13] = [
     "/models/{name}",
 ];
 
-/// Whether a path returns a part of the web interface. These contain no data, so they need no
+/// Whether a path returns a part of the web interface. These pages contain no data, so they need no
 /// token.
 pub(crate) fn is_page(path: &str) -> bool {
     let folders = [

@@ -1,5 +1,5 @@
-//! Who may do what: one table puts each route and call into a group, and another says which callers
-//! may use a group. No I/O.
+//! Authorization. One table puts each route and call into a group, and a second table says which
+//! callers may use each group. No I/O.
 
 use http::Method;
 
@@ -52,8 +52,8 @@ pub(crate) enum Group {
     ReportJob,
     /// Set the rows of the step that the path names.
     ReportRows,
-    /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only do
-    /// so with its own: see `api/owners.rs` and `tracking/owners.rs`.
+    /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only
+    /// change their own work: see `api/owners.rs` and `tracking/owners.rs`.
     Change,
     /// Change what all users share: workers, deployments, rollouts and experiments.
     Control,
@@ -61,8 +61,8 @@ pub(crate) enum Group {
     Administer,
 }
 
-/// The groups of routes: methods and a path, in which `*` stands for one part and `**` for the
-/// rest. The first match counts.
+/// The group of each route, by methods and path. In a path, `*` stands for one segment and `**` for
+/// the rest. The first match wins.
 #[rustfmt::skip]
 const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Public,      "GET",        "/healthz"),
@@ -97,8 +97,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/logged-models/**"),
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/registered-models|model-versions/create|update|set-tag"),
     (Group::Log,         "PUT",        "/api/2.0/mlflow-artifacts/artifacts/**"),
-    // All changes of a rollout except for reports of servers also need `Control`. Only the body
-    // shows which change it is.
+    // All changes of a rollout, except for reports of servers, also need `Control`. Only the
+    // request body shows the kind of change.
     (Group::ReportModel, "POST",       "/v1/rollouts|monitoring/*"),
     (Group::Announce,    "POST",       "/v1/deployments/*/replicas"),
     (Group::ReportJob,   "POST",       "/v1/deployments/*/retrainings/*"),
@@ -130,8 +130,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Administer,  "*",          "/files/**"),
 ];
 
-/// The group of a request. `None` if it has no row, in which case only the fleet's own token
-/// reaches a handler.
+/// The group of a request. `None` if no row of `ROUTES` matches, in which case only the fleet's own
+/// token reaches a handler.
 pub(crate) fn group(method: &Method, path: &str) -> Option<Group> {
     if is_page(path) {
         return Some(Group::Public);
@@ -161,7 +161,7 @@ fn matches(pattern: &str, path: &str) -> bool {
 }
 
 impl Party {
-    /// Whether it may use a group.
+    /// Whether this party may use a group.
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
             AddRows, Announce, Change, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
@@ -182,8 +182,8 @@ impl Party {
         group == Public || groups.contains(&group)
     }
 
-    /// Whether it may make a request of this group. Servers and jobs may only report about their
-    /// own model and deployment.
+    /// Whether this party may make a request of this group. Servers and jobs may only report about
+    /// their own model and deployment.
     pub(crate) fn may_request(&self, group: Group, path: &str) -> bool {
         let named = || path.split('/').nth(3).map(decode);
         self.may(group)

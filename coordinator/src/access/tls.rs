@@ -1,5 +1,5 @@
-//! Encrypts the connections of a coordinator: selects a certificate for each of them, and keeps the
-//! certificates up to date.
+//! TLS for a coordinator: selects a certificate for each connection, and keeps the certificates up
+//! to date.
 
 mod authority;
 mod custom;
@@ -37,14 +37,14 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Encryption {
     pub(crate) acceptor: TlsAcceptor,
-    /// Fingerprint of the authority.
+    /// Fingerprint of the certificate authority.
     pub(crate) authority: String,
     resolver: Arc<Resolver>,
 }
 
 impl Encryption {
-    /// Opens or creates the authority of a data directory, and signs a new certificate for this
-    /// coordinator.
+    /// Opens or creates the certificate authority of a data directory, and signs a new certificate
+    /// for this coordinator.
     ///
     /// # Errors
     /// A file cannot be read or written, or does not contain a valid certificate or key.
@@ -60,12 +60,14 @@ impl Encryption {
             names,
             checked: None,
         })));
+
         let mut server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|e| unusable(&data.join(AUTHORITY), &e))?
             .with_no_client_auth()
             .with_cert_resolver(resolver.clone());
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
         Ok(Encryption {
             acceptor: TlsAcceptor::from(Arc::new(server)),
             authority: fingerprint,
@@ -78,8 +80,9 @@ impl Encryption {
         self.resolver.lock().names.own()
     }
 
-    /// Sets the names and IP addresses of the other coordinators. They forward connections to the
-    /// leader without decrypting them, so its certificate must be valid for all.
+    /// Sets the names and IP addresses of the other coordinators. These coordinators forward
+    /// connections to the leader without decrypting them, so the leader's certificate must be valid
+    /// for all names.
     pub(crate) fn set_other_names(&self, names: BTreeSet<String>) {
         let mut certificates = self.resolver.lock();
         certificates.names.others = names;
@@ -95,9 +98,9 @@ fn unusable(path: &Path, why: &dyn Display) -> StartError {
 struct Certificates {
     authority: Authority,
     names: Names,
-    /// For workers and commands, which ask for [`SERVER_NAME`].
+    /// The certificate for workers and commands, which ask for [`SERVER_NAME`].
     fleet: Issued,
-    /// For all other clients, if there is one.
+    /// The certificate for all other clients, if one is configured.
     custom: Option<CustomCertificate>,
     /// When [`Certificates::update`] last ran.
     checked: Option<Instant>,

@@ -1,6 +1,6 @@
 //! Named tokens, each with a role. The fleet's own token has no name and allows everything. The
-//! file of named tokens only has their digests. A running coordinator notices changes within a
-//! second, and several coordinators share their tokens.
+//! file of named tokens stores only their digests. A running coordinator notices changes within a
+//! second, and the coordinators of a group share their tokens.
 
 mod current;
 pub(crate) mod jobs;
@@ -40,8 +40,8 @@ pub enum Role {
     User,
     /// Read everything.
     Read,
-    /// Submit sweeps within limits, change only its own work, and read everything but the `env` of
-    /// others.
+    /// Submit sweeps within limits, change only one's own work, and read everything except the
+    /// `env` of other users.
     Submitter,
 }
 
@@ -53,41 +53,42 @@ pub struct NamedToken {
     /// Only for the role `submitter`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<UserLimits>,
-    /// The Unix account under which its programs run.
+    /// The Unix account under which this user's programs run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// When its limits were last changed.
+    /// When the token's limits were last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     edited: Option<WallMs>,
     /// Digest of the secret.
     digest: Digest,
-    /// When it was created.
+    /// When the token was created.
     pub created: WallMs,
-    /// From this time on, it does not work.
+    /// When the token stops working.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<WallMs>,
-    /// When it was revoked. Revoked tokens stay in the file, so that other coordinators learn about
-    /// it.
+    /// When the token was revoked. Revoked tokens stay in the file, so that other coordinators
+    /// learn about the revocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revoked: Option<WallMs>,
     /// For the token of a job: whether its worker has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_joined: bool,
-    /// For the token of a job: it came with a copy of a data directory, and its worker has not
-    /// connected since.
+    /// For the token of a job: whether the token came with a copy of a data directory, and the
+    /// job's worker has not connected since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inherited: bool,
 }
 
 impl NamedToken {
-    /// Whether it is neither revoked nor expired.
+    /// Whether the token is neither revoked nor expired.
     pub fn is_valid(&self, now: WallMs) -> bool {
         self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
     }
 
-    /// Of two tokens with the same name, the one with the higher value counts: it was changed last.
-    /// Coordinators of older versions pass tokens on without `expires` or `account`; such a copy
-    /// counts less. An edit counts last, so it never undoes a revocation.
+    /// The sort key for merging: of two tokens with the same name, the token with the higher key
+    /// was changed last and wins. Coordinators of older versions pass tokens on without `expires`
+    /// or `account`, so such a copy ranks lower. The time of an edit is compared last, so an edit
+    /// never undoes a revocation.
     fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool, Option<WallMs>) {
         let time = self.revoked.unwrap_or(self.created);
         (
@@ -99,8 +100,8 @@ impl NamedToken {
         )
     }
 
-    /// The time for a new change. It is later than the last change, even if a coordinator whose
-    /// clock is ahead has made that.
+    /// The timestamp for a new change. The timestamp is later than the last change, even if a
+    /// coordinator whose clock is ahead made that change.
     fn next_change(&self, now: WallMs) -> WallMs {
         now.max(WallMs(self.last_change().0.0 + 1))
     }
@@ -138,7 +139,7 @@ pub(crate) fn all(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
     }
 }
 
-/// Prevents other changes of any token until the result is dropped.
+/// Blocks other changes of any token until the returned lock is dropped.
 fn lock(data: &Path) -> Result<fs::File, StartError> {
     let path = data.join(FILE).with_extension("lock");
     let lock = Lock::EXCLUSIVE
@@ -210,7 +211,7 @@ pub fn list_tokens(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
 
 /// Creates a named token. Only its digest is stored, so the token cannot be shown again later.
 ///
-/// - `now`: the current time; `expires`: the time from which it does not work, if there is one.
+/// - `now`: the current time; `expires`: when the token stops working, if ever.
 ///
 /// # Errors
 /// The name is taken or invalid, or the file cannot be written.
@@ -224,7 +225,7 @@ pub fn create_token(
     create_limited_token(data, name, role, UserLimits::default(), None, now, expires)
 }
 
-/// Like [`create_token`]. The limits only count for the role `submitter`.
+/// Like [`create_token`]. The limits only apply to the role `submitter`.
 ///
 /// # Errors
 /// As [`create_token`].
@@ -273,6 +274,7 @@ pub fn create_limited_token(
             named_token.created = tokens.remove(at).next_change(now);
         }
         tokens.push(named_token);
+
         // Removes the oldest revoked or expired tokens.
         let is_named = |token: &NamedToken| jobs::job_of(&token.name).is_none();
         while tokens.iter().filter(|token| is_named(token)).count() > 2 * TOKENS_MAX
@@ -295,7 +297,7 @@ pub fn revoke_token(data: &Path, name: &str, now: WallMs) -> Result<(), TokensEr
     })
 }
 
-/// Changes the limits of a submitter. Its secret stays valid.
+/// Changes the limits of a submitter. The submitter's secret stays valid.
 ///
 /// # Errors
 /// No submitter has this name, or the file cannot be written.
@@ -329,10 +331,10 @@ fn change_one<T>(
     })
 }
 
-/// The token in the file [`WORKER_TOKEN`], with which workers join. If there is none or it is
-/// revoked, creates a named token for it.
+/// The token in the file [`WORKER_TOKEN`], with which workers join. If that token is missing or
+/// revoked, creates a new named token and writes it to the file.
 ///
-/// - `authority`: the fingerprint, if the coordinator encrypts.
+/// - `authority`: the fingerprint of the certificate authority, if the coordinator uses TLS.
 pub(crate) fn open_worker_token(
     data: &Path,
     authority: Option<&str>,
@@ -344,14 +346,16 @@ pub(crate) fn open_worker_token(
         let mut valid = tokens.iter().filter(|token| token.is_valid(now));
         valid.any(|token| token.role == Role::Worker && token.digest == digest(stored))
     });
+
     let token = match stored.clone() {
         Some(stored) => stored,
         None => {
-            // Each of several coordinators creates its own, so the names must differ.
+            // Each coordinator of a group creates its own token, so the names must differ.
             let name = format!("workers-{}", &random_token(&path)?.expose()[..6]);
             create_token(data, &name, Role::Worker, now, None)?
         }
     };
+
     let token = token.with_authority(authority.map(str::to_owned));
     if stored.as_ref() != Some(&token) {
         write_token(&path, &token)?;

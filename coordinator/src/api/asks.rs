@@ -1,4 +1,5 @@
-//! Handles requests for external trials and reports about them. They arrive over gRPC and HTTP.
+//! Handles requests for external trials (ask) and reports about these trials (tell). Both arrive
+//! over gRPC and HTTP.
 
 use std::time::Duration;
 
@@ -13,14 +14,16 @@ use crate::api::context::Context;
 use crate::api::owners::{find_sweep, find_trial};
 use crate::app::AppError;
 
-/// How long a request waits for a slow sampler. Shorter than the timeout of our own clients.
+/// How long a request waits for a slow sampler. This is shorter than the timeout of bonfire's own
+/// clients.
 const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns a trial, or the reason why there is none now.
+/// Returns a trial, or the reason why no trial is available now.
 pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, CommandError> {
-    // Not `read_local`: if there are no more trials, nothing is written to the log, so only this
-    // read shows whether this coordinator still leads.
+    // This must not be `read_local`: if no trials are left, nothing is written to the log, so only
+    // this read confirms that this coordinator is still the leader.
     context.app.read(|_| ()).await?;
+
     let sweep = find_sweep(context, request.sweep).await?;
     let request_id = match request.request_id {
         Some(request_id) => request_id,
@@ -68,7 +71,8 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
     };
 
     let effects = match context.app.propose(command).await {
-        // That refusal has the number in the state, which the client does not know.
+        // A `Fenced` refusal contains the attempt number as it is in the replicated state, which
+        // the client does not know after a restore.
         Err(AppError::Refused(Refusal::Fenced { .. })) if mark.0 != 0 => {
             return Err(outdated.into());
         }

@@ -1,6 +1,6 @@
-//! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC
-//! calls. Callers can set a shorter limit (`grpc-timeout`). When a token is revoked, expires or is
-//! replaced, its gRPC streams end.
+//! Checks the token and the permission of each gRPC and HTTP request, and limits the duration of
+//! gRPC calls. Callers can set a shorter limit (`grpc-timeout`). When a token is revoked, expires
+//! or is replaced, the gRPC streams that use the token end.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -25,8 +25,8 @@ use crate::access::tokens::{Holder, Role, Tokens};
 use crate::api::grants;
 use crate::app::{App, AppError};
 
-/// A header that our own pages send. Other sites cannot set it, so it protects against cross-site
-/// request forgery.
+/// A header that bonfire's web pages send. Other websites cannot set this header, so it protects
+/// against cross-site request forgery.
 const CSRF_HEADER: &str = "x-bonfire";
 
 /// Parameters of [`guard`]. Cheap to clone.
@@ -36,7 +36,7 @@ pub(crate) struct AuthRules {
     deadline_max: Duration,
     /// Name of the cookie with the token of a logged-in user.
     cookie_name: Arc<str>,
-    /// Knows the running attempts. `None` on the port for other coordinators.
+    /// Used to look up the running attempts. `None` on the port that serves other coordinators.
     app: Option<App>,
 }
 
@@ -68,15 +68,15 @@ pub(crate) enum AuthError {
         "missing or unknown token (it may have expired, or been revoked or replaced): send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
     )]
     InvalidToken,
-    /// The token is in a cookie, and the request may come from another site.
+    /// The token came in a cookie, and the request may come from another website.
     #[error(
         "a request that changes something with the login cookie also needs the header `{CSRF_HEADER}: page`; programs send `Authorization: Bearer TOKEN` instead"
     )]
     CrossSite,
-    /// The text says what is not allowed, and what to do.
+    /// The text says what is not allowed, and what the user can do instead.
     #[error("{0}")]
     Forbidden(String),
-    /// The request has no row in the table of permissions.
+    /// The permission table has no entry for the request.
     #[error("bonfire does not support {0}")]
     Unknown(String),
     #[error(transparent)]
@@ -84,7 +84,7 @@ pub(crate) enum AuthError {
 }
 
 impl Caller {
-    /// The error for something that this caller may not do.
+    /// Builds the error for an action that this caller is not allowed to take.
     fn forbid(&self, group: Option<Group>, what: &str) -> AuthError {
         AuthError::Forbidden(match &self.party {
             _ if group == Some(Group::Administer) => {
@@ -102,14 +102,15 @@ impl Caller {
     }
 }
 
-/// The name includes the port, because browsers send cookies to all ports of a host.
+/// The name of the login cookie. The name includes the port, because browsers send cookies to all
+/// ports of a host.
 pub(crate) fn cookie_name(port: u16) -> String {
     format!("bonfire-{port}")
 }
 
-/// The secret part of the token of a request, from the authorization header or this cookie. Clients
-/// may also send the complete content of the token file, where a dot and a fingerprint follow the
-/// secret.
+/// Extracts the secret part of a request's token, from the authorization header or from the cookie
+/// `cookie_name`. Clients may also send the whole content of the token file, where a dot and a
+/// fingerprint follow the secret.
 pub(crate) fn secret<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     let token = token(headers, cookie_name)?;
     token.split(|byte| *byte == b'.').next()
@@ -119,6 +120,7 @@ fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         return value.as_bytes().strip_prefix(b"Bearer ");
     }
+
     let cookies = headers.get_all(header::COOKIE).iter();
     let mut values = cookies.filter_map(|value| value.to_str().ok());
     values.find_map(|value| {
@@ -129,24 +131,26 @@ fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     })
 }
 
-/// Whether the request changes something, and may come from another site that uses the cookie of a
-/// logged-in user.
+/// Whether the request is a write that another website may have sent with the cookie of a logged-in
+/// user.
 fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
     let is_write = !matches!(*method, Method::GET | Method::HEAD);
     is_write && !headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(CSRF_HEADER)
 }
 
-/// Checks the token of a request.
+/// Authenticates a request by its token, and returns the caller.
 fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<Caller, AuthError> {
     let secret = secret(headers, &rules.cookie_name).ok_or(AuthError::InvalidToken)?;
     if may_be_csrf(headers, method) {
         return Err(AuthError::CrossSite);
     }
+
     let (name, party) = match rules.tokens.find(secret) {
         Some(Holder::Fleet) => (None, Party::Owner),
         Some(Holder::Named(name, role)) => (Some(name), Party::Token(role)),
         None => return Err(AuthError::InvalidToken),
     };
+
     let submitter = name.as_ref().and_then(|name| rules.tokens.submitter(name));
     Ok(Caller {
         name,
@@ -155,7 +159,7 @@ fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<C
     })
 }
 
-/// Checks the token and the permission of a request. `None` if it needs no token.
+/// Checks the token and the permission of a request. Returns `None` if the request needs no token.
 async fn check(
     rules: &AuthRules,
     headers: &HeaderMap,
@@ -168,10 +172,11 @@ async fn check(
     }
 
     let mut caller = identify(rules, headers, method)?;
-    // Workers upload files and forward metrics all the time. Only their sessions are logged.
+    // Workers upload files and forward metrics all the time, so the only worker requests that are
+    // logged are those that open a session.
     let is_routine = caller.party == Party::Token(Role::Worker) && !path.ends_with("/Session");
-    // A request that a worker forwards has the permissions of the attempt, even if the worker has
-    // the fleet's own token.
+    // A request that a worker forwards for an attempt gets the permissions of that attempt, even if
+    // the worker has the fleet's own token.
     if let Some(value) = headers.get(forwarded_for::HEADER) {
         let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
         let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
@@ -180,7 +185,7 @@ async fn check(
         let tokens = rules.tokens.clone();
         let party = app.read_local(move |view| {
             if grants::may_return(view.cluster, worker, id) {
-                // Clients repeat the request then, whereas a refusal would end the program.
+                // Clients retry after `Busy`, whereas a refusal would end the trial's program.
                 Err(AppError::Busy)
             } else {
                 Ok(grants::party(view.cluster, &tokens, worker, id))
@@ -206,13 +211,14 @@ async fn check(
     Ok(Some(caller))
 }
 
-/// The time limit of a gRPC request: up to eight digits and a unit. Anything else is ignored.
+/// Parses the `grpc-timeout` header: up to eight digits and a unit. Any other value is ignored.
 fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.len() > 8 {
         return None;
     }
+
     let n: u64 = digits.parse().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(n * 3_600),
@@ -226,9 +232,9 @@ fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 impl AuthError {
-    /// The response to a request with HTTP.
+    /// Converts the error to an HTTP response.
     ///
-    /// - `is_mlflow`: whether the client expects MLflow's form of errors.
+    /// - `is_mlflow`: whether the client expects MLflow's error format.
     pub(crate) fn response(&self, is_mlflow: bool) -> Response {
         let text = format!("{self}\n");
         let (status, code) = match self {
@@ -243,6 +249,7 @@ impl AuthError {
                 ErrorCode::TemporarilyUnavailable,
             ),
         };
+
         let json = ErrorBody::mlflow(code, self.to_string());
         if is_mlflow {
             (status, axum::Json(json)).into_response()
@@ -270,8 +277,8 @@ impl AuthError {
     }
 }
 
-/// The body of a gRPC response that ends when the token of the request becomes invalid. The handler
-/// of a stream notices this, because the stream is closed.
+/// A gRPC response body that ends when the request's token becomes invalid. The handler of a stream
+/// then sees that its stream is closed.
 struct RevocableBody {
     body: Body,
     /// Completes when the token becomes invalid.
@@ -289,8 +296,10 @@ impl HttpBody for RevocableBody {
         if self.revoked.as_mut().poll(cx).is_pending() {
             return Pin::new(&mut self.body).poll_frame(cx);
         }
+
         self.revoked = Box::pin(pending());
         self.body = Body::empty();
+
         let mut trailers = HeaderMap::new();
         // Cannot fail, because the text is encoded.
         let _ = Status::unauthenticated("the token is no longer valid").add_header(&mut trailers);
@@ -302,10 +311,10 @@ impl HttpBody for RevocableBody {
     }
 }
 
-/// Checks that the current request also has the permission for another group. For handlers in which
-/// method and path do not show what a request does.
+/// Checks that the current request also has the permission for another group. Handlers call this
+/// when the method and the path do not show what a request does.
 ///
-/// - `what`: what it does, for the error.
+/// - `what`: describes the action, for the error message.
 pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
     let caller = current().ok_or(AuthError::InvalidToken)?;
     if caller.party.may(group) {
@@ -315,8 +324,8 @@ pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
     }
 }
 
-/// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be
-/// the outermost layer of a router.
+/// Middleware that refuses requests without permission, and limits the duration of gRPC calls. It
+/// must be the outermost layer of a router.
 pub(crate) async fn guard(
     State(rules): State<AuthRules>,
     request: Request,
@@ -346,7 +355,8 @@ pub(crate) async fn guard(
         return response.await;
     };
 
-    // The handler is dropped at the deadline. Proposed commands are applied nevertheless.
+    // The handler is dropped at the deadline. Commands that the handler has already proposed are
+    // still applied.
     let text = "the call took longer than its deadline";
     let expired = |_| Status::deadline_exceeded(text).into_http();
     let response = tokio::time::timeout(deadline, response)

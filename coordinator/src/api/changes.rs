@@ -1,6 +1,6 @@
-//! Changes stored sweeps and their trials: edits, resumes, forks and the like.
-//! [`bonfire_domain::admission::change`] plans the steps; this module admits their specs, and
-//! proposes their commands.
+//! Changes existing sweeps and their trials: edits, resumes, forks and similar actions.
+//! [`bonfire_domain::admission::change`] plans the steps of a change; this module runs admission on
+//! the resulting specs, and proposes the commands.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
 
-/// How often steps are planned anew, because others have changed the spec meanwhile, or a parent
-/// has replaced its last checkpoint.
+/// The maximum number of times that the steps are planned again, because another request has
+/// changed the spec in the meantime, or the parent of a fork has replaced its last checkpoint.
 const REPEATS_MAX: usize = 50;
 
 /// Changes settings of a sweep.
@@ -83,8 +83,8 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
     take_steps(context, id, &steps).await
 }
 
-/// Whether a step only ends work. That is allowed even if somebody else has raised the sweep above
-/// the limits of its owner.
+/// Whether a step only stops work. Such a step is allowed even if another user has raised the sweep
+/// above its owner's limits.
 fn only_stops(step: &ChangeStep) -> bool {
     use SweepAction::{Cancel, Delete, Pause, SetAside, Stop};
     matches!(
@@ -97,7 +97,8 @@ fn only_stops(step: &ChangeStep) -> bool {
     )
 }
 
-/// Proposes one step after the other. Before the first one, all have been tried and admitted.
+/// Proposes the steps in order. All steps pass a dry run and admission before the first step is
+/// proposed.
 async fn take_steps(
     context: &Context,
     id: SweepId,
@@ -108,7 +109,9 @@ async fn take_steps(
     let Err(error) = take_all(context, id, steps, &mut taken, &mut changed).await else {
         return Ok(changed);
     };
-    // The state has changed between two steps, for example by the request of another user.
+
+    // If a step fails after an earlier step has succeeded, the state has changed between the two,
+    // for example through another user's request. The error then says what has taken effect.
     let done = match steps[..taken].first() {
         None => return Err(error),
         Some(ChangeStep::Edit(_)) if changed.changes.is_empty() => return Err(error),
@@ -119,7 +122,7 @@ async fn take_steps(
     Err(CommandError::InvalidRequest(text))
 }
 
-/// Counts the steps in `taken`, and collects their results in `changed`.
+/// Runs the steps. Counts the completed steps in `taken`, and collects their results in `changed`.
 async fn take_all(
     context: &Context,
     id: SweepId,
@@ -136,18 +139,19 @@ async fn take_all(
             changed.warnings.clear();
             if !steps.iter().all(only_stops) {
                 super::personal_sweeps::check_steps(context, id, &stored, steps).await?;
-                // The last spec has the changes of all steps.
+                // The last spec includes the changes of all steps.
                 let last = plan.specs.last().map(|(_, spec)| spec);
                 check_limits(context, last.unwrap_or(&stored)).await?;
             }
 
             for (stored, spec) in plan.specs {
                 let limits = spec.limits;
-                // The maximum is the operator's own rule, so the fleet's own token may make an
-                // exception.
+                // The maximum time limit is the operator's own rule, so the fleet's own token may
+                // exceed it.
                 if limits.time != stored.limits.time && caller().is_some() {
                     super::owners::check_time(context, &spec)?;
                 }
+
                 let kept = context
                     .app
                     .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits))
@@ -160,6 +164,7 @@ async fn take_all(
                     dataset,
                 )
                 .await?;
+
                 let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
                 warnings.extend(kept);
                 warnings.retain(|warning| !changed.warnings.contains(warning));
@@ -171,7 +176,7 @@ async fn take_all(
 
         let is_edit = matches!(step, ChangeStep::Edit(_));
         let proposed = match plan.command {
-            // Unlike other actions, an edit is also recorded if the token has no name.
+            // Unlike other actions, an edit records its author even if the token has no name.
             Some(command) if is_edit => {
                 let who = caller().unwrap_or_else(|| "the fleet's owner".to_owned());
                 let command = Box::new(command);
@@ -197,8 +202,8 @@ async fn take_all(
         repeats += 1;
         match (&refusal, step) {
             (Refusal::SpecChanged, _) if repeats < REPEATS_MAX => is_admitted = false,
-            // The specs stay the same. Without admitting them again, the fork is quicker than the
-            // parent's next checkpoint.
+            // The specs have not changed, so admission is skipped. That lets the fork finish before
+            // the parent saves its next checkpoint.
             (Refusal::NoSuchCheckpoint { .. }, ChangeStep::Fork { step: None, .. })
                 if repeats < REPEATS_MAX => {}
             _ => return Err(CommandError::refused(refusal, is_edit)),
@@ -208,8 +213,7 @@ async fn take_all(
     Ok(())
 }
 
-/// The plan for the remaining steps, the name of the sweep, the version of its dataset, and its
-/// spec.
+/// Plans the remaining steps. Returns the plan, and the sweep's name, dataset version and spec.
 async fn plan_next(
     context: &Context,
     id: SweepId,
@@ -226,6 +230,7 @@ async fn plan_next(
     let dataset = sweep.dataset;
     let at = context.clock.wall();
     let spec = Arc::clone(&sweep.spec);
+
     let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
     Ok((
         planned.map_err(|_| AppError::Stopping)??,

@@ -1,4 +1,4 @@
-//! Converts requests of clients to commands: resolves names, creates names for sweeps, and checks
+//! Converts client requests to commands: resolves names, generates names for sweeps, and checks
 //! that blobs exist.
 
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::api::{deletion_guard, hidden_addresses, steps};
 use crate::app::{AppError, View};
 use crate::controllers::admission::{admit, describe};
 
-/// Characters for random suffixes, without those that are easily confused.
+/// The characters of random suffixes. Characters that are easily confused are left out.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 pub(crate) const SUFFIX_CHARS: usize = 3;
-/// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps
-/// may have the same beginning.
+/// The maximum number of tries to find an unused sweep name. Each try adds a character to the
+/// suffix, because thousands of sweeps may have the same prefix.
 pub(crate) const NAME_ATTEMPTS_MAX: usize = 16;
 
 /// Why a request failed.
@@ -38,10 +38,10 @@ pub(crate) enum CommandError {
     Select(#[from] SelectError),
     #[error("{0}")]
     InvalidRequest(String),
-    /// A submitter wants to change the work of somebody else.
+    /// A submitter tried to change another user's work.
     #[error("{0}")]
     Forbidden(String),
-    /// A spec is not admitted.
+    /// A spec failed admission.
     #[error("{}", describe(.0))]
     Problems(Vec<Problem>),
     /// The state of a sweep does not allow an edit.
@@ -73,10 +73,11 @@ impl From<PlanError> for CommandError {
     }
 }
 
-/// Submits a spec that a client has completed. Its text is stored as it is, since it also shows
-/// which fields the client's release has.
+/// Submits a spec that a client has completed. The text of the spec is stored unchanged, because it
+/// also shows which fields the client's release knows.
 pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
-    // A repeated request gets its sweep, even if the workers have changed since.
+    // A retried request returns the sweep that it already created, even if the workers have changed
+    // since.
     if let Some(name) = requested_sweep(context, request.request_id).await? {
         return Ok(name);
     }
@@ -84,7 +85,7 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
     create_sweep(context, request).await
 }
 
-/// Admits a spec that a client has completed, and returns the spec.
+/// Runs admission on a spec that a client has completed, and returns the admitted spec.
 pub(crate) async fn check_completed(
     context: &Context,
     request: &Submit,
@@ -97,6 +98,7 @@ pub(crate) async fn check_completed(
         let problem = Problem::at_path("data.dataset", "the request names no version of it");
         return Err(CommandError::Problems(vec![problem]));
     }
+
     let admitted = admit(
         &context.app,
         &context.pools,
@@ -108,7 +110,7 @@ pub(crate) async fn check_completed(
     Ok(admitted.map_err(CommandError::Problems)?.spec)
 }
 
-/// The name of the sweep that an earlier request with this number has created.
+/// The name of the sweep that an earlier request with this `request_id` created.
 pub(crate) async fn requested_sweep(
     context: &Context,
     request_id: u64,
@@ -120,15 +122,16 @@ pub(crate) async fn requested_sweep(
     context.app.read_local(find).await
 }
 
-/// The spec of a request as the log gets it: with what the coordinator adds for this caller, and
-/// within the caller's limits.
+/// Returns the spec of a request in the form that goes into the log. Adds the fields that the
+/// coordinator sets for this caller, and checks the spec against the caller's limits.
 pub(crate) async fn spec_for_log(
     context: &Context,
     request: &Submit,
 ) -> Result<String, CommandError> {
     check_name(&request.name)?;
     let mut text = request.spec.clone();
-    // The command refuses a spec that cannot be read.
+
+    // An unreadable spec is passed through here, because the command refuses it later.
     if let Ok(sent) = Spec::from_canonical(&text) {
         let mut spec = sent.clone();
         super::personal_sweeps::complete(context, &mut spec).await?;
@@ -142,11 +145,12 @@ pub(crate) async fn spec_for_log(
             checked.map_err(CommandError::InvalidRequest)?;
         }
     }
+
     let spec = hidden_addresses::restore_in_spec(context, &text).await;
     spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))
 }
 
-/// Makes the command that creates a sweep under a name.
+/// Returns a function that builds the command to create the sweep under a given name.
 async fn submit_command(
     context: &Context,
     request: &Submit,
@@ -162,8 +166,8 @@ async fn submit_command(
     })
 }
 
-/// Checks that [`create_sweep`] would succeed now. It also depends on other sweeps, such as those
-/// of `search.from`.
+/// Checks, as a dry run, that [`create_sweep`] would succeed now. Success also depends on other
+/// sweeps, such as the sweeps in `search.from`.
 pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(), CommandError> {
     let suffix = random_suffix(SUFFIX_CHARS)?;
     let command = if steps::is_step(request) {
@@ -171,17 +175,18 @@ pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(),
     } else {
         submit_command(context, request).await?(format!("{}-{suffix}", request.name))
     };
+
     let mut copy = context.app.snapshot().await?;
     let tried = tokio::task::spawn_blocking(move || try_command(&mut copy, command)).await;
     match tried.map_err(|_| AppError::Stopping)? {
-        // Another suffix would be tried.
+        // A taken name is not an error, because a real submission would try another suffix.
         Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
         Err(refusal) => Err(AppError::Refused(refusal).into()),
     }
 }
 
-/// Creates a sweep whose spec is admitted. Returns its name, which usually gets a random suffix of
-/// three characters.
+/// Creates a sweep from an admitted spec. Returns the sweep's name, which usually gets a random
+/// suffix of three characters.
 pub(crate) async fn create_sweep(
     context: &Context,
     request: Submit,
@@ -189,6 +194,7 @@ pub(crate) async fn create_sweep(
     if steps::is_step(&request) {
         return Ok(steps::submit(context, &[request]).await?.concat());
     }
+
     let command = submit_command(context, &request).await?;
     for attempt in 0..NAME_ATTEMPTS_MAX {
         let name = if request.fixed_name {
@@ -206,6 +212,7 @@ pub(crate) async fn create_sweep(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(CommandError::InvalidRequest(format!(
         "found no free name that begins with {}: choose another name",
         request.name
@@ -226,7 +233,8 @@ async fn created_sweep(context: &Context, effects: &[Effect]) -> Result<String, 
         .await?)
 }
 
-/// Names are used in selectors (`name/17@1200`), in paths and on the command line.
+/// Checks that a name is safe to use in selectors (`name/17@1200`), in paths and on the command
+/// line.
 fn check_name(name: &str) -> Result<(), CommandError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name == "last" || !name.chars().all(is_allowed) {
@@ -254,8 +262,8 @@ pub(crate) fn random_suffix(chars: usize) -> Result<String, CommandError> {
         .collect())
 }
 
-/// Adds a dataset version whose files are already uploaded. Returns the version, and whether it has
-/// become the newest version of the dataset.
+/// Adds a dataset version whose files are already uploaded. Returns the version, and whether this
+/// call made it the newest version of the dataset.
 pub(crate) async fn add_dataset(
     context: &Context,
     request: AddDataset,
@@ -264,9 +272,11 @@ pub(crate) async fn add_dataset(
     let parsed = serde_json::from_str::<DatasetManifest>(&request.manifest);
     let manifest = parsed
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
+
     if let Claim::Taken(refusal) = Claim::of(context, &request.name).await? {
-        // Earlier clients add the rows of a spec under the name of their file. Rows that are the
-        // newest version already change nothing.
+        // Older clients add the rows of a spec under the name of the data file, which may be
+        // another user's dataset. That is accepted if the rows already are the newest version,
+        // because then nothing changes.
         let name = request.name;
         let version = manifest.version;
         let is_newest = context.app.read(move |view| {
@@ -289,8 +299,9 @@ pub(crate) async fn add_dataset(
         manifest: request.manifest,
         at: context.clock.wall(),
     };
-    // The job that imports the rows of a step has no token, but acts for the submitter of that
-    // step.
+
+    // The job that imports the rows of a pipeline step has no token, but acts for the submitter of
+    // that step.
     let command = match user().or(submitter().map(|who| who.name)) {
         Some(who) => Command::By {
             who,
@@ -298,6 +309,7 @@ pub(crate) async fn add_dataset(
         },
         None => command,
     };
+
     let effects = context.app.propose(command).await?;
     let has_changed = effects
         .iter()
@@ -331,9 +343,11 @@ pub(crate) async fn add_artifact(
             request.name
         ))
     })?;
+
     let trial = find_trial(context, request.trial).await?;
     let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, vec![request.blob]).await?;
+
     let command = Command::AddArtifact {
         trial,
         name: request.name,
@@ -350,6 +364,7 @@ pub(crate) async fn delete_checkpoint(
 ) -> Result<String, CommandError> {
     let trial = find_trial(context, request.trial).await?;
     deletion_guard::check_sweep(context, trial.sweep).await?;
+
     context
         .app
         .propose(Command::DeleteCheckpoint {
@@ -365,9 +380,9 @@ pub(crate) async fn delete_checkpoint(
     ))
 }
 
-/// Finds the object that a request names. If there is none, the state of this coordinator may be
-/// outdated, so the search is repeated after the other coordinators have confirmed that this one
-/// leads.
+/// Finds the object that a request names. If the object is not found, this coordinator's state may
+/// be stale, so the lookup is repeated after the other coordinators have confirmed that this
+/// coordinator is the leader.
 pub(crate) async fn find<T: Send + 'static>(
     context: &Context,
     find: impl Fn(&Cluster) -> Result<T, SelectError> + Send + Sync + 'static,
@@ -381,6 +396,7 @@ pub(crate) async fn find<T: Send + 'static>(
     if let Ok(found) = found {
         return Ok(found);
     }
+
     Ok(context.app.read(move |view| find(view.cluster)).await??)
 }
 

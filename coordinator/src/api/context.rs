@@ -34,7 +34,7 @@ use crate::tracking::runs::Runs;
 use crate::tracking::tracker::Tracker;
 use crate::tracking::trial_runs::TrialRuns;
 
-/// What the handlers share. Cheap to clone.
+/// The handles and settings that all handlers share. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) app: App,
@@ -47,10 +47,10 @@ pub(crate) struct Context {
     pub(crate) pools: PoolsHandle,
     pub(crate) trial_runs: TrialRuns,
     pub(crate) stack_requests: StackRequests,
-    /// Running servers of deployed models, and an HTTP client for them.
+    /// The running servers of deployed models. `http` is the client for requests to these servers.
     pub(crate) replicas: Replicas,
     pub(crate) http: Http,
-    /// The disk was full when a blob was uploaded within the last minute, and no later upload has
+    /// Whether a blob upload hit a full disk within the last minute, and no later upload has
     /// succeeded.
     pub(crate) is_full: Arc<AtomicBool>,
     pub(crate) health: Health,
@@ -64,9 +64,9 @@ pub(crate) struct Context {
     /// The data directory.
     pub(crate) data: Arc<Path>,
     pub(crate) is_encrypted: bool,
-    /// Converts the ids of attempts on their way to and from workers and clients.
+    /// Translates attempt ids between the replicated state and what workers and clients see.
     pub(crate) restore_mark: RestoreMark,
-    /// A random number, by which a client sees whether two addresses lead to the same leader.
+    /// A random number that lets a client tell whether two addresses lead to the same leader.
     pub(crate) instance: u64,
     /// Cancelled at shutdown, which ends all streams.
     pub(crate) stop: CancellationToken,
@@ -80,12 +80,13 @@ impl Context {
             .map_or(SINGLE_NODE, |nodes| nodes.own_id)
     }
 
-    /// The time, in milliseconds since 1970.
+    /// The current time, in milliseconds since 1970.
     pub(crate) fn milliseconds(&self) -> i64 {
         self.clock.milliseconds()
     }
 
-    /// Tells the leader the limits in the tokens, which are not in the log.
+    /// Builds the input that tells the leader the GPU limits of the tokens. These limits are not in
+    /// the replicated log.
     pub(crate) fn gpu_limits(&self) -> Input {
         Input::Leader(leader::Input::GpuLimits(self.tokens.gpu_limits()))
     }
@@ -98,8 +99,8 @@ impl Context {
         self.health.problems().or_else(disk_full)
     }
 
-    /// The missing ones among the blobs that a command needs. When this returns, a majority of the
-    /// coordinators has the others.
+    /// Returns which of the blobs that a command needs are missing. When this function returns, a
+    /// majority of the coordinators has all of the remaining blobs.
     pub(crate) async fn missing_blobs(
         &self,
         blobs: Vec<BlobRef>,
@@ -110,11 +111,14 @@ impl Context {
         let Some(replicator) = replicator.filter(|_| self.blobs.store.is_none()) else {
             return Ok(missing);
         };
+
         for digest in &missing {
             doubtful.remove(digest);
         }
-        // An upload from before this leader began may have been copied to a coordinator that has
-        // lost its disk since. A new coordinator only copies the blobs that the log refers to.
+
+        // A blob that was uploaded before this leader took over may have been copied to a
+        // coordinator that has since lost its disk. A new coordinator only copies the blobs that
+        // the log refers to, so unreferenced blobs are copied again here.
         replicator.remove_fresh(&mut doubtful);
         if !doubtful.is_empty() {
             let unused = self.app.read_local(move |view| {
@@ -131,15 +135,17 @@ impl Context {
                 }
             }
         }
+
         Ok(missing)
     }
 
-    /// The metrics for Prometheus.
+    /// Renders the metrics for Prometheus.
     pub(crate) async fn scrape(&self) -> Result<String, AppError> {
         let ready = self.health.is_ready();
         let store_failing = self.health.has_notice(Notice::Store);
         let store_failures = self.health.store_failures();
         let uptime_seconds = self.clock.now().now.0 as f64 / 1e3;
+
         let since = self.milliseconds() - 3_600_000;
         let drift = self.runs.read(move |db| bonfire_records::drifts(db, since));
         // If the database cannot be read, the other metrics are still useful.
@@ -177,11 +183,13 @@ impl Context {
                 let counts = cluster.sweeps().map(|sweep| u64::from(sweep.count(state)));
                 (state.name(), counts.sum())
             };
+
             let connected = cluster.workers().filter(|w| view.is_connected(w.id()));
             let set_aside = leader::holds(cluster, view.leader).into_iter().map(|hold| {
                 let device = hold.device.unwrap_or_default().to_owned();
                 (hold.name.to_owned(), device, hold.kind.name())
             });
+
             Levels {
                 set_aside: set_aside.collect(),
                 disk_free_bytes,
@@ -211,7 +219,7 @@ impl Context {
     }
 }
 
-/// The space that users without privileges may still use on the file system of a path.
+/// The free space that unprivileged users can use on the file system that contains `path`.
 fn free_bytes(path: &Path) -> Option<f64> {
     let found = nix::sys::statvfs::statvfs(path).ok()?;
     Some(found.blocks_available() as f64 * found.fragment_size() as f64)

@@ -1,4 +1,4 @@
-//! Closes, drains and reopens workers and their GPUs.
+//! Cordons, drains and uncordons workers and their GPUs.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::app::{Input, View};
 
-/// A worker that a request can name. One that is away can be closed before it comes back.
+/// A worker that a request can name. An unreachable worker can be cordoned before it comes back.
 struct Target {
     worker: WorkerId,
     name: String,
@@ -23,7 +23,8 @@ struct Target {
     gpus: BTreeSet<String>,
 }
 
-/// Returns the name of the worker, or of the pool.
+/// Cordons, drains, quarantines or uncordons a worker, or resumes a pool. Returns the name of the
+/// worker or of the pool.
 pub(crate) async fn set_admission(
     context: &Context,
     request: SetAdmission,
@@ -83,6 +84,7 @@ fn find(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
         machine: machine_of(info).to_owned(),
         gpus: info.slots.iter().map(|slot| slot.device.clone()).collect(),
     };
+
     let mut all: Vec<Target> = cluster.workers().map(|one| of_info(&one.info)).collect();
     let away = view
         .leader
@@ -92,7 +94,7 @@ fn find(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
 
     for cordon in cluster.cordons() {
         match all.iter_mut().find(|one| one.worker == cordon.worker) {
-            // A closed GPU may be missing since the worker was started again.
+            // A cordoned GPU may be missing from the worker's slots since the worker restarted.
             Some(known) => known.gpus.extend(cordon.device.clone()),
             None => all.push(Target {
                 worker: cordon.worker,
@@ -108,13 +110,15 @@ fn find(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
         None => {
             let names: BTreeSet<&str> = all.iter().map(|one| one.name.as_str()).collect();
             let name = selector::worker_name(text, names.into_iter())?;
-            // Those in the fleet come first, and several of them may have this name.
+            // Workers that are in the fleet come first in `all`, and several workers may have this
+            // name.
             match all.iter().find(|one| one.name == name) {
                 Some(one) if cluster.worker(one.worker).is_none() => one.worker,
                 _ => selector::worker(cluster, name)?,
             }
         }
     };
+
     let found = all.into_iter().find(|one| one.worker == id);
     found.ok_or_else(|| selector::SelectError::None {
         kind: "worker",

@@ -1,5 +1,5 @@
-//! Refuses to delete what a deployment needs. `http/datasets.rs` does that for datasets and feature
-//! views.
+//! Refuses to delete anything that a deployment needs. `http/datasets.rs` has this check for
+//! datasets and feature views.
 
 use bonfire_domain::SweepId;
 use bonfire_domain::leader::retraining::Retraining;
@@ -10,7 +10,8 @@ use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::tracking::runs::Runs;
 
-/// Checks a write to the registry or to the files of runs.
+/// Checks that a write to the registry or to the files of runs removes nothing that a deployment
+/// needs.
 pub(crate) async fn check_write(database: &Runs, write: &Write) -> Result<(), RunsError> {
     let write = write.clone();
     database
@@ -18,14 +19,15 @@ pub(crate) async fn check_write(database: &Runs, write: &Write) -> Result<(), Ru
         .await
 }
 
-/// Checks that a sweep, or a checkpoint of it, may be deleted: no retraining has yet to compare or
-/// register its model.
+/// Checks that a sweep, or one of its checkpoints, may be deleted. Deletion is refused while a
+/// retraining still has to compare or register the sweep's model.
 pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), CommandError> {
     let name = context
         .app
         .read_local(move |view| sweep_name(view.cluster, id))
         .await?;
-    // A database that cannot be read must not keep users from freeing space.
+
+    // An unreadable database must not prevent users from freeing space.
     let deployments = context.runs.read(runs::deployments).await;
     for deployment in deployments.unwrap_or_default() {
         if let Some(last) = Retraining::read_all(&deployment.retrainings).pop()
@@ -39,5 +41,6 @@ pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), Co
             )));
         }
     }
+
     Ok(())
 }

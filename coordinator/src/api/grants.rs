@@ -1,5 +1,5 @@
-//! Finds out for which attempt a worker forwards a request. The attempt has its permissions as long
-//! as it runs on that worker.
+//! Finds the attempt for which a worker forwards a request. An attempt has its permissions for as
+//! long as it runs on that worker.
 
 use std::path::Path;
 
@@ -13,15 +13,15 @@ use crate::access::caller::Submitter;
 use crate::access::permissions::Party;
 use crate::access::tokens::Tokens;
 
-/// Whether the worker is lost, but gets this attempt back if it joins again now. `id`: as the
-/// worker knows it.
+/// Whether the worker is lost, but would get this attempt back if it rejoined now. `id` is the
+/// attempt's id as the worker knows it.
 pub(crate) fn may_return(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> bool {
     cluster.worker(worker).is_none() && cluster.can_resume(cluster.restore_mark().attempt(id))
 }
 
-/// The attempt as a party, and its owner if that is a submitter. `None` if it has ended, or belongs
-/// to another worker. Ids of workers are random, and the role `worker` cannot list them. `id`: as
-/// the worker knows it.
+/// Returns the party whose permissions the attempt has, and the attempt's owner if the owner is a
+/// submitter. Returns `None` if the attempt has ended, or belongs to another worker. Worker ids are
+/// random, and the role `worker` cannot list them. `id` is the attempt's id as the worker knows it.
 pub(crate) fn party(
     cluster: &Cluster,
     tokens: &Tokens,
@@ -32,6 +32,7 @@ pub(crate) fn party(
     let trial = cluster.current(id)?;
     let mut attempts = cluster.worker(worker)?.attempts();
     attempts.find(|(_, attempt)| *attempt == id)?;
+
     let sweep = cluster.sweep(id.trial.sweep)?;
     let submitter = sweep.owner().and_then(|owner| tokens.submitter(owner));
     let run = run_id(&sweep.label_of(trial.number));
@@ -40,7 +41,7 @@ pub(crate) fn party(
         _ if sweep.spec.kind() == SweepKind::HandOver => Party::HandOver {
             step: sweep.spec.step.inputs_of.clone()?,
         },
-        // A submitter must not gain rights by the choice of its command.
+        // A submitter must not gain permissions by choosing a particular command.
         _ if submitter.is_some() => Party::Trial { run },
         [program, verb, first, rest @ ..]
             if Path::new(program).ends_with("bonfire") && verb == "serve" =>

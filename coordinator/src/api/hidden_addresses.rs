@@ -1,6 +1,6 @@
-//! Addresses of notifications in deployments and submitted specs. Documents show a placeholder
-//! instead. Clients may send a document or spec back with its placeholder, which then stands for
-//! the stored address.
+//! Hides the notification addresses in deployments and submitted specs. Documents show a
+//! placeholder instead of the address. A client may send a document or spec back with the
+//! placeholder, which then stands for the stored address.
 
 use bonfire_domain::spec::{
     hidden_address, is_hidden_address, notify_address, with_notify_address,
@@ -23,8 +23,7 @@ pub(crate) fn hide(deployment: &mut Deployment) {
     replace(deployment, hidden_address);
 }
 
-/// Hides the values in the `env` of a deployment's servers, and of the specs with which it
-/// retrains.
+/// Hides the `env` values of a deployment's servers, and of the deployment's retraining specs.
 pub(crate) fn hide_env(deployment: &mut Deployment) {
     let mut spec = serde_json::json!(deployment.spec);
     if view::hide_env(&mut spec) {
@@ -73,22 +72,24 @@ pub(crate) async fn restore_in_spec(
     Ok(with_notify_address(spec, &find(context, &shown).await?))
 }
 
-/// The address for which a text stands. Texts that are not placeholders stand for themselves.
+/// Returns the address that a placeholder stands for. Any other text is returned unchanged.
 async fn find(context: &Context, shown: &str) -> Result<String, UnknownAddress> {
     if !is_hidden_address(shown) {
         return Ok(shown.to_owned());
     }
+
     let deployments = context.runs.read(bonfire_records::deployments).await;
     let mut known: Vec<String> = deployments.iter().flatten().flat_map(addresses).collect();
     let cluster = context.app.snapshot().await;
     let sweeps = cluster.iter().flat_map(|cluster| cluster.sweeps());
     known.extend(sweeps.map(|sweep| sweep.spec.tracking.notify.url.clone()));
+
     let is_meant = |url: &String| url != shown && hidden_address(url) == shown;
     let found = known.into_iter().find(is_meant);
     found.ok_or_else(|| UnknownAddress(shown.to_owned()))
 }
 
-/// The address for alerts, and that in the spec for retraining.
+/// The addresses in a deployment: the address for alerts, and the address in the retraining spec.
 fn addresses(deployment: &Deployment) -> Vec<String> {
     let mut found = Vec::new();
     replace(&mut deployment.clone(), |address| {

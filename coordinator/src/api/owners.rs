@@ -1,5 +1,6 @@
 //! Finds the sweep that a request changes, and checks that a submitter only changes its own sweeps
-//! and datasets, within its limits. `tracking/owners.rs` does that for runs and models.
+//! and datasets, and stays within its limits. `tracking/owners.rs` checks ownership for runs and
+//! models.
 
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::selector::{self, Asker, SelectError};
@@ -28,7 +29,7 @@ pub(crate) async fn find_trial(context: &Context, name: String) -> Result<TrialI
     .await
 }
 
-/// Finds a checkpoint that the caller may fork, as its trial and its step.
+/// Finds a checkpoint that the caller may fork. Returns the checkpoint's trial and step.
 pub(crate) async fn find_checkpoint(
     context: &Context,
     name: String,
@@ -67,11 +68,13 @@ pub(crate) async fn check_limits(context: &Context, spec: &Spec) -> Result<(), C
     if !problems.is_empty() {
         return Err(CommandError::Problems(problems));
     }
-    // The token may be newer than the last tick.
+
+    // Send the GPU limits to the leader now, because the token may be newer than the last tick.
     Ok(context.app.send(context.gpu_limits()).await?)
 }
 
-/// Gives a new spec without `limits.time` the operator's default, or else the maximum.
+/// If a new spec has no `limits.time`, sets it to the operator's default, or else to the operator's
+/// maximum. Then checks the spec against the maximum.
 pub(crate) fn limit_time(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
     let limits = [
         context.limits.trial_seconds_default,
@@ -88,6 +91,7 @@ pub(crate) fn limit_time(context: &Context, spec: &mut Spec) -> Result<(), Comma
         ));
         spec.limits.is_from_fleet = true;
     }
+
     check_time(context, spec)
 }
 
@@ -111,14 +115,14 @@ pub(crate) fn check_time(context: &Context, spec: &Spec) -> Result<(), CommandEr
     }
 }
 
-/// How a dataset relates to the caller.
+/// Whether the caller may use a dataset name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// The caller is no submitter, or has created it.
+    /// The caller is not a submitter, or has created the dataset.
     Allowed,
     /// The caller is a submitter, and no dataset has the name.
     Free,
-    /// With the reason for a refusal.
+    /// The dataset belongs to another user. Contains the reason for the refusal.
     Taken(String),
 }
 
@@ -148,14 +152,14 @@ pub(crate) async fn check_dataset(context: &Context, name: &str) -> Result<(), C
     }
 }
 
-/// The name under which the caller stores files that are called `name`. Many people have a
-/// `train.csv`, and a submitter cannot add its own to the dataset of a colleague.
+/// The dataset name under which the caller stores files that are called `name`. Many users have a
+/// `train.csv`, and a submitter cannot add its file to a colleague's dataset.
 pub(crate) async fn usable_name(context: &Context, name: String) -> Result<String, AppError> {
     let Some(submitter) = submitter() else {
         return Ok(name);
     };
     let other = selector::dataset_of_user(&name, &submitter.name);
-    // Once it has the other name, it keeps it.
+    // Once the caller has a dataset under the per-user name, the caller keeps using that name.
     let is_kept = Claim::of(context, &other).await? == Claim::Allowed;
     let is_taken = matches!(Claim::of(context, &name).await?, Claim::Taken(_));
     Ok(if is_kept || is_taken { other } else { name })

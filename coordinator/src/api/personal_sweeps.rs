@@ -1,6 +1,6 @@
-//! Sweeps that act for one person: under an account, in a folder with the variables of a shell, or
-//! with a terminal. Whoever changes what such a sweep runs gets that person's rights, so no role
-//! allows that.
+//! Checks for sweeps that act as one person: sweeps that run under that person's account, in a
+//! folder with the variables of that person's shell, or with a terminal. Whoever changes what such
+//! a sweep runs gains that person's permissions, so no role allows such a change.
 
 use bonfire_domain::admission::change::ChangeStep;
 use bonfire_domain::cluster::{Sweep, SweepState};
@@ -12,10 +12,10 @@ use super::commands::CommandError;
 use super::context::Context;
 use crate::access::caller::user;
 
-/// These keys say when and for how long a sweep runs, and nothing about what it runs.
+/// The spec keys that control when and for how long a sweep runs, but not what the sweep runs.
 const SCHEDULING_KEYS: [&str; 2] = ["resources.priority", "limits.time"];
 
-/// Gives a new program the account of the caller, whatever the client has written.
+/// Sets the account of a new program to the caller's account, whatever the client has sent.
 pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
     let Some(program) = &mut spec.program else {
         return Ok(());
@@ -27,7 +27,9 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
         .interactive_idle_seconds
         .filter(|_| program.console && spec.resources.gpu > 0.0);
     program.idle_limit = idle_seconds.map(|seconds| Millis(u64::from(seconds.get()) * 1_000));
-    // The clock of a laptop may be further from that of the file server than this clock is.
+
+    // Use the coordinator's clock, because a laptop's clock may be further off from the file
+    // server's clock.
     if let Some(submitted) = program
         .here
         .as_mut()
@@ -35,12 +37,14 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
     {
         *submitted = context.clock.wall();
     }
+
     if program.account.is_some() && program.image.is_some() {
         return refuse(
             "image",
             "containers cannot run under the account of your token: use setup or --here, or a token without an account",
         );
     }
+
     let before = spec
         .step
         .predecessors()
@@ -54,7 +58,8 @@ fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
     Err(CommandError::Problems(vec![Problem::at_path(key, text)]))
 }
 
-/// Refuses a program in place if a sweep other than `own` may still save to the same files.
+/// Refuses a program that runs in place (`--here`) if a sweep other than `own` may still save to
+/// the same files.
 async fn check_files_are_free(
     context: &Context,
     program: &Program,
@@ -76,7 +81,7 @@ async fn check_files_are_free(
 
     let new = program.clone();
     let other = context.app.read(move |view| {
-        // Steps that wait for each other never run at the same time.
+        // Pipeline steps that depend on each other never run at the same time.
         let cluster = view.cluster;
         let before = cluster.with_ancestors(
             predecessors
@@ -116,7 +121,8 @@ pub(crate) fn account(context: &Context) -> Option<String> {
     context.tokens.account(&user()?)
 }
 
-/// Checks steps that do more than stop a sweep.
+/// Checks that the caller may apply these change steps to a personal sweep. Only called for changes
+/// that do more than stop the sweep.
 pub(crate) async fn check_steps(
     context: &Context,
     id: SweepId,
@@ -139,7 +145,7 @@ pub(crate) async fn check_steps(
         return Ok(());
     }
 
-    // Whoever has paused a sweep may take that back. To resume a failed sweep is to retry it.
+    // Whoever may pause a sweep may also resume it. Resuming a failed sweep counts as a retry.
     let is_paused = context.app.read_local(move |view| {
         view.cluster
             .sweep(id)
@@ -152,6 +158,7 @@ pub(crate) async fn check_steps(
 
     check_owner(context, id, "edit, fork or retry it").await?;
     check_files_are_free(context, program, Some(id), Vec::new()).await?;
+
     if program.console && !matches!(steps, [ChangeStep::Edit(_)]) {
         Err(CommandError::InvalidRequest(
             "an interactive job is never repeated: start a new one".to_owned(),
@@ -161,7 +168,8 @@ pub(crate) async fn check_steps(
     }
 }
 
-/// `what`: what the caller wants to do, for the refusal.
+/// Checks that the caller owns the sweep. `what` describes the caller's action, for the error
+/// message.
 pub(crate) async fn check_owner(
     context: &Context,
     id: SweepId,
@@ -171,7 +179,7 @@ pub(crate) async fn check_owner(
     let account = account(context);
     let refusal = context.app.read_local(move |view| {
         let sweep = view.cluster.sweep(id)?;
-        // A new token may have the name of an old one, and another account.
+        // A new token may have the same name as an old token, but a different account.
         let has_account = sweep
             .spec
             .program

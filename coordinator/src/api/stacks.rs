@@ -1,5 +1,5 @@
-//! Asks the workers of a trial for the stacks of its processes. Neither the question nor the
-//! answers are stored.
+//! Asks the workers of a trial for the stack traces of the trial's processes. Neither the request
+//! nor the replies are stored.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,15 +21,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
 
 type PendingStackRequests = HashMap<(WorkerId, u64), oneshot::Sender<Vec<ProcessStack>>>;
 
-/// The requests that wait for an answer, by worker and number. Cheap to clone.
+/// The requests that wait for a reply, by worker and request number. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct StackRequests(Arc<Mutex<PendingStackRequests>>);
 
-/// A member of the running attempt, and the id and name of its worker.
+/// A member of the running attempt, with the id and the name of the member's worker.
 type Member = (AttemptId, WorkerId, String);
 
 impl StackRequests {
-    /// Passes on the answer of a worker, unless nobody waits for it.
+    /// Delivers a worker's reply to the waiting request. Drops the reply if no request waits for
+    /// it.
     pub(crate) fn answer(&self, worker: WorkerId, reply: StacksReply) {
         if let Some(waiting) = self.lock().remove(&(worker, reply.request)) {
             let _ = waiting.send(reply.processes);
@@ -49,10 +50,11 @@ impl StackRequests {
     }
 }
 
-/// The stacks of all members of a trial, and the log index at which the members were found.
+/// Collects the stack traces of all members of a trial. Also returns the log index at which the
+/// members were looked up.
 ///
 /// # Errors
-/// There is no such trial, or it is no running program.
+/// Fails if the trial does not exist, is not running, or runs no program.
 pub(crate) async fn collect(
     context: &Context,
     selector: String,
@@ -65,6 +67,7 @@ pub(crate) async fn collect(
     });
     let (found, revision) = read.await?;
     let (trial, members) = found?;
+
     let mut answers = Vec::new();
     for (id, worker, _) in members.iter().cloned() {
         let request = getrandom::u64().map_err(|e| DocumentError::Failed(e.to_string()))?;
@@ -72,6 +75,7 @@ pub(crate) async fn collect(
         let order = Order::Stacks { id, request };
         context.app.send(Input::Order { worker, order }).await?;
     }
+
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let mut document = StacksDocument {
         trial,
@@ -84,6 +88,7 @@ pub(crate) async fn collect(
             processes: timeout_at(deadline, answer).await.ok().and_then(Result::ok),
         });
     }
+
     Ok((document, revision))
 }
 
@@ -94,12 +99,14 @@ fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member
         return Err(DocumentError::NotFound(format!("{selector} was deleted")));
     };
     let name = sweep.label_of(id.number);
+
     if sweep.spec.program.is_none() {
         let text = format!(
             "{name} runs no command, so it has no Python stacks; see bonfire trial why {name}"
         );
         return Err(DocumentError::InvalidRequest(text));
     }
+
     let members = cluster.fleet().members(sweep.attempt_of(&trial));
     let members: Vec<Member> = members
         .into_iter()
@@ -115,5 +122,6 @@ fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member
         );
         return Err(DocumentError::InvalidRequest(text));
     }
+
     Ok((name, members))
 }

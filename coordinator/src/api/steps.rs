@@ -1,5 +1,5 @@
-//! Submits the steps of a pipeline with one command: finds their predecessors, names the steps, and
-//! adds their hand-over jobs.
+//! Submits the steps of a pipeline with one command: finds each step's predecessors, names the
+//! steps, and adds their hand-over jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::api::commands::{
 use crate::api::context::Context;
 use crate::app::AppError;
 
-/// A sweep of the fleet, or an earlier step of the same request.
+/// A step's predecessor: an existing sweep, or an earlier step of the same request.
 #[derive(Clone)]
 struct Predecessor {
     name: String,
     spec: Arc<Spec>,
-    /// The names of the steps of this request that come before it.
+    /// The names of the steps in this request that are upstream of this predecessor.
     ancestors: BTreeSet<String>,
 }
 
@@ -47,6 +47,7 @@ pub(crate) async fn submit(
         if let Some(names) = created.await? {
             return Ok(names);
         }
+
         let command = command(context, requests, &random_suffix(chars)?).await?;
         match context.app.propose(command).await {
             Ok(_) => {}
@@ -80,13 +81,14 @@ pub(crate) async fn command(
             }
         })?);
     }
+
     Ok(Command::SubmitSteps {
         steps,
         at: context.clock.wall(),
     })
 }
 
-/// Says to which step the problems of a spec belong.
+/// Adds the name of the step to an error about problems in the step's spec.
 pub(crate) fn in_step(name: &str, error: CommandError) -> CommandError {
     match error {
         CommandError::Problems(_) => CommandError::InvalidRequest(format!("step {name}: {error}")),
@@ -94,7 +96,7 @@ pub(crate) fn in_step(name: &str, error: CommandError) -> CommandError {
     }
 }
 
-/// Adds the step to `earlier`.
+/// Builds one step of the command, and adds the step to `earlier`.
 async fn new_step(
     context: &Context,
     request: &Submit,
@@ -104,7 +106,8 @@ async fn new_step(
     let mut spec = Spec::from_canonical(&request.spec)
         .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
     spec.step.hands_over = false;
-    // A refit of a step has the rows that the step has imported.
+
+    // A refit of a step uses the rows that the step has already imported.
     if !spec.step.rows.is_empty() && !spec.awaits_rows() && spec.step.inputs_of.is_none() {
         *spec.step = Default::default();
     }
@@ -184,8 +187,9 @@ async fn new_step(
     Ok(step)
 }
 
-/// Every role that may submit may also read the outputs and checkpoints of all sweeps. An input
-/// never has a program's own files.
+/// Finds a predecessor among the existing sweeps. There is no ownership check, because every role
+/// that may submit may also read the outputs and checkpoints of all sweeps. An input never contains
+/// a program's own files.
 async fn in_fleet(
     context: &Context,
     key: &str,
@@ -219,11 +223,13 @@ fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, 
         "keep": ["model.*"],
     });
     let mut spec = check(text.to_string().as_bytes(), &[]).map_err(CommandError::Problems)?;
+
     spec.step.hands_over = true;
     spec.step.inputs_of = Some(name.to_owned());
     if step.awaits_rows() {
         spec.step.inputs.clone_from(&step.step.inputs);
     }
+
     spec.resources.labels.clone_from(&step.resources.labels);
     spec.resources.priority = step.resources.priority;
     spec.tracking
@@ -232,6 +238,7 @@ fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, 
     if let Some(program) = &mut spec.program {
         program.account = super::personal_sweeps::account(context);
     }
+
     Ok(spec.canonical())
 }
 

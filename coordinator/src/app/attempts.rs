@@ -1,5 +1,5 @@
-//! The current attempt of each trial. Report streams read it here, so that they need not ask the
-//! main loop for each batch.
+//! The current attempt of each trial. Report streams look the attempt up here, so that they need
+//! not ask the main loop for each batch.
 
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
@@ -19,7 +19,7 @@ impl Attempts {
             .copied()
     }
 
-    /// Records an attempt, unless a newer one is already recorded.
+    /// Records an attempt, unless a newer attempt of the trial is already recorded.
     pub(crate) fn set_started(&self, trial: TrialId, attempt: Attempt) {
         let attempt = attempt.without_member();
         let mut latest = self.0.write().unwrap_or_else(|e| e.into_inner());

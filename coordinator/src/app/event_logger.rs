@@ -74,8 +74,8 @@ impl EventLogger {
         }
     }
 
-    /// The names of sweeps whose reason to wait has changed, with the new reason. Of sweeps that
-    /// wait with the same needs, only the first one is listed.
+    /// The names of sweeps whose reason to wait has changed, each with the new reason. If several
+    /// sweeps wait with the same requirements, only the first sweep is listed.
     fn changed_reasons(&mut self, cluster: &Cluster, leader: &Leader) -> Vec<(String, String)> {
         let mut changed = Vec::new();
         let foremost = leader
@@ -86,6 +86,7 @@ impl EventLogger {
             .filter(|s| s.state == SweepState::Running)
             .collect();
         let reasons = leader.why_sweeps(cluster, running.iter().copied());
+
         for sweep in running {
             match (reasons.get(&sweep.id), self.reasons.get(&sweep.id)) {
                 (Some(reason), logged)
@@ -98,12 +99,14 @@ impl EventLogger {
                 _ => {}
             }
         }
+
         self.reasons = reasons;
         changed
     }
 }
 
-/// A reason without its numbers, if it says how far a download is. They change with each heartbeat.
+/// Strips the numbers from a reason that reports a download's progress, because they change with
+/// each heartbeat.
 fn without_progress(reason: &str) -> &str {
     let text = reason.split_once(": ").filter(|_| reason.contains(" %)"));
     text.map_or(reason, |(text, _)| text)

@@ -15,16 +15,16 @@ use tokio_util::sync::CancellationToken;
 
 /// Everything that the main loop reacts to.
 pub(crate) enum Input {
-    /// Every 100 ms, while this coordinator serves workers and clients.
+    /// Sent every 100 ms while this coordinator serves workers and clients.
     Tick,
-    /// Every 100 ms before that: while it follows, or prepares to lead.
+    /// Sent every 100 ms while this coordinator is a follower or prepares to lead.
     RaftTick,
     Log(LogDone),
     SnapshotEncoded {
         index: u64,
         bytes: Vec<u8>,
     },
-    /// For the leader. Ignored if this coordinator does not lead.
+    /// An input for the leader. Ignored if this coordinator does not lead.
     Leader(leader::Input),
     /// A worker opened a control stream. An older stream of the same worker is closed.
     Connected {
@@ -40,7 +40,7 @@ pub(crate) enum Input {
         stream: u64,
         message: leader::Input,
     },
-    /// Send an order that changes no state. It is lost if the worker is not connected.
+    /// Send an order that changes no state. The order is lost if the worker is not connected.
     Order {
         worker: WorkerId,
         order: Order,
@@ -64,16 +64,16 @@ pub(crate) enum Input {
     },
     /// Transfer the leadership to another coordinator.
     HandOver,
-    /// The same, to the one with this node id.
+    /// Transfer the leadership to the coordinator with this node id.
     HandOverTo(u64),
     /// A Raft message from another coordinator.
     Peer {
         from: u64,
         message: Vec<u8>,
     },
-    /// Read the state after the other coordinators have confirmed that this one leads.
+    /// Read the state after the other coordinators have confirmed that this coordinator leads.
     Read(StateReader),
-    /// Read the state without this confirmation.
+    /// Read the state without confirming the leadership, so the state may be stale.
     ReadLocal(StateReader),
     /// Write everything that is queued, and end.
     Stop,

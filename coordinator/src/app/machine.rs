@@ -10,14 +10,15 @@ use bonfire_domain::messages::effect::Effect;
 
 use super::special_entries::{MEMBERSHIP_PREFIX, MembershipChange, RUNS_PREFIX, RunsEntries};
 
-/// A snapshot that is decoded before the main loop needs it, with its index. Decoding may take
-/// seconds. If the loop answered no heartbeat for that long, a leader with this one follower would
-/// step down.
+/// A snapshot that is decoded before the main loop needs it, with its log index. Decoding may take
+/// seconds. If the loop answered no heartbeat for that long, a leader whose only follower is this
+/// coordinator would step down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Decoded(Arc<Mutex<Option<(u64, Cluster)>>>);
 
 impl Decoded {
-    /// After an error, the main loop decodes the snapshot again, and reports the error.
+    /// Decodes a snapshot in advance. If that fails, the main loop decodes the snapshot again and
+    /// reports the error.
     pub(super) fn prepare(&self, index: u64, snapshot: &[u8]) {
         if let (Ok(cluster), Ok(mut decoded)) = (Cluster::decode(snapshot), self.0.lock()) {
             *decoded = Some((index, cluster));
@@ -74,18 +75,21 @@ impl StateMachine for ClusterMachine {
         if self.unreadable.is_some() || self.change.is_some() {
             return vec![];
         }
+
         if let Some(data) = entry.strip_prefix(&MEMBERSHIP_PREFIX)
             && let Ok(change) = postcard::from_bytes(data)
         {
             self.change = Some((index, change));
             return vec![];
         }
+
         if let Some(data) = entry.strip_prefix(&RUNS_PREFIX) {
             if let Some(runs_entries) = &self.runs_entries {
                 runs_entries.apply(index, data);
             }
             return vec![];
         }
+
         match command::decode(entry) {
             Ok(commands) => {
                 let cluster = &mut self.cluster;
@@ -115,8 +119,11 @@ impl StateMachine for ClusterMachine {
             &mut self.cluster,
             decoded.map_err(|e| RestoreError(e.to_string()))?,
         );
-        // Freeing a large state takes long, too. Without a thread, it is freed here.
+
+        // Freeing a large state is slow, so another thread does it. If no thread can be started,
+        // the state is freed here.
         let _ = std::thread::Builder::new().spawn(move || drop(old));
+
         if let Some(runs_entries) = &self.runs_entries {
             runs_entries.restored();
         }

@@ -35,8 +35,8 @@ pub(crate) const SINGLE_NODE: u64 = 1;
 /// Maximum number of inputs that are handled together. Their commands are written to the log in one
 /// batch.
 const BATCH_INPUTS_MAX: usize = 1_024;
-/// While the log has more than this many unapplied commands of clients, new ones are collected and
-/// then proposed together.
+/// While the log has more than this many unapplied client commands, new client commands are
+/// collected and then proposed together.
 const PROPOSALS_IN_LOG_MAX: usize = 8;
 /// Time between two checks whether the runs database has all logged changes.
 const RUNS_STORED_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
@@ -52,7 +52,7 @@ pub(crate) struct MainLoopParts {
     pub(crate) clock: Clock,
     pub(crate) health: Health,
     pub(crate) metrics: Arc<Metrics>,
-    /// For the janitor. Unbounded, because the loop must not wait.
+    /// Messages to the janitor. The channel is unbounded, because the loop must not wait.
     pub(crate) messages: mpsc::UnboundedSender<LoopMessage>,
     /// `None` for a single coordinator.
     pub(crate) group: Option<RaftGroup>,
@@ -67,7 +67,7 @@ pub(crate) struct RaftGroup {
     /// Receives the node id of the current leader, as far as this coordinator knows it.
     pub(crate) leader: watch::Sender<Option<u64>>,
     pub(crate) runs_entries: RunsEntries,
-    /// Log index of the last change that the runs database has.
+    /// Log index of the last change that the runs database has stored.
     pub(crate) runs_stored: watch::Receiver<u64>,
 }
 
@@ -77,8 +77,8 @@ pub(crate) struct RunningLoop {
     /// Signals that this coordinator leads and has applied the whole log, or that its disk is full.
     /// Dropped if the loop ends before that.
     pub(crate) ready: oneshot::Receiver<Result<(), LogError>>,
-    /// The result of the loop; dropped if it panicked. Not a join handle, so that the runtime can
-    /// end without waiting for the loop.
+    /// The result of the loop; dropped if the loop panicked. This is not a join handle, so that the
+    /// runtime can end without waiting for the loop.
     pub(crate) end: oneshot::Receiver<Result<(), RunError>>,
 }
 
@@ -95,6 +95,7 @@ impl RunningLoop {
         };
         let mut config = HostConfig::new(id, voters, id);
         config.snapshot_log_bytes = parts.snapshot_log_bytes;
+
         let runs_entries = parts.group.as_ref().map(|group| group.runs_entries.clone());
         let machine = ClusterMachine::new(runs_entries.clone());
         let opened = Host::open(config, parts.recovered, machine);
@@ -111,8 +112,8 @@ impl RunningLoop {
         let attempts = Attempts::default();
         let weak_inputs = inputs.downgrade();
 
-        // Waits while the loop's queue is full. This is safe, because the loop never waits for the
-        // log.
+        // This callback blocks the log thread while the loop's queue is full. That cannot deadlock,
+        // because the loop never waits for the log.
         let on_log_done = move |done| {
             if let Some(inputs) = weak_inputs.upgrade() {
                 let _ = inputs.blocking_send(Input::Log(done));
@@ -124,6 +125,7 @@ impl RunningLoop {
             log: parts.log,
             seconds: parts.metrics.fsync.clone(),
         };
+
         let main_loop = MainLoop {
             host,
             log: LogThread::start(Box::new(log), Box::new(on_log_done)),
@@ -157,7 +159,7 @@ impl RunningLoop {
 
         let builder = std::thread::Builder::new().name("coordinator".into());
         let (ended, end) = oneshot::channel();
-        // Fails only while the process ends.
+        // Sending the result fails only while the process exits.
         let run = move || drop(ended.send(main_loop.run(queue, first_outputs)));
         builder.spawn(run).map_err(RunError::Thread)?;
 
@@ -188,9 +190,9 @@ struct MainLoop {
     /// The Raft term in which this coordinator leads or last led.
     term: u64,
     clock: Clock,
-    /// Inputs for the Raft node. It gets them after the current batch of inputs.
+    /// Inputs for the Raft node, which gets them after the loop's current batch of inputs.
     queued: Vec<HostInput>,
-    /// Proposals of clients that wait until the log has applied earlier ones.
+    /// Client proposals that wait until earlier proposals have been applied.
     waiting_proposals: Vec<HostInput>,
     worker_streams: BTreeMap<WorkerId, Stream>,
     /// Where to send the results of clients' proposals, by tag.
@@ -211,12 +213,12 @@ struct MainLoop {
     /// applied yet.
     is_clock_shift_proposed: bool,
     group: Option<RaftGroup>,
-    /// Reads that wait until the other coordinators confirm that this one leads, by tag.
+    /// Reads that wait until the other coordinators confirm that this coordinator leads, by tag.
     pending_reads: BTreeMap<u64, StateReader>,
     /// This coordinator no longer leads. The loop ends, and the coordinator starts again as a
     /// follower.
     has_lost_lead: bool,
-    /// Workers can connect. Until then, their time for that does not run.
+    /// Workers can connect. Until then, their timeout for connecting does not run.
     is_serving: bool,
 }
 
@@ -229,12 +231,14 @@ impl MainLoop {
         let mut loop_time = LoopTime::default();
         let time = loop_time.advance(self.clock.now());
         let mut result = self.handle_outputs(time, first_outputs);
+
         let mut inputs = Vec::with_capacity(BATCH_INPUTS_MAX);
         let mut is_running = result.is_ok();
         while is_running && queue.blocking_recv_many(&mut inputs, BATCH_INPUTS_MAX) > 0 {
             if !self.is_serving {
                 loop_time.leave_out(self.clock.now());
             }
+
             let time = loop_time.advance(self.clock.now()); // the same for the whole batch
             for input in inputs.drain(..) {
                 match self.handle(time, input) {
@@ -243,20 +247,21 @@ impl MainLoop {
                     Err(error) => result = Err(error),
                 }
             }
+
             if result.is_ok() {
                 result = self.process_queue(time);
             }
             is_running &= result.is_ok();
         }
 
-        // When the lead is lost, a caller whose read fails may stop this loop before it ends by
-        // itself.
+        // After leadership is lost, a caller whose read fails may stop this loop before the loop
+        // ends by itself.
         if result.is_ok() && self.has_lost_lead {
             result = Err(RunError::Deposed);
         }
 
-        // Closed before the threads are stopped, because they could otherwise wait for room in the
-        // queue forever.
+        // Close the queue before stopping the threads, which could otherwise wait forever for free
+        // space in the queue.
         drop(queue);
         self.log.stop();
         self.suggesters.stop();
@@ -357,8 +362,9 @@ impl MainLoop {
         Ok(true)
     }
 
-    /// Ticks that have piled up while the loop was busy count as one. No heartbeat is sent between
-    /// them, so a leader would step down without having asked its followers.
+    /// Queues a Raft tick. Ticks that have piled up while the loop was busy count as one: no
+    /// heartbeat is sent between them, so a leader would otherwise step down without having asked
+    /// its followers.
     fn queue_tick(&mut self) {
         let is_tick = |input: &HostInput| matches!(input, HostInput::Tick);
         if !self.queued.iter().any(is_tick) {
@@ -382,6 +388,7 @@ impl MainLoop {
             let _ = reply.send(Err(AppError::DiskFull));
             return;
         }
+
         self.next_tag += 1;
         let tag = CLIENT_TAG | self.next_tag;
         self.replies.insert(tag, reply);
@@ -401,19 +408,21 @@ impl MainLoop {
                 self.queued.push(HostInput::SnapshotStored { index });
             }
             LogDone::Full(error) => {
-                // If the disk is full at the start, a single coordinator reports it and ends. Later
-                // it waits for space.
+                // If the disk is full at startup, a single coordinator reports the error and exits.
+                // After startup, the coordinator waits for free space.
                 if self.group.is_none()
                     && let Some(ready) = self.became_ready.take()
                 {
                     let _ = ready.send(Err(error));
                     return Ok(());
                 }
+
                 let reason =
                     format!("{error}: free some space, and the coordinator continues by itself");
                 if self.health.set_problem(Component::Log, reason) {
                     tracing::warn!(%error, "the disk is full: nothing is accepted until there is space");
                 }
+
                 self.is_full = true;
                 for (_, reply) in std::mem::take(&mut self.replies) {
                     let _ = reply.send(Err(AppError::Queued));
@@ -446,11 +455,13 @@ impl MainLoop {
             let outputs = self.host.step_many(std::mem::take(&mut self.queued));
             self.handle_outputs(time, outputs)?;
         }
-        // The next leader may need the vote of this coordinator, which is only sent after it is
-        // stored.
+
+        // A deposed leader ends only when its writes are done: the next leader may need this
+        // coordinator's vote, and a vote is sent only after it is stored.
         if self.has_lost_lead && self.host.is_settled() {
             return Err(RunError::Deposed);
         }
+
         if self.host.applied() != applied_before {
             self.publish_state();
         }
@@ -475,6 +486,7 @@ impl MainLoop {
             *self.marked_blobs.write().unwrap_or_else(|e| e.into_inner()) =
                 blobs.marked_blobs().clone();
         }
+
         self.applied_index.send_replace(self.host.applied());
     }
 }

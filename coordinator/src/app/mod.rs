@@ -43,7 +43,7 @@ pub(crate) enum LoopMessage {
     /// afterwards.
     DeleteBlobs(Vec<Digest>),
     SweepDeleted(SweepId),
-    /// Comes before the deletion of the journal's earlier segment.
+    /// Sent before the message that deletes the journal's earlier segment.
     SegmentReplaced {
         journal: u64,
         blob: BlobRef,
@@ -83,7 +83,7 @@ impl App {
     }
 
     /// Proposes a change of the runs database, and waits until a majority of the coordinators has
-    /// it.
+    /// stored the change.
     pub(crate) async fn append_runs_change(&self, data: &[u8]) -> Result<(), AppError> {
         let entry = [&special_entries::RUNS_PREFIX, data].concat();
         self.append(entry).await.map(drop)
@@ -102,8 +102,8 @@ impl App {
         self.wait_for_answer(answer).await?
     }
 
-    /// Reads the state in the main loop, after the other coordinators have confirmed that this one
-    /// leads (a linearizable read). `read` must only take microseconds.
+    /// Reads the state in the main loop, after the other coordinators have confirmed that this
+    /// coordinator leads (a linearizable read). `read` must only take microseconds.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View<'_>) -> T + Send + 'static,
@@ -111,8 +111,8 @@ impl App {
         self.read_with(Input::Read, read).await
     }
 
-    /// Like [`App::read`], but without asking the other coordinators, so the state may be outdated.
-    /// This is sufficient if the caller also proposes a command, because that fails if this
+    /// Like [`App::read`], but without asking the other coordinators, so the state may be stale.
+    /// This is sufficient if the caller also proposes a command, because the proposal fails if this
     /// coordinator does not lead.
     pub(crate) async fn read_local<T: Send + 'static>(
         &self,
@@ -134,8 +134,9 @@ impl App {
         self.wait_for_answer(answer).await
     }
 
-    /// An input that is sent while the loop ends can stay in the closed queue for ever, and with it
-    /// the sender of its answer. So the loop's end counts, too.
+    /// Waits for the answer to an input, or for the end of the main loop. An input that is sent
+    /// while the loop ends can stay in the closed queue forever, together with the sender of its
+    /// answer.
     async fn wait_for_answer<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, AppError> {
         match self.unless_ended(&mut answer).await {
             Ok(answer) => answer.map_err(|_| AppError::Stopping),
@@ -165,15 +166,15 @@ impl App {
         self.inputs.is_closed()
     }
 
-    /// A copy of the state, for work that takes longer. Finished trials are shared, but each sweep
-    /// is copied.
+    /// A copy of the state, for work that is too slow for [`App::read`]. Finished trials are
+    /// shared, but each sweep is copied.
     pub(crate) async fn snapshot(&self) -> Result<Cluster, AppError> {
         self.read(|view| view.cluster.clone()).await
     }
 
     /// Like [`App::snapshot`], but only with the sweep that `name` selects (see
-    /// [`Cluster::excerpt`]). If it selects none, the whole state is copied, so that selecting it
-    /// again gives the same error.
+    /// [`Cluster::excerpt`]). If `name` selects no sweep, the whole state is copied, so that a
+    /// lookup of `name` in the copy gives the same error.
     pub(crate) async fn snapshot_of(&self, name: &str) -> Result<Cluster, AppError> {
         let name = name.to_owned();
         self.read(move |view| match selector::sweep(view.cluster, &name) {
@@ -183,7 +184,7 @@ impl App {
         .await
     }
 
-    /// Sends an input if there is room in the queue.
+    /// Sends an input, unless the queue is full.
     pub(crate) fn try_send(&self, input: Input) -> Result<(), AppError> {
         self.inputs.try_send(input).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => AppError::Busy,
@@ -191,7 +192,7 @@ impl App {
         })
     }
 
-    /// Sends an input, and waits for room in the queue.
+    /// Sends an input, and waits while the queue is full.
     pub(crate) async fn send(&self, input: Input) -> Result<(), AppError> {
         self.inputs
             .send(input)
@@ -204,7 +205,7 @@ impl App {
         self.changes.clone()
     }
 
-    /// Whether a blob is being deleted. It then counts as missing.
+    /// Whether a blob is being deleted. Such a blob counts as missing.
     pub(crate) fn is_marked_for_deletion(&self, digest: Digest) -> bool {
         self.marked_blobs
             .read()

@@ -14,8 +14,8 @@ pub(super) const RUNS_PREFIX: [u8; 2] = [0xFE, 0xFF];
 /// Start of an entry with a change of the group of coordinators.
 pub(super) const MEMBERSHIP_PREFIX: [u8; 2] = [0xFD, 0xFF];
 
-/// A change of the group of coordinators. It ends the log, and the new group begins a new log with
-/// the current state.
+/// A change of the group of coordinators. The change ends the log, and the new group begins a new
+/// log with the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipChange {
     pub(crate) generation: u64,
@@ -39,19 +39,19 @@ pub(crate) enum RunsEntry {
         index: u64,
         data: Vec<u8>,
     },
-    /// The state was replaced by a snapshot of the leader. Changes of the runs database are
-    /// missing, because snapshots do not contain it.
+    /// The state was replaced by a snapshot from the leader. Changes of the runs database are
+    /// missing, because snapshots do not contain that database.
     Skipped,
 }
 
-/// Passes entries for the runs database on, in the order of the log. Cheap to clone.
+/// Forwards entries to the runs database, in log order. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct RunsEntries {
     entries: mpsc::UnboundedSender<RunsEntry>,
     /// Index of the last entry.
     last: Arc<AtomicU64>,
-    /// The log has been opened. Only snapshots that replace the state after that mean that entries
-    /// are missing.
+    /// The log has been opened. A restored snapshot means that entries are missing only if it is
+    /// restored after the log was opened.
     is_open: Arc<AtomicBool>,
 }
 

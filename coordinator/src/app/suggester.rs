@@ -43,7 +43,7 @@ struct SuggesterHandle {
 pub(super) struct Suggesters {
     inputs: mpsc::WeakSender<Input>,
     handles: BTreeMap<SweepId, SuggesterHandle>,
-    /// Threads that get no more jobs. They end after their current one.
+    /// Threads that get no more requests. Each thread ends after its current request.
     ending: Vec<JoinHandle<()>>,
 }
 
@@ -63,7 +63,7 @@ impl Suggesters {
             .extend(old.into_values().map(|handle| handle.thread));
     }
 
-    /// Ends the sampler of a sweep. It is created again if it is asked.
+    /// Ends the sampler of a sweep. The next request for suggestions creates the sampler again.
     pub(super) fn remove(&mut self, sweep: SweepId) {
         self.ending.retain(|thread| !thread.is_finished());
         self.ending
@@ -91,8 +91,8 @@ impl Suggesters {
 
     fn send(&self, sweep: SweepId, job: SamplerRequest) {
         if let Some(handle) = self.handles.get(&sweep) {
-            // Fails only if the thread has ended because of a panic. The search of the sweep has
-            // ended then.
+            // Sending fails only if the thread has ended because of a panic. The sweep's search has
+            // then ended, too.
             let _ = handle.jobs.send(job);
         }
     }
@@ -135,7 +135,7 @@ fn run_sampler(
     queue: &Receiver<SamplerRequest>,
     inputs: &mpsc::WeakSender<Input>,
 ) {
-    // Becomes `None` after a panic, because the sampler may then be in an invalid state.
+    // `sampler` becomes `None` after a panic, because its state may then be invalid.
     let sampler = catch_unwind(AssertUnwindSafe(|| {
         let mut suggester = Suggester::new();
         suggester.rebuild_sweep(&cluster, sweep);

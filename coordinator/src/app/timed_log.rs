@@ -8,7 +8,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 pub(super) struct TimedLog {
     pub(super) log: DiskLog,
-    /// Gets the seconds of each append: one write and one sync.
+    /// Records the duration of each append (one write and one sync), in seconds.
     pub(super) seconds: Histogram,
     pub(super) decoded: super::machine::Decoded,
 }
@@ -18,6 +18,7 @@ impl LogStore for TimedLog {
         let began = Instant::now();
         self.log.append(batches)?;
         self.seconds.observe(began.elapsed().as_secs_f64());
+
         let newest = batches
             .iter()
             .rev()

@@ -22,13 +22,13 @@ pub(super) struct WaitingClients {
 }
 
 impl WaitingClients {
-    /// Adds a client. If it repeats a request, the earlier request is no longer answered.
+    /// Adds a client. If the client repeats a request, the earlier request is no longer answered.
     pub(super) fn add(&mut self, key: (SweepId, u64), client: u64, reply: AskReply) {
         self.waiting.insert(key, (client, reply));
     }
 
-    /// Removes a client that no longer waits. Returns false if it was answered, or another client
-    /// has replaced it.
+    /// Removes a client that no longer waits. Returns false if the client already has its answer,
+    /// or another client has replaced it.
     pub(super) fn remove(&mut self, key: (SweepId, u64), client: u64) -> bool {
         let is_waiting = self
             .waiting
@@ -47,6 +47,7 @@ impl WaitingClients {
         let Some((_, reply)) = self.waiting.remove(&key) else {
             return;
         };
+
         let document = match answer {
             // If the trial has just ended or was given to another client, this client gets another
             // trial when it asks again.
@@ -62,12 +63,14 @@ impl WaitingClients {
             Answer::Refused(refusal) => Err(AppError::Refused(refusal)),
             Answer::Busy => Err(AppError::Busy),
         };
+
         // The client may have disconnected. The trial is then given to another client after its
         // time limit.
         let _ = reply.send(document);
     }
 
-    /// Answers all clients that this coordinator does not lead, so that they ask the new leader.
+    /// Tells all waiting clients that this coordinator does not lead, so that they ask the new
+    /// leader.
     pub(super) fn reject_all(&mut self) {
         for (_, reply) in std::mem::take(&mut self.waiting).into_values() {
             let _ = reply.send(Err(AppError::NotLeader));
@@ -104,11 +107,13 @@ impl App {
         let client = self.next_client.fetch_add(1, Ordering::Relaxed);
         let key = (sweep, request_id);
         self.try_send(Input::AskTrial { key, client, reply })?;
+
         let cancel_on_drop = CancelOnDrop {
             app: self,
             key,
             client,
         };
+
         let answer = self.wait_for_answer(answer).await?;
         std::mem::forget(cancel_on_drop); // the client has its answer
         answer

@@ -1,4 +1,4 @@
-//! Writes a data directory into a single file, also while its coordinator runs.
+//! Writes a data directory into a single file, even while its coordinator runs.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,8 @@ use crate::peers::catch_up;
 use crate::replication::group::has_others;
 use crate::tracking::tracker::merge;
 
-/// How long to wait for the next of the blobs that a coordinator still copies from the others.
+/// How long to wait for the next missing blob while the coordinator is still copying blobs from the
+/// other coordinators.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
 const BLOB_PAUSE: Duration = Duration::from_millis(500);
 
@@ -26,20 +27,21 @@ const BLOB_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Created {
     pub gaps: Gaps,
-    /// The other coordinators do not know yet that they must keep its blobs in the store.
+    /// The other coordinators do not know yet that they must retain the backup's blobs in the
+    /// store.
     pub is_unannounced: bool,
-    /// Why nobody knows whether the store has all files. That is no gap: a backup needs no
-    /// credentials.
+    /// Why the store could not be checked for missing files. A failed check is not a gap, because a
+    /// backup needs no credentials.
     pub store_problem: Option<String>,
-    /// The sources of datasets in place. No backup has their files.
+    /// The sources of datasets that are read in place. No backup contains their files.
     pub in_place: BTreeSet<String>,
 }
 
-/// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on
-/// the disk.
+/// Writes the backup, even if the backup is incomplete: it may be all that is left of a fleet.
+/// Blocks on disk I/O.
 ///
 /// - `scratch`: an empty folder on the disk of `data`, so that blobs can be linked.
-/// - `step`: gets each step as it begins, for users who wonder what takes so long.
+/// - `step`: receives each step as it begins, so that users can see what takes long.
 ///
 /// # Errors
 /// The data directory cannot be read, or the file cannot be written.
@@ -52,13 +54,16 @@ pub async fn create_backup(
     let output = AtomicFile::create_private(file)?; // the token is in it
     step("waiting for the coordinator to answer, and to catch up with the others");
     let caught_up = catch_up(data).await;
+
     step("waiting for the coordinator to stop deleting files");
     let copy = scratch.join("data");
     let mut backup = Backup::begin(data)?;
+
     step("waiting for the lock of the database of runs, and copying it and the log");
     let state = copy_moment(&backup, data, &copy)?;
     let references = state.references().map_err(io::Error::other)?;
     let gets_more = has_others(data) && caught_up.is_ok();
+
     step("checking that no file is missing");
     let mut missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
 
@@ -88,6 +93,7 @@ pub async fn create_backup(
 
     let added = gaps.add_files(&state, &missing, "");
     added.map_err(io::Error::other)?;
+
     let library = state.cluster.library();
     let versions = library
         .datasets()
@@ -113,8 +119,8 @@ pub async fn create_backup(
     })
 }
 
-/// Copies one moment of `data` to the folder `copy`. The copy is unreadable if the log grew past
-/// the place that was being copied.
+/// Copies a consistent snapshot of `data` to the folder `copy`. Retries on failure, because the
+/// copy is unreadable if the log grew past the position that was being copied.
 fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed> {
     let mut tries = 1;
     loop {
@@ -133,8 +139,9 @@ fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed
     }
 }
 
-/// The blobs that `copy` lacks. `gets_more`: the coordinator is one of several. A blob is
-/// acknowledged when a majority has it, so this one may still be copying it.
+/// Returns the blobs that `copy` still lacks after waiting. `gets_more` says that the coordinator
+/// is in a group. A blob is acknowledged when a majority has it, so this coordinator may still be
+/// copying the blob.
 async fn wait_for_blobs(
     data: &Path,
     copy: &Path,
@@ -153,6 +160,7 @@ async fn wait_for_blobs(
             };
             copy.join(folder).join(digest.hex()).exists()
         });
+
         if missing.count() < fewest {
             fewest = missing.count();
             since = Instant::now();

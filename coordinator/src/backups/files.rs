@@ -1,8 +1,9 @@
 //! Copies the files of a data directory while a coordinator may write to them, and packs them.
 //!
-//! While deletions wait, the log and the database of runs are copied at one moment. Metrics and
-//! blobs follow, so that the copy has everything that these refer to. Blobs are also linked before,
-//! because a coordinator of an earlier version does not wait with deleting them.
+//! While deletions are blocked, the log and the database of runs are copied as one consistent
+//! snapshot. Metrics and blobs are copied afterwards, so that the copy has everything that the log
+//! and the database refer to. Blobs are also linked beforehand, because a coordinator of an earlier
+//! version does not pause its deletions.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -34,8 +35,8 @@ pub(super) const BLOBS: &str = "blobs";
 pub(super) const RUNS_FILES: &str = "runs/files";
 /// An empty file that is reserved for the log.
 const SPARE: &str = "spare.log";
-/// Extension of files that are written at a clean shutdown. They would not match a copy made while
-/// running.
+/// Extension of files that are written at a clean shutdown. These files would not match a copy that
+/// is made while the coordinator runs.
 const SHUTDOWN: &str = "note";
 /// Extension of incomplete uploads.
 const UPLOAD: &str = "part";
@@ -48,6 +49,7 @@ pub(super) fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Resul
         fs::create_dir_all(copy.join(folder))?;
     }
     link_all(data, copy)?;
+
     let journals = names(&data.join(TRACKER))?;
     backup.copy_runs_with(copy, || copy_growing(&data.join(LOG), &copy.join(LOG)))?;
     copy_growing(&data.join(TRACKER), &copy.join(TRACKER))?;
@@ -55,6 +57,7 @@ pub(super) fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Resul
     if !journals.is_subset(&names(&copy.join(TRACKER))?) {
         return Err(keeps_changing(&data.join(TRACKER)));
     }
+
     link_all(data, copy)?;
     for name in FILES.iter().filter(|name| data.join(name).exists()) {
         fs::copy(data.join(name), copy.join(name))?;
@@ -97,7 +100,8 @@ fn names(folder: &Path) -> io::Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// Links blobs if the disk supports it, since they never change. Copies them otherwise.
+/// Hard-links blobs, which never change, if the file system supports it. Copies the blobs
+/// otherwise.
 fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     for name in names(from)? {
         let old = from.join(&name);
@@ -114,7 +118,8 @@ fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies files that others append to. Starts again if a file was added or removed in the meantime.
+/// Copies files that another process appends to. Starts again if a file was added or removed in the
+/// meantime.
 fn copy_growing(from: &Path, to: &Path) -> io::Result<()> {
     for _ in 0..TRIES_MAX {
         let found = names(from)?;

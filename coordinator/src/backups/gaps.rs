@@ -1,4 +1,4 @@
-//! What a backup or a restored fleet lacks, by the names that users know.
+//! Describes what a backup or a restored fleet lacks, with the names that users know.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::blobs::references::References;
 use crate::blobs::store::Area;
 use crate::config::error::StartError;
 
-/// Maximum number of names of one list of files.
+/// Maximum number of names that are shown for one list of files.
 const NAMES_MAX: usize = 100;
 
-/// Empty if the backup or the fleet is whole.
+/// What a backup or a restored fleet lacks. Empty if nothing is lacking.
 #[derive(Debug, Default, Serialize)]
 pub struct Gaps {
     /// Number of files that are gone or damaged.
@@ -23,7 +23,8 @@ pub struct Gaps {
 }
 
 impl Gaps {
-    /// Adds the things to which these files belong. `remark` follows each name.
+    /// Adds the names of the datasets, checkpoints and so on to which these files belong. `remark`
+    /// is appended to each name.
     pub(super) fn add_files(
         &mut self,
         state: &Replayed,

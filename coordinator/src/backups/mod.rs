@@ -1,4 +1,4 @@
-//! Makes backups and restores them. Both run in the process of a command.
+//! Makes backups and restores them. Both operations run in the process of a CLI command.
 //!
 //! Blobs in an object store are not part of a backup, because they may not fit on a disk. The store
 //! keeps them for a time.
@@ -12,6 +12,6 @@ pub use create::{Created, create_backup};
 pub use gaps::Gaps;
 pub use restore::{Restored, restore_backup};
 
-/// A file in a backup, with the reason why it may lack the last changes of its group of
+/// A file in a backup that says why the backup may lack the last changes of its group of
 /// coordinators.
 const BEHIND: &str = "behind";

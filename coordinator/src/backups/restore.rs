@@ -1,5 +1,5 @@
-//! Makes an unpacked backup another fleet than the one that it comes from (decision 0039), and
-//! finds what it lacks.
+//! Turns an unpacked backup into a fleet that is distinct from the original fleet (decision 0039),
+//! and finds what the backup lacks.
 
 use std::fs;
 use std::path::Path;
@@ -23,17 +23,18 @@ use crate::replication::group::is_joined;
 /// The result of [`restore_backup`].
 #[derive(Debug)]
 pub struct Restored {
-    /// The address of its store, and the number of blobs that were copied there.
+    /// The address of the fleet's store, and the number of blobs that were copied there.
     pub store: Option<(String, u64)>,
-    /// It must be started with `--join`.
+    /// The restored coordinator must be started with `--join`.
     pub is_joined: bool,
     pub gaps: Gaps,
 }
 
 /// Finishes the restore of a backup that is unpacked in `data`. Blocks on the disk.
 ///
-/// - `store`: the store that the fleet gets, by default the one that it had.
-/// - `progress`: gets what is being done, how many of its steps are done, and how many there are.
+/// - `store`: the store that the fleet gets, by default the store that the fleet had.
+/// - `progress`: receives the current activity, its number of finished steps, and its total number
+///   of steps.
 ///
 /// # Errors
 /// The backup cannot be read, the prefix is in use, or the store cannot be used.
@@ -44,8 +45,8 @@ pub async fn restore_backup(
 ) -> Result<Restored, StartError> {
     let dir = DataDir::open(data)?;
     let mut state = replay(data)?;
-    // Before the attempts end, because that may release checkpoints, and the store would seem to
-    // have files that the backup does not know.
+    // The references are read before the attempts are ended. Ending attempts may release
+    // checkpoints, and the store would then seem to have files that the backup does not know.
     let references = state.references()?;
     let stored = restore_store(&dir, &references, store, progress).await?;
 
@@ -54,10 +55,12 @@ pub async fn restore_backup(
         gaps.add_behind(&reason);
         let _ = fs::remove_file(data.join(BEHIND)); // later backups do not copy it anyway
     }
+
     let blobs = LocalBlobs::open(&data.join(BLOBS))?;
     let files = LocalBlobs::open(&data.join(RUNS_FILES))?;
     let has_store = stored.is_some();
-    // This reads all blobs, and the command must still notice Ctrl-C.
+    // Verifying reads all blobs. It runs on another thread, so that the command still notices
+    // Ctrl-C.
     let verified = tokio::task::spawn_blocking(move || {
         references.missing_on_disk(has_store, |area, digest| {
             let local = if area == Area::Blobs { &blobs } else { &files };
@@ -66,6 +69,7 @@ pub async fn restore_backup(
     });
     let missing = verified.await.map_err(|_| RunError::Panicked)?;
     gaps.add_files(&state, &missing, "")?;
+
     if let Some(stored) = &stored {
         gaps.lacks.extend(
             stored
@@ -80,6 +84,7 @@ pub async fn restore_backup(
         );
         gaps.add_files(&state, &stored.only_in_target, &remark)?;
     }
+
     begin_anew(&dir, &mut state)?;
     Ok(Restored {
         store: stored.map(|stored| (stored.address, stored.copied)),
@@ -88,7 +93,7 @@ pub async fn restore_backup(
     })
 }
 
-/// Gives the state a new mark, and starts a new log with it.
+/// Gives the state a new restore mark, and starts a new log from that state.
 fn begin_anew(dir: &DataDir, state: &mut Replayed) -> Result<(), StartError> {
     let random = getrandom::u32().map_err(|e| RunError::Fatal(e.to_string()))?;
     let now = system_time();
@@ -97,10 +102,11 @@ fn begin_anew(dir: &DataDir, state: &mut Replayed) -> Result<(), StartError> {
     let now_ms = i64::try_from(now.0).unwrap_or(0);
     bonfire_records::skip_experiment_ids(&state.db, now_ms).map_err(StartError::Runs)?;
     if is_joined(dir.path()) {
-        // As `--anew` does. With another state, it must never follow the coordinators of the backup
-        // again.
+        // Start a new group, as `--anew` does. The restored coordinator has a different state, so
+        // it must never follow the coordinators of the original fleet again.
         read_nodes(dir.path(), true)?;
     }
+
     let path = dir.log();
     fs::remove_dir_all(&path).map_err(|e| io_error(&path, e))?;
     let (mut log, _) = DiskLog::open(&path).map_err(StartError::Log)?;

@@ -1,5 +1,5 @@
-//! Makes a copy of a data directory one moment of the fleet, while a coordinator may run in it. The
-//! caller copies the files.
+//! Makes the copy of a data directory a consistent snapshot of the fleet, while a coordinator may
+//! be running in that directory. The caller copies the files.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,19 +20,20 @@ use crate::config::error::{RunError, StartError};
 use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
 
-/// How long to try to get between two transactions or deletions of the coordinator, and the pause
-/// between two attempts.
+/// How long to try to get a lock between two transactions or deletions of the coordinator, and the
+/// pause between two tries.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
-/// How long to wait until one of several coordinators has moved a list to the store.
+/// How long to wait for a coordinator of a group to move a list of retained blobs to the store.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
-/// A backup that is being made. No blob is deleted until it is finished or dropped.
+/// A backup in progress. No blob is deleted until the backup is finished or dropped.
 #[derive(Debug)]
 pub(crate) struct Backup {
     data: PathBuf,
-    /// The name of its list of blobs, if the fleet has a store and the list is not written yet.
+    /// The name of the backup's list of blobs, if the fleet has a store and the list is not written
+    /// yet.
     name: Option<String>,
     _locks: Vec<File>,
 }
@@ -47,6 +48,7 @@ impl Backup {
             let text = "this coordinator is still copying the logged runs: try again later, or on another one";
             return Err(io::Error::other(text));
         }
+
         let folders = [data.join("blobs"), data.join("runs").join(FILES)];
         let locks = folders
             .iter()
@@ -58,6 +60,7 @@ impl Backup {
                 .transpose()?,
             _locks: locks.collect::<io::Result<_>>()?,
         };
+
         if let Some(name) = &backup.name {
             retained_blobs::write(data, name, None).map_err(io::Error::other)?;
             backup.wait_until_published();
@@ -65,11 +68,11 @@ impl Backup {
         Ok(backup)
     }
 
-    /// Copies the database of runs into the directory `copy`, as it is while `copy_log` runs.
-    /// Changes of runs wait for that long.
+    /// Copies the database of runs into the directory `copy`, in the state that the database has
+    /// while `copy_log` runs. Writes to the database wait until `copy_log` returns.
     ///
     /// # Errors
-    /// Those of `copy_log`, or the database cannot be copied.
+    /// `copy_log` fails, or the database cannot be copied.
     pub(crate) fn copy_runs_with(
         &self,
         copy: &Path,
@@ -79,12 +82,14 @@ impl Backup {
         if !from.exists() {
             return copy_log();
         }
+
         let reader = bonfire_records::open_reader(&from).map_err(io::Error::other)?;
         let frozen = freeze(&from)?;
         let begun = reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema");
         begun.map_err(io::Error::other)?;
         copy_log()?;
         drop(frozen);
+
         let to = copy.join("runs").join(DATABASE);
         let copied = reader.backup(
             rusqlite::MAIN_DB,
@@ -94,8 +99,8 @@ impl Backup {
         copied.map_err(io::Error::other)
     }
 
-    /// Keeps the blobs in the store that the backup in `copy` names. Returns false if the other
-    /// coordinators do not know that yet.
+    /// Makes the store retain the blobs that the backup in `copy` refers to. Returns false if the
+    /// other coordinators cannot see that list yet.
     ///
     /// # Errors
     /// The list of the blobs cannot be written.
@@ -110,8 +115,8 @@ impl Backup {
         Ok(self.wait_until_published())
     }
 
-    /// Returns whether each coordinator that deletes blobs sees the lists. A single one also looks
-    /// in its data directory.
+    /// Returns whether every coordinator that deletes blobs can see the lists of retained blobs. A
+    /// standalone coordinator always can, because it also looks in its data directory.
     fn wait_until_published(&self) -> bool {
         let began = Instant::now();
         while is_joined(&self.data)
@@ -129,16 +134,16 @@ impl Backup {
 }
 
 impl Drop for Backup {
-    /// A backup that has failed keeps nothing.
+    /// A failed backup retains no blobs.
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            // If this fails, everything is kept for an hour.
+            // If this write fails, all blobs are retained for an hour.
             let _ = retained_blobs::write(&self.data, name, Some(&References::default()));
         }
     }
 }
 
-/// Keeps others from deleting blobs in a folder until the result is dropped.
+/// Blocks the deletion of blobs in a folder until the returned lock is dropped.
 fn hold_deletions(dir: &Path) -> io::Result<Option<File>> {
     let began = Instant::now();
     loop {
@@ -159,7 +164,7 @@ fn stays_locked(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-/// Keeps others from writing to a database until the result is dropped.
+/// Blocks other writers of a database until the returned connection is dropped.
 fn freeze(path: &Path) -> io::Result<Connection> {
     let connection = Connection::open(path).map_err(io::Error::other)?;
     let began = Instant::now();
@@ -168,6 +173,7 @@ fn freeze(path: &Path) -> io::Result<Connection> {
     connection
         .busy_timeout(Duration::ZERO)
         .map_err(io::Error::other)?;
+
     loop {
         match connection.execute_batch("BEGIN IMMEDIATE") {
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
@@ -181,12 +187,12 @@ fn freeze(path: &Path) -> io::Result<Connection> {
     }
 }
 
-/// The end of the log of a directory that no coordinator uses.
+/// The state after replaying the whole log of a directory that no coordinator uses.
 pub(crate) struct Replayed {
     pub(crate) cluster: Cluster,
     /// The last index of the log.
     pub(crate) index: u64,
-    /// The database of runs, with the changes in the log.
+    /// The database of runs, with the changes from the log applied.
     pub(crate) db: Connection,
 }
 
@@ -206,6 +212,7 @@ pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
         let error = error.to_string();
         return Err(RunError::Entry { index, error }.into());
     }
+
     let mut changes = Vec::new();
     while let Ok(RunsEntry::Change { index, data }) = entries.try_recv() {
         changes.push((index, data));
@@ -215,8 +222,8 @@ pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
     Ok(Replayed { cluster, index, db })
 }
 
-/// Removes the reports of attempts that began after the end of the log. A restored fleet uses their
-/// numbers again.
+/// Removes the reports of attempts that began after the end of the log, because a restored fleet
+/// reuses the numbers of these attempts.
 pub(crate) fn drop_later_reports(
     dir: &Path,
     cluster: &Cluster,
@@ -227,6 +234,7 @@ pub(crate) fn drop_later_reports(
             batch.attempt <= trial.attempt || attempts.any(|attempt| batch.attempt <= attempt)
         })
     };
+
     for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
         let Some(number) = journal::parse_name(&entry.file_name().to_string_lossy()) else {
             continue;

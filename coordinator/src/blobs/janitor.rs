@@ -1,6 +1,6 @@
-//! Deletes unused blobs: those that nothing refers to any more, and after an hour also those that
-//! nothing ever referred to (orphans). Also deletes files that no run refers to, if they are older
-//! than an hour.
+//! Garbage collection of blobs. Deletes blobs that nothing refers to any more, and after an hour
+//! also blobs that nothing ever referred to (orphans). Also deletes files that no run refers to, if
+//! they are older than an hour.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use crate::tracking::tracker::{Tracker, TrackerRequest};
 const MARKED_BLOBS_MAX: usize = 1_000;
 /// Maximum time between two searches for orphans.
 const ORPHAN_CHECK_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// While an upload may be under way, orphans stay at most this many times as long: by default three
-/// days, for 2 TiB at 100 Mbit/s.
+/// While an upload may be in progress, orphans stay for at most this multiple of their usual age:
+/// by default three days, enough for 2 TiB at 100 Mbit/s.
 const UPLOAD_AGE_FACTOR: u32 = 72;
 /// Time before a failed deletion is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -86,7 +86,8 @@ impl Janitor {
     }
 
     async fn delete(&self, chunks: &[Digest]) {
-        // A deployment whose blobs were checked before they were condemned is stored now.
+        // After this wait, any deployment whose blobs were checked before they were marked for
+        // deletion is in the database.
         self.blobs.checks.wait_for_all().await;
         let needed = loop {
             match self.users.runs.read(references::uncounted).await {
@@ -95,9 +96,11 @@ impl Janitor {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         };
-        // The others stay. They become orphans when nothing needs them any more.
+
+        // Blobs that a deployment needs stay. They become orphans when nothing needs them any more.
         let unused = chunks.iter().filter(|digest| !needed.contains(digest));
         let chunks: &[Digest] = &unused.copied().collect::<Vec<_>>();
+
         loop {
             let blobs = self.blobs.local.clone();
             let all = chunks.to_vec();
@@ -147,6 +150,7 @@ impl Janitor {
         if let Err(error) = self.mark_orphans().await {
             tracing::warn!(%error, "cannot search for orphaned blobs");
         }
+
         self.users.runs.delete_unused_files(age).await;
         if let Some(store) = &self.blobs.store {
             let now_ms = self.clock.milliseconds();
@@ -160,8 +164,8 @@ impl Janitor {
         }
     }
 
-    /// The usual age of orphans, and more while a worker uploads outputs. Their attempt may have
-    /// ended, so the state does not show that.
+    /// The usual age of orphans, plus the duration of the oldest running upload of outputs. The
+    /// uploading attempt may have ended, so the cluster state does not show the upload.
     fn age_beyond_outputs(&self) -> Duration {
         let longest = self.blobs.reservations.longest(std::time::Instant::now());
         self.orphan_age.saturating_add(longest)
@@ -192,7 +196,7 @@ impl Janitor {
         Ok(())
     }
 
-    /// Condemns all orphans that are old enough. The main loop then sends
+    /// Marks all orphans that are old enough for deletion. The main loop then sends
     /// [`LoopMessage::DeleteBlobs`].
     async fn mark_orphans(&self) -> Result<(), StoreFault> {
         let Ok(cluster) = self.users.app.snapshot().await else {
@@ -226,8 +230,8 @@ impl Janitor {
     }
 }
 
-/// Regularly deletes orphans while this coordinator follows. [`Janitor::delete_orphans`] does so
-/// while it leads.
+/// Regularly deletes orphans while this coordinator is a follower. On the leader,
+/// [`Janitor::delete_orphans`] deletes them.
 pub(crate) async fn delete_orphans_as_follower(
     app: App,
     blobs: LocalBlobs,
@@ -243,6 +247,7 @@ pub(crate) async fn delete_orphans_as_follower(
         let Ok(used) = References::read(cluster.clone(), &runs).await else {
             continue;
         };
+
         let blobs = blobs.clone();
         let deleted = spawn_blocking(move || {
             let age = age_of_orphans(&cluster, system_time(), age);
@@ -258,12 +263,12 @@ pub(crate) async fn delete_orphans_as_follower(
     }
 }
 
-/// The age from which a blob that nothing refers to is an orphan. `usual`: the age if no trial
-/// runs.
+/// The age from which a blob that nothing refers to is an orphan. `usual` is that age while no
+/// trial runs.
 ///
-/// The upload of a large checkpoint takes hours, and nothing refers to its chunks before it is
-/// complete. It may have begun right after the last checkpoint of any running trial, so the age
-/// counts from then.
+/// The upload of a large checkpoint takes hours, and nothing refers to its chunks before the upload
+/// is complete. An upload may have begun right after the last checkpoint of any running trial, so
+/// the age counts from that checkpoint.
 pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) -> Duration {
     let attempts = cluster.workers().flat_map(|worker| worker.attempts());
     let begins = attempts.filter_map(|(_, id)| {
@@ -278,7 +283,7 @@ pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) ->
 }
 
 /// Finds blobs that nothing refers to and that are older than `age`. Also deletes interrupted
-/// uploads that are older.
+/// uploads that are older than `age`.
 fn orphans(
     blobs: &LocalBlobs,
     cluster: &Cluster,
@@ -302,6 +307,7 @@ fn orphans(
             orphans.insert(listed.digest);
         }
     }
+
     Ok(orphans.into_iter().collect())
 }
 

@@ -1,5 +1,5 @@
-//! Finds blobs that this coordinator lacks, because it was not running or is new, and copies them
-//! from the others.
+//! Finds blobs that this coordinator lacks, because it was down or is new, and copies them from the
+//! other coordinators.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,10 +16,9 @@ use crate::tracking::runs::Runs;
 
 /// Minimum time between two checks.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The time between two checks is at least this many times as long as a check, which takes long if
-/// there are many blobs.
-/// The time for copying does not count: after an hour of it, the next check would come two days
-/// later.
+/// The pause between two checks is at least this many times as long as a check, which is slow if
+/// there are many blobs. The time for copying does not count: otherwise an hour of copying would
+/// delay the next check by two days.
 const PAUSE_FACTOR: u32 = 50;
 
 /// The two blob stores of a coordinator: for the fleet, and for files of runs.
@@ -67,6 +66,7 @@ impl BlobStores {
             let used = References::read(cluster, &self.runs).await;
             used.map_err(|e| e.to_string())?
         };
+
         let blobs = self.blobs.clone();
         let files = self.runs.files().clone();
         let result = tokio::task::spawn_blocking(move || {
@@ -89,7 +89,8 @@ impl BlobStores {
     }
 }
 
-/// Copies missing blobs. Returns those that could not be copied, like [`Replicator::fetch_blobs`].
+/// Copies missing blobs. Returns the blobs that could not be copied, like
+/// [`Replicator::fetch_blobs`].
 pub(crate) async fn fetch(missing: Missing, replicator: &Replicator) -> Vec<(Digest, usize)> {
     let mut unavailable = Vec::new();
     for (store, missing) in missing {
@@ -112,7 +113,8 @@ pub(crate) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
 
 /// Regularly copies missing blobs. Never returns.
 ///
-/// - `has_had_all`: is set when this coordinator only lacks blobs that all others lack, too.
+/// - `has_had_all`: is set once this coordinator only lacks blobs that all other coordinators lack,
+///   too.
 pub(crate) async fn fetch_missing_regularly(
     stores: BlobStores,
     app: App,

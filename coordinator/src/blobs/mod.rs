@@ -1,4 +1,4 @@
-//! Where blobs are kept, which of them are needed, and how the others are deleted.
+//! Blob storage: where blobs are kept, which blobs are in use, and how unused blobs are deleted.
 
 pub(crate) mod backup;
 pub(crate) mod janitor;
@@ -24,13 +24,13 @@ use store::Store;
 /// The blobs of a leader, on its disk or in an object store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Blobs {
-    /// With a `store`, only segments of metrics.
+    /// The blobs on the local disk. With a `store`, these are only the segments of metrics.
     pub(crate) local: LocalBlobs,
     pub(crate) store: Option<Store>,
     pub(crate) checks: BlobChecks,
     pub(crate) reservations: reservations::Reservations,
     manifests: packed_outputs::Manifests,
-    /// Has the files of runs, unless there is a `store`.
+    /// Holds the files of runs, unless there is a `store`.
     runs: Runs,
 }
 
@@ -65,6 +65,7 @@ impl Blobs {
             let read = read.map_err(StoreFault::unavailable)?;
             return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
         };
+
         let mut reader = store.read_file(digest).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = reader.next().await? {
@@ -73,7 +74,7 @@ impl Blobs {
         Ok(bytes)
     }
 
-    /// The part that each coordinator keeps on its own disk.
+    /// The blob stores that each coordinator keeps on its own disk.
     pub(crate) fn local_stores(&self) -> BlobStores {
         BlobStores::new(&self.local, &self.runs, self.store.is_some())
     }
@@ -84,8 +85,8 @@ impl Blobs {
 ///
 /// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a
 /// deletion, [`BlobChecks::wait_for_all`] waits for these guards before the main loop learns about
-/// the deletion. So a command with an outdated check is applied while its blobs are still marked as
-/// condemned, and is refused.
+/// the deletion. So a command with an outdated check is applied while its blobs are still marked
+/// for deletion, and is refused.
 #[derive(Clone, Default)]
 pub(crate) struct BlobChecks(Arc<RwLock<()>>);
 

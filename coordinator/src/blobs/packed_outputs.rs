@@ -12,11 +12,11 @@ use bonfire_domain::model::outputs::{FileManifest, ManifestFile, Span};
 use super::Blobs;
 use super::store::Area;
 
-/// Manifests with this many files together stay in memory.
+/// Maximum total number of files in the manifests that are cached in memory.
 const CACHED_FILES_MAX: usize = 500_000;
 
-/// The manifests that were read last, newest first, with their files in the order of the digests.
-/// Cheap to clone.
+/// A cache of the most recently read manifests, newest first. The files of each manifest are sorted
+/// by digest. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Manifests(Arc<Mutex<VecDeque<Cached>>>);
 
@@ -27,6 +27,7 @@ impl Blobs {
         if let Some(cached) = self.cached_manifest(blob.digest) {
             return Ok(cached);
         }
+
         let bytes = self.read_span((blob.digest, 0..blob.bytes)).await?;
         let decode = move || {
             let mut manifest =
@@ -41,6 +42,7 @@ impl Blobs {
                 blob.digest.short()
             ))
         })?;
+
         let mut cache = self
             .manifests
             .0
@@ -66,8 +68,8 @@ impl Blobs {
         ))
     }
 
-    /// The file with this content in one of the manifests. Manifests that cannot be read are passed
-    /// over.
+    /// Finds the file with this content in one of the manifests. Skips manifests that cannot be
+    /// read.
     pub(crate) async fn find_packed(
         &self,
         content: Digest,
@@ -88,7 +90,8 @@ impl Blobs {
         None
     }
 
-    /// Does not check the bytes: whoever has the whole file compares its digest.
+    /// Reads a byte range of a blob without verifying it. The reader of the whole file must compare
+    /// its digest.
     pub(crate) async fn read_span(&self, (digest, range): Span) -> io::Result<Vec<u8>> {
         let Some(store) = &self.store else {
             let file = self.local.file(digest).map_err(io::Error::other)?;
@@ -98,6 +101,7 @@ impl Blobs {
             };
             return tokio::task::spawn_blocking(read).await?;
         };
+
         let copy = store
             .find(Area::Blobs, digest)
             .await
@@ -105,6 +109,7 @@ impl Blobs {
             .ok_or_else(|| {
                 io::Error::other(format!("there is no blob {} in the store", digest.short()))
             })?;
+
         let mut reader = store.reader(Area::Blobs, copy, range);
         let mut bytes = Vec::new();
         while let Some(more) = reader.next().await.map_err(io::Error::other)? {

@@ -1,5 +1,5 @@
-//! Where the files of datasets may stay in place, and access to their buckets with the
-//! coordinator's credentials.
+//! Decides from which locations the files of datasets may be read in place, and opens their buckets
+//! with the coordinator's credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ use tokio::sync::Mutex;
 use crate::config::CoordinatorConfig;
 
 pub(crate) struct Places {
-    /// `None` for the coordinator of a single command, which has only its user's own rights.
+    /// The allowed locations. `None` for the coordinator of a single command, which has only its
+    /// user's own permissions.
     pub(crate) listed: Option<Vec<String>>,
     store: Option<String>,
     data: PathBuf,
@@ -21,7 +22,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// `data`: the data directory, without links.
+    /// `data` is the data directory, with symbolic links resolved.
     pub(crate) fn new(config: &CoordinatorConfig, data: &Path) -> Places {
         Places {
             listed: (!config.for_command).then(|| config.in_place.clone()),
@@ -34,8 +35,9 @@ impl Places {
         }
     }
 
-    /// Checks a file, a folder or a prefix. Folders are left to the machines that have them, since
-    /// only those can resolve links.
+    /// Checks that a file, a folder or a prefix may be read in place. Local folders are compared
+    /// with the list on the machines that have them, since only those machines can resolve symbolic
+    /// links.
     pub(crate) fn check(&self, source: &str) -> Result<(), String> {
         let is_folder = source.starts_with('/');
         let overlaps = |one: &Path, other: &Path| one.starts_with(other) || other.starts_with(one);
@@ -77,7 +79,7 @@ impl Places {
         ))
     }
 
-    /// The bucket and the key of an address, if that may be read.
+    /// The bucket and the key of an address, if the address may be read.
     pub(crate) async fn open(&self, address: &str) -> Result<(Bucket, Key), String> {
         self.check(address)?;
         let (name, key) = address.split_at(
@@ -87,9 +89,10 @@ impl Places {
                 .map_or(address.len(), |(at, _)| at),
         );
         let key = Key::parse(key).map_err(|error| error.to_string())?;
+
         let mut buckets = self.buckets.lock().await;
         if !buckets.contains_key(name) {
-            // Workers repeat their requests themselves.
+            // Few retries are enough, because workers retry their own requests.
             let retry = RetryConfig {
                 max_retries: 2,
                 retry_timeout: Duration::from_secs(10),
@@ -101,12 +104,13 @@ impl Places {
                 opened.map_err(|error| format!("the coordinator cannot open {name}: {error}"))?,
             );
         }
+
         Ok((buckets[name].clone(), key))
     }
 }
 
-/// The bucket and the path of an address. Several schemes, and forms with an account, name the same
-/// bucket.
+/// The bucket and the path of an address, normalized: several schemes, and forms with an account,
+/// can name the same bucket.
 fn within_cloud(address: &str) -> PathBuf {
     let Some((_, rest)) = address.split_once("://") else {
         return address.into();

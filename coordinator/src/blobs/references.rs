@@ -1,9 +1,9 @@
-//! The one list of the blobs that a fleet needs. The collector, backups and the copying between
-//! coordinators all use it.
+//! The single list of the blobs that a fleet needs. Garbage collection, backups and replication
+//! between coordinators all use this list.
 //!
-//! The references of the log are counted, and [`Cluster::blob_uses`] is what the counts must agree
-//! with. Those of the database of runs are read here. Backups copy this list, and keep its blobs
-//! for a time (`store/kept.rs`).
+//! References from the log are counted, and the counts must agree with [`Cluster::blob_uses`].
+//! References from the database of runs are read here. A backup copies this list, and retains the
+//! listed blobs for a time (`store/retained_blobs.rs`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +22,8 @@ use crate::tracking::runs::{Runs, used_files};
 /// Blobs that are in use, by where they are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct References {
-    /// Segments of metrics. They are on the coordinators' disks, also if there is a store.
+    /// Segments of metrics. Segments stay on the coordinators' disks even if there is an object
+    /// store.
     #[serde(skip)]
     pub(crate) segments: BTreeSet<Digest>,
     /// Datasets, checkpoints, artifacts, and the files of specs.
@@ -37,14 +38,14 @@ pub(crate) struct References {
 pub(crate) struct BlobUsers {
     pub(crate) app: App,
     pub(crate) runs: Runs,
-    /// The data directory, in which backups leave their lists.
+    /// The data directory, in which backups leave their lists of blobs to retain.
     pub(crate) data: Arc<Path>,
     /// How long a backup keeps its blobs in a store.
     pub(crate) backup_keep_ms: u64,
 }
 
 impl References {
-    /// Blocks on the disk.
+    /// Collects the blobs that `cluster` and `db` refer to. Blocks on disk I/O.
     pub(crate) fn of(cluster: &Cluster, db: &Connection) -> Result<References, RunsError> {
         let library = cluster.library();
         let segments: BTreeSet<Digest> = library.segments().values().map(|b| b.digest).collect();
@@ -80,7 +81,7 @@ impl References {
         self.segments.len() + self.blobs.len() + self.files.len()
     }
 
-    /// Those that belong on the disk of a coordinator, and for which `is_there` is false.
+    /// The blobs that belong on the disk of a coordinator, and for which `is_there` is false.
     pub(crate) fn missing_on_disk(
         &self,
         has_store: bool,
@@ -107,7 +108,7 @@ impl References {
 }
 
 /// The part of [`References::blobs`] that the log does not count. These blobs must stay even if the
-/// log condemns them.
+/// log marks them for deletion.
 pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
     let deployments = bonfire_records::deployments(db)?;
     Ok(deployments.iter().flat_map(of_deployment).collect())
@@ -115,8 +116,8 @@ pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> 
 
 /// The blobs that a deployment needs for retraining.
 pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
-    // Without `..`, so that a new field does not compile until it is decided here whether it refers
-    // to blobs.
+    // The pattern has no `..`, so that a new field does not compile until somebody decides here
+    // whether the field refers to blobs.
     let Deployment {
         retrain,
         name: _,
@@ -125,7 +126,8 @@ pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
         last_alerts_ms: _,
         alert_interval_ms: _,
         retraining: _,
-        // Their specs only have blobs of `retrain`, or of the sweep that has searched.
+        // The specs of retrainings only use blobs of `retrain`, or of the sweep that ran the
+        // search.
         retrainings: _,
         revision: _,
     } = deployment;

@@ -1,5 +1,5 @@
-//! Room on the coordinator's disk for outputs that workers are uploading. A new leader knows no
-//! reservations.
+//! Reserves space on the coordinator's disk for outputs that workers are uploading. A new leader
+//! starts without reservations.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,22 +7,23 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
 
-/// Outputs leave a tenth of the disk for the log, metrics and checkpoints, but no more than this.
+/// Outputs leave a tenth of the disk free for the log, metrics and checkpoints. This constant caps
+/// that tenth.
 const SPARE_BYTES_MAX: u64 = 2 << 30;
-/// The reservation of a worker that has died ends after a minute, and after the time for its upload
-/// at 100 Mbit/s.
+/// A reservation expires after a minute plus the time for its upload at this rate (100 Mbit/s), so
+/// that a dead worker does not hold the space.
 const BYTES_PER_SECOND_MIN: u64 = 12_500_000;
 
-/// The bytes of each attempt, and since when they are reserved. Cheap to clone.
+/// The reserved bytes of each attempt, and when they were reserved. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Reservations(Arc<Mutex<BTreeMap<AttemptId, (u64, Instant)>>>);
 
 impl Reservations {
-    /// Replaces the reservation of an attempt by as much of `bytes` as fits. Returns the most that
-    /// would fit.
+    /// Replaces the reservation of an attempt with as much of `bytes` as fits. Returns the largest
+    /// number of bytes that would fit.
     ///
-    /// Bytes that have arrived count twice until their delivery. A worker that gets no room for
-    /// that reason asks again later.
+    /// Bytes that have arrived count twice (as used and as reserved) until the outputs are
+    /// delivered. A worker that gets no space for that reason asks again later.
     pub(crate) fn reserve(
         &self,
         id: AttemptId,
@@ -46,8 +47,8 @@ impl Reservations {
         self.valid(now).remove(&id);
     }
 
-    /// For how long the oldest upload has run. Nothing refers to its blobs yet, but they are no
-    /// orphans.
+    /// How long the oldest upload has been running. Nothing refers to its blobs yet, but they must
+    /// not be treated as orphans.
     pub(crate) fn longest(&self, now: Instant) -> Duration {
         self.valid(now)
             .values()

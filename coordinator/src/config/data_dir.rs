@@ -15,7 +15,8 @@ use bonfire_store::ownership::{LOCK_FILE, Ownership, other_machine};
 use crate::config::error::StartError;
 
 const FORMAT: &str = "bonfire-data 1\n";
-/// The format if the blobs are in an object store. Versions that know no store refuse it.
+/// The format if the blobs are in an object store. Versions without support for object stores
+/// refuse this format.
 const FORMAT_WITH_STORE: &str = "bonfire-data 2\n";
 pub(crate) const TOKEN: &str = "token";
 /// File in a data directory with the address of its coordinator.
@@ -39,8 +40,8 @@ impl DataDir {
     /// Locks the directory. Creates it if it does not exist.
     ///
     /// # Errors
-    /// [`StartError::InUse`] if another coordinator uses it; [`StartError::Format`] if a different
-    /// version has written it.
+    /// [`StartError::InUse`] if another coordinator uses the directory; [`StartError::Format`] if a
+    /// different version has written the directory.
     pub(crate) fn open(path: &Path) -> Result<DataDir, StartError> {
         create_private_dir(path)?;
         // An absolute path does not depend on the working directory.
@@ -53,8 +54,9 @@ impl DataDir {
             // Some network file systems have no locks.
             Err(e) => return Err(io_error(&path.join(LOCK_FILE), e)),
         };
+
         check_format(&path)?;
-        // A killed coordinator leaves these behind.
+        // A killed coordinator leaves these files behind.
         for name in [ADDRESS, UNENCRYPTED] {
             let _ = fs::remove_file(path.join(name));
         }
@@ -65,17 +67,17 @@ impl DataDir {
         &self.path
     }
 
-    /// Names the lock of this directory until the machine restarts. Whoever finds the same name in
-    /// a store knows that the process which wrote it has ended. `None` if the system does not tell
-    /// its start.
+    /// An id for this directory's lock, valid until the machine restarts. A coordinator that finds
+    /// its own lock id in a store knows that the process which wrote the id has ended. `None` if
+    /// the system reports no boot id.
     pub(crate) fn lock_id(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let lock = self.ownership.lock_file().metadata().ok()?;
         Some(format!("{}.{}.{}", boot.trim(), lock.dev(), lock.ino()))
     }
 
-    /// Differs between a directory and its copies. Renaming it, mounting it again and restarting
-    /// the machine do not change it.
+    /// An identity that differs between a directory and its copies. Renaming or remounting the
+    /// directory, or restarting the machine, does not change the identity.
     pub(crate) fn identity(&self) -> String {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let lock = self.ownership.lock_file().metadata().ok();
@@ -93,12 +95,13 @@ impl DataDir {
         )
     }
 
-    /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file
-    /// is written at most once, so that nobody can copy a token whose fingerprint is still missing.
+    /// The fleet's token, with the given fingerprint. Creates the token if there is none. The token
+    /// file is written at most once, so that nobody can copy a token whose fingerprint is still
+    /// missing.
     ///
     /// - `authority`: the fingerprint, if this coordinator encrypts.
-    /// - `for_command`: the coordinator is part of a command. It then leaves the file as it is, for
-    ///   the fleet's next start.
+    /// - `for_command`: the coordinator is part of a command. An existing token file is then left
+    ///   unchanged, for the fleet's next start.
     pub(crate) fn open_token(
         &self,
         authority: Option<String>,
@@ -110,13 +113,16 @@ impl DataDir {
             write_token(&path, &token)?;
             return Ok(token);
         }
+
         let stored = read_token(&path)?;
         let token = stored.clone().with_authority(authority);
         if token == stored {
             return Ok(token);
         }
+
         if for_command {
-            // If this fails, only other commands cannot use this coordinator.
+            // If creating the marker fails, the only effect is that other commands cannot use this
+            // coordinator.
             let _ = File::create(self.path.join(UNENCRYPTED));
         } else {
             write_token(&path, &token)?;
@@ -167,20 +173,23 @@ impl DataDir {
     }
 }
 
-/// The address and the token of the coordinator that uses a data directory. It may be starting or
-/// ending, so only a successful call shows that it is running.
+/// The address and the token of the coordinator that uses a data directory. That coordinator may be
+/// starting or stopping, so only a successful call shows that it is running.
 pub fn discover(data: &Path) -> Option<(String, Token)> {
     let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
-    // A copy of a directory has the address of the original's coordinator, but that does not hold
-    // the copy's lock.
+    // A copied directory has the address of the original's coordinator, but that coordinator does
+    // not hold the copy's lock.
     if !Lock::SHARED.is_blocked(&data.join(LOCK_FILE)) {
         return None;
     }
-    // On another machine, such an address would lead the token to whoever has that port.
+
+    // If the coordinator runs on another machine, a local address would send the token to whichever
+    // process has that port on this machine.
     let is_local = |at: SocketAddr| at.ip().is_loopback() || at.ip().is_unspecified();
     if address.trim().parse().is_ok_and(is_local) && other_machine(data).is_some() {
         return None;
     }
+
     let mut token = Token::read(&data.join(TOKEN)).ok()?;
     if data.join(UNENCRYPTED).exists() {
         token = token.with_authority(None);
@@ -188,8 +197,8 @@ pub fn discover(data: &Path) -> Option<(String, Token)> {
     Some((address.trim().to_owned(), token))
 }
 
-/// Refuses a directory that may lack files, and may name the store of the fleet from whose backup
-/// it comes.
+/// Refuses a directory whose restore has not finished. Such a directory may lack files, and may
+/// still name the store of the fleet that was backed up.
 pub(crate) fn check_restore_finished(data: &Path) -> Result<(), StartError> {
     if data.join(RESTORING).exists() {
         let data = data.to_owned();
@@ -211,7 +220,7 @@ fn check_format(data: &Path) -> Result<(), StartError> {
     }
 }
 
-/// Marks a data directory as one whose blobs are in an object store.
+/// Records in the format file that the blobs of a data directory are in an object store.
 pub(crate) fn require_store_support(data: &Path) -> Result<(), StartError> {
     write_private(&data.join("format"), FORMAT_WITH_STORE.as_bytes())
 }
@@ -227,7 +236,7 @@ pub(crate) fn write_token(path: &Path, token: &Token) -> Result<(), StartError> 
     write_private(path, format!("{}\n", token.text()).as_bytes())
 }
 
-/// A new token without a fingerprint. `path`: the file that it is for.
+/// A new token without a fingerprint. `path`: the token's file, for error messages.
 pub(crate) fn random_token(path: &Path) -> Result<Token, StartError> {
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|e| io_error(path, io::Error::other(e.to_string())))?;
@@ -241,7 +250,7 @@ pub(crate) fn create_private_dir(path: &Path) -> Result<(), StartError> {
     builder.create(path).map_err(|e| io_error(path, e))
 }
 
-/// Writes a small file atomically, so that only its owner can read it.
+/// Writes a small file atomically. Only the file's owner can read it.
 pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
     let write = || -> io::Result<()> {
         let temporary = path.with_extension("new");
@@ -261,7 +270,7 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), StartError>
 /// that root has created with a command.
 pub(crate) fn give_to_owner(file: &File, path: &Path) {
     if let Some(Ok(dir)) = path.parent().map(fs::metadata) {
-        // Other users than root may not do this, and need not.
+        // Users other than root may not change the owner, and do not need to.
         let _ = fchown(file, Some(dir.uid()), Some(dir.gid()));
     }
 }
@@ -273,7 +282,7 @@ pub(crate) fn io_error(path: &Path, source: io::Error) -> StartError {
     }
 }
 
-/// Whether a data directory has a log. New coordinators can then start from its state.
+/// Whether a data directory has a log. New coordinators can then start from that log's state.
 pub(crate) fn has_log(data: &Path) -> bool {
     fs::read_dir(data.join(LOG)).is_ok_and(|mut files| files.next().is_some())
 }

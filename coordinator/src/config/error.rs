@@ -78,10 +78,10 @@ pub enum RunError {
         "--join names the same coordinator twice, as {0} and as {1}: list each coordinator once, and start all with the same list"
     )]
     NamedTwice(String, String),
-    /// Only with several coordinators. This one continues as a follower.
+    /// Only in a group of coordinators. This coordinator continues as a follower.
     #[error("this coordinator is not the leader")]
     Deposed,
-    /// Only with several coordinators. This one continues with a new log.
+    /// Only in a group of coordinators. This coordinator continues with a new log.
     #[error("the group of coordinators has changed")]
     MembershipChanged,
     #[error("cannot start a thread: {0}")]

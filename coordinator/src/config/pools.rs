@@ -27,7 +27,7 @@ const REFUSED_OPTIONS: [&str; 5] = ["--array", "--wrap", "--wait", "--clusters",
 const REFUSED_LETTERS: [char; 3] = ['a', 'W', 'M'];
 /// Short options of `sbatch` without a value. Another option may follow them in the same word.
 const SWITCH_LETTERS: [char; 7] = ['h', 'H', 'O', 'Q', 's', 'v', 'V'];
-/// Flags of a worker that its pool sets.
+/// The flags of a worker that the pool sets itself.
 const OWN_FLAGS: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
 
 /// Where and how the leader asks for workers.
@@ -41,7 +41,7 @@ pub struct PoolConfig {
     pub(crate) coordinator: Option<String>,
 }
 
-/// A pool as it is written.
+/// A pool as it is written in the configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawPool {
@@ -101,7 +101,7 @@ pub(crate) fn check_pools(raw: Vec<RawPool>, base: &Path) -> Result<Vec<PoolConf
 }
 
 impl PoolConfig {
-    /// Whether its workers reach the coordinator at a loopback address.
+    /// Whether the pool's workers reach the coordinator at a loopback address.
     pub fn is_on_this_machine(&self) -> bool {
         let host = self.coordinator.as_deref().map(address::host);
         host.is_some_and(|host| {
@@ -136,7 +136,7 @@ impl RawPool {
         };
 
         let (kind_name, kind) = self.take_kind(base)?;
-        // The nodes of Slurm usually see the files of the machine that submits.
+        // Slurm nodes usually share a file system with the machine that submits jobs.
         let own_binary = std::env::current_exe()
             .ok()
             .filter(|_| matches!(kind, Kind::Slurm(_)));
@@ -171,7 +171,7 @@ impl RawPool {
         })
     }
 
-    /// Takes the keys of its kind, and refuses those of others.
+    /// Takes the keys for the pool's kind, and refuses keys that belong to other kinds.
     fn take_kind(&mut self, base: &Path) -> Result<(&'static str, Kind), String> {
         let kind = match self.kind.as_str() {
             "slurm" => {
@@ -234,6 +234,7 @@ impl RawOffer {
                 "offers must have 1 to {SLOTS_MAX} slots, and at most {GPUS_MAX} gpus"
             ));
         }
+
         let memory = self.memory.map(|text| {
             parse_bytes(&text).ok_or("offers.memory must be a size, such as \"64GiB\"")
         });
@@ -245,6 +246,7 @@ impl RawOffer {
                 "offers.labels: {key:?}: a label must have a name without = and no comma"
             ));
         }
+
         self.labels.insert(POOL_LABEL.to_owned(), pool.to_owned());
         Ok(Offer {
             slots,
@@ -261,6 +263,7 @@ fn check_options(options: &[String]) -> Result<(), String> {
             "options must not have {option}: each job is one worker on the default cluster"
         ));
     }
+
     let is_two = |option: &&String| {
         option.starts_with('-')
             && option
@@ -276,8 +279,8 @@ fn check_options(options: &[String]) -> Result<(), String> {
     }
 }
 
-/// `sbatch` also takes the beginning of a long option, and short options with their value or with
-/// others in one word.
+/// Whether a word is a refused option of `sbatch`. `sbatch` also accepts a prefix of a long option,
+/// and a short option joined in one word with its value or with other short options.
 fn is_refused(word: &str) -> bool {
     let name = word.split('=').next().unwrap_or_default();
     match name.strip_prefix('-') {

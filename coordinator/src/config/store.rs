@@ -13,7 +13,7 @@ pub struct StoreFault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
-    /// The store is away, or throttles.
+    /// The store is unreachable, or throttles.
     Unavailable,
     /// Credentials, rights or the bucket are missing.
     Denied,
@@ -38,7 +38,8 @@ impl StoreFault {
 /// Checks the address of a store, and removes slashes at its end.
 ///
 /// # Errors
-/// What is expected instead. The address is not repeated, because it may contain a password.
+/// A message that describes the expected format. The message does not repeat the address, because
+/// the address may contain a password.
 pub fn parse_store_address(text: &str) -> Result<String, String> {
     let address = text.trim_end_matches('/');
     let (scheme, rest) = address.split_once("://").unwrap_or_default();

@@ -10,10 +10,11 @@ use tokio::task::spawn_blocking;
 use crate::app::{App, AppError};
 use crate::controllers::pools::PoolsHandle;
 
-/// Checks a spec before a command with it is proposed. The inner error has all its problems.
+/// Checks a spec before a command with that spec is proposed. The inner error lists all problems of
+/// the spec.
 ///
-/// - `dataset`: the version of its training rows. If there is no such version, the command is
-///   refused when it is applied.
+/// - `dataset`: the version of the spec's training rows. If there is no such version, the command
+///   is refused when it is applied.
 pub(crate) async fn admit(
     app: &App,
     pools: &PoolsHandle,
@@ -41,6 +42,7 @@ pub(crate) async fn admit(
             .iter()
             .filter_map(|w| smallest_gpu(&spec, &w.labels, w.memory, &w.slots));
         let workers = Workers::new(sizes, has_pools).with_gpus(gpus);
+
         let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
         let problems = data_files_problems(&spec, view.cluster.library());
         (spec, problems, manifests, workers)
@@ -51,7 +53,7 @@ pub(crate) async fn admit(
         return Ok(Err(problems));
     }
 
-    // A wide table takes seconds.
+    // The check runs on a blocking thread, because it takes seconds for a wide table.
     let admitted = spawn_blocking(move || {
         let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();
         let [training, valid] = manifests.map(parse);
@@ -63,8 +65,8 @@ pub(crate) async fn admit(
 
     match admitted.await {
         Ok(admitted) => Ok(admitted),
-        // Only a spec that no client has checked can cause this, such as one with a batch of no
-        // rows.
+        // Only a spec that no client has checked can cause a panic, such as a spec with a batch
+        // size of zero.
         Err(error) if error.is_panic() => {
             let message = "the spec has impossible values: check it with bonfire validate";
             Ok(Err(vec![Problem::at_path("", message)]))
@@ -73,7 +75,7 @@ pub(crate) async fn admit(
     }
 }
 
-/// One problem a line.
+/// Formats problems, one per line.
 pub(crate) fn describe(problems: &[Problem]) -> String {
     problems
         .iter()

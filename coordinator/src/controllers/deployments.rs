@@ -1,5 +1,5 @@
-//! Keeps the servers of all deployments as they are wanted. [`bonfire_domain::leader::deployment`]
-//! decides; this module proposes its commands.
+//! The controller that reconciles the servers of all deployments with their desired state.
+//! [`bonfire_domain::leader::deployment`] decides; this module proposes the resulting commands.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -13,11 +13,11 @@ use super::replicas::Replicas;
 use crate::app::{App, AppError, View};
 use crate::tracking::runs::Runs;
 
-/// Time between two rounds in which there was nothing to do.
+/// Pause after a reconcile pass that found nothing to do.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
-/// Runs until the coordinator stops or no longer leads. Servers go on then, and the next leader
-/// finds them.
+/// Runs until the coordinator stops or no longer leads. The servers keep running, and the next
+/// leader finds them.
 pub(crate) async fn run(app: App, runs: Runs, replicas: Replicas, stop: CancellationToken) {
     let rounds = async {
         loop {
@@ -32,7 +32,7 @@ pub(crate) async fn run(app: App, runs: Runs, replicas: Replicas, stop: Cancella
     stop.run_until_cancelled(rounds).await;
 }
 
-/// Takes the next step of each deployment. Returns whether there was any.
+/// One reconcile pass: takes the next step of each deployment. Returns whether any step was taken.
 async fn round(
     app: &App,
     runs: &Runs,
@@ -52,7 +52,7 @@ async fn round(
 
     for one in stored {
         match DesiredReplicas::read(&one.name, &one.spec) {
-            // The workers of a command such as `run` are for its own sweep.
+            // The workers of a command such as `run` are only for that command's sweep.
             Ok(wanted) if wanted.replicas == 0 || !is_for_command => {
                 all.insert(one.name, Some(wanted))
             }
@@ -74,7 +74,7 @@ async fn round(
     Ok(has_acted)
 }
 
-/// Compares the servers of a deployment with the wanted ones.
+/// Compares the servers of a deployment with its desired replicas.
 pub(crate) async fn review(
     app: &App,
     replicas: &Replicas,

@@ -1,4 +1,5 @@
-//! Logs when a worker or a GPU is set aside and when it is back, and tells the operator's webhook.
+//! Logs when a worker or a GPU is taken out of service and when it returns, and notifies the
+//! operator's webhook.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,14 +13,15 @@ use tokio_util::sync::CancellationToken;
 use super::notifications;
 use crate::app::{App, AppError, View};
 
-/// What workers report is not in the log, so there is no change to wait for.
+/// The polling interval. Workers' reports are not in the log, so there is no change to wait for.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Maximum number of messages that wait for a slow receiver. Further ones are only logged.
+/// Maximum number of messages that wait for a slow receiver. Further messages are only logged.
 const QUEUE_MAX: usize = 1_024;
 
 type Holds = BTreeMap<HoldKey, HoldDocument>;
 
-/// Watches until the coordinator stops. What users have closed before the call is not reported.
+/// Watches the holds until the coordinator stops. Cordons that users have set before the call are
+/// not reported.
 pub(crate) async fn follow(app: App, webhook: Notify, stop: CancellationToken) {
     let (queue, mut messages) = mpsc::channel::<Value>(QUEUE_MAX);
     let deliver = async {
@@ -79,9 +81,11 @@ fn changes(before: &Holds, now: &Holds, present: &BTreeSet<String>) -> Vec<Value
             "reason": hold.reason, "by": hold.by, "until": hold.until, "text": text,
         })
     };
+
     let mut bodies = Vec::new();
     for (key @ (name, state, device, sweep), hold) in before {
-        // Nothing is back if its worker has gone, or if it is now set aside in another way.
+        // A worker or GPU is not back in service if the worker has left, or if another kind of hold
+        // now applies.
         let is_held = |other: &HoldKey| (&other.0, &other.2, &other.3) == (name, device, sweep);
         if !now.contains_key(key) && present.contains(name) && !now.keys().any(is_held) {
             let what = device.as_ref().map(|device| format!("{device} of "));
@@ -93,6 +97,7 @@ fn changes(before: &Holds, now: &Holds, present: &BTreeSet<String>) -> Vec<Value
             bodies.push(body("back", name, hold, text));
         }
     }
+
     for ((name, ..), hold) in now.iter().filter(|(key, _)| !before.contains_key(*key)) {
         bodies.push(body("set_aside", name, hold, hold.line(name)));
     }

@@ -20,7 +20,7 @@ use crate::replication::replicator::Replicator;
 pub(crate) struct JoinRequest {
     pub(crate) id: u64,
     pub(crate) address: String,
-    /// The `--join` list that it was started with.
+    /// The `--join` list that the new coordinator was started with.
     pub(crate) join: BTreeSet<String>,
 }
 
@@ -35,6 +35,7 @@ fn members_after_join(
     };
     let stay = nodes.addresses.iter().filter(stays);
     let mut addresses: BTreeMap<u64, String> = stay.map(|(id, at)| (*id, at.clone())).collect();
+
     if !addresses.contains_key(&nodes.own_id) {
         let leader = nodes
             .addresses
@@ -44,6 +45,7 @@ fn members_after_join(
             "{leader} leads and cannot be replaced now: stop it first"
         ));
     }
+
     if nodes.addresses.len() > addresses.len() + 1 {
         let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
         return Err(format!(
@@ -51,6 +53,7 @@ fn members_after_join(
             all.join(",")
         ));
     }
+
     addresses.insert(request.id, request.address.clone());
     Ok(MembershipChange {
         generation: nodes.generation + 1,
@@ -62,16 +65,19 @@ fn members_after_join(
 fn members_after_removal(nodes: &Coordinators, address: &str) -> Result<MembershipChange, String> {
     let mut addresses = nodes.addresses.clone();
     addresses.retain(|_, at| at != address);
+
     if addresses.len() == nodes.addresses.len() {
         let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
         let all = all.join(",");
         return Err(format!("{address} is none of the coordinators {all}"));
     }
+
     if addresses.is_empty() {
         return Err(format!(
             "{address} is the only coordinator: stop it instead"
         ));
     }
+
     Ok(MembershipChange {
         generation: nodes.generation + 1,
         addresses,
@@ -79,7 +85,7 @@ fn members_after_removal(nodes: &Coordinators, address: &str) -> Result<Membersh
 }
 
 /// Removes a coordinator. Must be called on the leader. If the leader itself is to be removed, it
-/// only hands over the lead, and the next leader must be asked.
+/// only transfers the leadership, and the caller must ask the next leader.
 ///
 /// # Errors
 /// Why the coordinator cannot be removed now.
@@ -96,6 +102,7 @@ pub(crate) async fn remove(
         let _ = app.send(Input::HandOver).await;
         return Ok(());
     }
+
     let cluster = app.snapshot().await.map_err(|e| e.to_string())?;
     let missing_here = digests(&stores.missing(cluster).await?);
     apply_change(app, replicator, &change, &missing_here).await
@@ -135,14 +142,16 @@ async fn apply_change(
             "only {reachable} of {all} coordinators would be running: start the others first"
         ));
     }
+
     // Without this check, this coordinator could be the only one with some blobs after the change.
     if !replicator.have_all_blobs(missing_here).await {
         return Err(
             "the other coordinators are still copying blobs: try again in a moment".to_owned(),
         );
     }
-    // After a success this returns an error, too, because the log ends. Callers repeat the request
-    // until the group has changed.
+
+    // `change_members` returns an error even after a success, because the log ends. Callers repeat
+    // the request until the group has changed.
     let _ = app.change_members(change).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What only the leader does, mostly in the background.
+//! The controllers: work that only the leader does, mostly in the background.
 
 pub(crate) mod admission;
 pub(crate) mod deployments;

@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of attempts to deliver a notification, and the pauses between them.
 const ATTEMPTS: u32 = 6;
 const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
-/// Time before the sweeps are read again if the main loop is busy.
+/// Pause before the sweeps are read again if the main loop is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time for delivering the last notifications before the coordinator ends.
 const LAST_MAX: Duration = Duration::from_secs(5);
@@ -66,10 +66,12 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
     // Each sweep has its own queue, so that a slow receiver does not delay the messages of other
     // sweeps.
     let mut queues: BTreeMap<SweepId, mpsc::UnboundedSender<Message>> = BTreeMap::new();
-    // Also reads at the end, because `bonfire run` stops the coordinator when its sweep has ended.
+
+    // The loop reads once more after `stop`, because `bonfire run` stops the coordinator as soon as
+    // its sweep has ended.
     loop {
         let before = Arc::clone(&statuses);
-        // At the end, the other coordinators may not answer any more.
+        // A local read, because the other coordinators may no longer answer during shutdown.
         let read = app.read_local(move |view| compare(view, seen, &before));
         match read.await {
             Ok(found) => {
@@ -83,6 +85,7 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
                         queues.remove(&sweep);
                     }
                 }
+
                 for (sweep, message) in found.messages {
                     let queue = queues.entry(sweep).or_insert_with(|| {
                         let (sender, receiver) = mpsc::unbounded_channel();
@@ -116,7 +119,7 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
 }
 
 /// Sends the messages of a sweep in order. If several better trials are found while a message is
-/// being sent, only the last is reported.
+/// being sent, only the last of these trials is reported.
 async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
     let is_best = |(_, body): &Message| body["event"] == "best";
     let mut messages = Vec::new();
@@ -139,10 +142,12 @@ fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) ->
             statuses.push((id, None));
             continue;
         };
+
         let notify = &sweep.spec.tracking.notify;
         if notify.is_off() {
             continue;
         }
+
         let status = (sweep.state.clone(), sweep.best.map(|(value, _)| value));
         if seen.is_some() {
             for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
@@ -155,6 +160,7 @@ fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) ->
         }
         statuses.push((id, Some(status)));
     }
+
     Changes {
         revision: view.cluster.revision(),
         statuses,
@@ -214,7 +220,7 @@ fn last_error(sweep: &Sweep) -> Option<String> {
     ))
 }
 
-/// The message for a chat.
+/// The text of a notification, for a chat service.
 fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
     let mut text = row.sweep.clone();
     text.extend(row.owner.iter().map(|owner| format!(" of {owner}")));
@@ -277,6 +283,7 @@ pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
         if let Some(signature) = &signature {
             request = request.header(SIGNATURE_HEADER, signature);
         }
+
         problem = match request.body(bytes.clone()).send().await {
             Ok(response) if response.status().is_success() => return,
             Ok(response) => format!("the server responded with {}", response.status()),
@@ -292,7 +299,7 @@ pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
     tracing::warn!(host, problem, "a notification could not be delivered");
 }
 
-/// The host of a URL. The rest may contain a secret, as in the URLs of chat services, and must not
+/// The host of a URL. The rest of the URL may contain a secret, as with chat services, and must not
 /// be logged.
 fn host(url: &str) -> String {
     let url = url.parse::<Uri>().ok();

@@ -32,20 +32,20 @@ use crate::replication::group::Coordinators;
 use crate::replication::replicator::Replicator;
 use site::Site;
 
-/// Time between two decisions.
+/// Time between two reconcile passes of the pools.
 const ROUND: Duration = Duration::from_millis(500);
-/// Time between two looks for jobs that other coordinators have stored. A new leader of several
-/// also waits this long before it decides.
+/// Time between two checks for jobs that other coordinators have stored. In a group of
+/// coordinators, a new leader also waits this long before its first pass.
 const ADOPT_PAUSE: Duration = Duration::from_secs(3);
 
-/// The pools, for handlers. Cheap to clone.
+/// A handle to the pools, for request handlers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct PoolsHandle {
     documents: watch::Receiver<Vec<PoolDocument>>,
     controls: mpsc::Sender<Control>,
 }
 
-/// The other side of a [`PoolsHandle`].
+/// The controller's ends of the channels of a [`PoolsHandle`].
 pub(crate) struct Channels {
     documents: watch::Sender<Vec<PoolDocument>>,
     controls: mpsc::Receiver<Control>,
@@ -54,7 +54,7 @@ pub(crate) struct Channels {
 #[derive(Debug)]
 enum Control {
     Resume(String),
-    /// The sender is dropped when the documents show it.
+    /// End all jobs. The sender is dropped once the pools' documents show the release.
     Release(tokio::sync::oneshot::Sender<()>),
 }
 
@@ -80,7 +80,7 @@ impl PoolsHandle {
         self.documents.borrow().clone()
     }
 
-    /// Ends the pause of a pool. Returns whether there is one with this name.
+    /// Resumes a paused pool. Returns whether a pool with this name exists.
     pub(crate) fn resume(&self, name: &str) -> bool {
         let exists = self.documents.borrow().iter().any(|pool| pool.pool == name);
         exists
@@ -90,12 +90,13 @@ impl PoolsHandle {
                 .is_ok()
     }
 
-    /// Ends all jobs, and waits until they are gone. Returns those that are left after `timeout`.
+    /// Ends all jobs, and waits until they are gone. Returns the jobs that are left after
+    /// `timeout`.
     pub(crate) async fn release(&self, timeout: Duration) -> Vec<String> {
         let mut documents = self.documents.clone();
         let released = async {
             let (sender, received) = tokio::sync::oneshot::channel();
-            // Without pools, nothing receives it.
+            // Without pools, nothing receives this message.
             let _ = self.controls.send(Control::Release(sender)).await;
             let _ = received.await;
             let is_empty =
@@ -121,8 +122,8 @@ pub(crate) struct PoolsParts {
     pub(crate) replicator: Option<Replicator>,
 }
 
-/// Runs the pools until the coordinator stops or no longer leads. Jobs go on then, and the next
-/// leader finds them.
+/// Runs the pools until the coordinator stops or no longer leads. The jobs keep running, and the
+/// next leader finds them.
 pub(crate) async fn run(
     parts: PoolsParts,
     configs: Vec<PoolConfig>,
@@ -132,6 +133,7 @@ pub(crate) async fn run(
     if configs.is_empty() {
         return;
     }
+
     let seed = getrandom::u64().unwrap_or(system_time().0);
     let site = |config| Arc::new(Site::new(config, &parts));
     let driver = Driver {
@@ -149,9 +151,10 @@ struct Driver {
     pools: Pools,
     sites: Vec<Arc<Site>>,
     parts: PoolsParts,
-    /// Requests to clusters, each with the position of its pool.
+    /// Pending requests to clusters, each with the index of its pool.
     calls: JoinSet<(usize, Reply)>,
-    /// Jobs that came with a copy of a data directory. They may work for the original.
+    /// Jobs that came with a copy of a data directory. These jobs may still work for the original
+    /// fleet.
     inherited: BTreeSet<String>,
     began: Instant,
 }
@@ -170,6 +173,7 @@ impl Driver {
             if adopted.is_none_or(|at| at.elapsed() >= ADOPT_PAUSE) && self.adopt().await {
                 adopted = Some(Instant::now());
             }
+
             let mut waiting = Vec::new();
             while let Ok(control) = channels.controls.try_recv() {
                 match control {
@@ -180,13 +184,17 @@ impl Driver {
                     }
                 }
             }
+
             while let Some(Ok((pool, reply))) = self.calls.try_join_next() {
                 self.receive(pool, reply);
             }
-            // Without the stored jobs, they would be asked for again.
+
+            // Decide only after the stored jobs are adopted, or the pools would request these jobs
+            // again.
             if adopted.is_some() {
                 self.decide().await;
             }
+
             channels
                 .documents
                 .send_replace(self.pools.documents(self.now()));
@@ -197,7 +205,8 @@ impl Driver {
         Now(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Takes over the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs it.
+    /// Adopts the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs the
+    /// error.
     async fn adopt(&mut self) -> bool {
         let data = self.parts.data.clone();
         let read = spawn_blocking(move || (jobs::stored(&data), jobs::inherited(&data)));
@@ -217,12 +226,13 @@ impl Driver {
                 if let JobState::Evicted(eviction) = state {
                     let job = job.clone();
                     let eviction = eviction.clone();
-                    // If the queue is full, this eviction does not count.
+                    // If the main loop's queue is full, this eviction is not counted.
                     let input = leader::Input::JobEvicted { job, eviction };
                     let _ = self.parts.app.try_send(Input::Leader(input));
                 }
             }
         }
+
         if let Some(problem) = self.pools.receive(self.now(), pool, reply) {
             tracing::warn!(pool = self.sites[pool].config.settings.name, "{problem}");
         }
@@ -245,7 +255,7 @@ impl Driver {
 
         let decision = self.pools.decide(self.now(), &situation);
         for worker in decision.keep {
-            // The next round repeats it.
+            // If this order is lost, the next pass repeats it.
             let _ = app.try_send(Input::Order {
                 worker,
                 order: Order::Stay,
@@ -311,22 +321,25 @@ impl Driver {
         }
     }
 
-    /// Stores changes of tokens, and returns the new ones. If a token cannot be revoked, its job is
-    /// adopted again, and forgotten later.
+    /// Stores changes of the jobs' tokens, and returns the new tokens. If a token cannot be
+    /// revoked, its job is adopted again, and forgotten later.
     async fn store(&self, changes: JobChanges) -> Result<Vec<Token>, String> {
         if changes.created.is_empty() && changes.joined.is_empty() && changes.gone.is_empty() {
             return Ok(Vec::new());
         }
+
         let data = self.parts.data.clone();
         let stored = spawn_blocking(move || jobs::store(&data, &changes, system_time())).await;
         let stored = stored.map_err(|e| e.to_string())?;
         let stored = stored.map_err(|e| format!("its token cannot be stored: {e}"))?;
         let (tokens, named): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
+
         if let Some(replicator) = self.parts.replicator.as_ref().filter(|_| !named.is_empty())
             && !replicator.copy_tokens(&named).await
         {
             return Err("too few of the coordinators respond to store its token".to_owned());
         }
+
         let authority = self.parts.tokens.fleet().authority().map(str::to_owned);
         Ok(tokens
             .into_iter()

@@ -1,5 +1,5 @@
-//! The running servers of deployed models. Each one reports every second, so nothing is stored on
-//! disk.
+//! The running servers of deployed models. Each server reports every second, so nothing is stored
+//! on disk.
 
 mod route;
 mod silence;
@@ -24,13 +24,13 @@ pub(crate) struct Replica {
     pub(crate) version: String,
     /// The trial as which the server runs.
     pub(crate) trial: String,
-    /// The server is about to end, and must get no more requests.
+    /// The server is shutting down, and must get no more requests.
     pub(crate) leaves: bool,
-    /// The attempt of that trial at the time of the report. The next one is not ready until it
-    /// reports, too.
+    /// The trial's attempt at the time of the report. The next attempt is not ready until it has
+    /// reported, too.
     pub(crate) attempt: Option<AttemptId>,
-    /// It has reported before. A server that dies right after its start must not replace one that
-    /// works.
+    /// This attempt has reported more than once. A server that dies right after its start must not
+    /// replace a working server.
     pub(crate) is_steady: bool,
 }
 
@@ -41,7 +41,7 @@ type ReplicasByDeployment = BTreeMap<String, BTreeMap<String, (Replica, u64)>>;
 #[derive(Clone)]
 pub(crate) struct Replicas {
     all: Arc<Mutex<ReplicasByDeployment>>,
-    /// By deployment.
+    /// The request statistics, by deployment.
     traffic: Arc<Mutex<BTreeMap<String, Traffic>>>,
     silences: Arc<Mutex<Silences>>,
     /// When this coordinator began to receive reports.
@@ -81,11 +81,13 @@ impl Replicas {
         if let Some(attempt) = replica.attempt {
             self.silences().hear(attempt, replica.leaves);
         }
+
         let mut replicas = self.lock();
         let replicas = replicas.entry(deployment.to_owned()).or_default();
         replicas.retain(|_, (_, at)| *at + SILENCE_MS_MAX > now);
         let before = replicas.get(&replica.address);
         replica.is_steady = before.is_some_and(|(before, _)| before.attempt == replica.attempt);
+
         if replica.leaves {
             drop(replicas.remove(&replica.address));
         } else {
@@ -100,8 +102,8 @@ impl Replicas {
         }
     }
 
-    /// The server that gets a request now. `None` if it should wait for those that have it, or all
-    /// have had it.
+    /// Chooses the next server for a request. `None` if the request should wait for the servers
+    /// that already have it, or if all servers have been tried.
     pub(crate) fn next(&self, route: &mut Route, now: u64) -> Option<Replica> {
         let heard = self.heard(&route.deployment, now);
         self.with_traffic(&route.deployment.clone(), |traffic| {
@@ -127,7 +129,7 @@ impl Replicas {
         heard.map(|(replica, _)| replica).collect()
     }
 
-    /// The same, each with the time of its last report.
+    /// The running servers of a deployment, each with the time of its last report.
     fn heard(&self, deployment: &str, now: u64) -> Vec<(Replica, u64)> {
         let replicas = self.lock();
         let replicas = replicas

@@ -1,5 +1,5 @@
-//! Takes the steps of all retrainings. [`bonfire_domain::leader::retraining`] decides; this module
-//! proposes its commands and stores its records.
+//! The controller that advances all retrainings. [`bonfire_domain::leader::retraining`] decides
+//! each step; this module proposes the resulting commands and stores the records.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -28,12 +28,12 @@ use crate::controllers::pools::PoolsHandle;
 use crate::observe::clock::Clock;
 use crate::tracking::runs::Runs;
 
-/// Time between two rounds in which there was nothing to do.
+/// Pause after a reconcile pass that found nothing to do.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// A deployment as the database had it at one moment.
+/// A deployment as it was read from the database at one moment.
 #[derive(Clone)]
 pub(crate) struct Stored {
     pub(crate) deployment: Deployment,
@@ -49,9 +49,11 @@ impl Stored {
             Err(RunsError::Refused(_)) => None,
             found => Some(found?),
         };
+
         let serves_newest =
             |one: &Deployment| one.model == deployment.model && one.spec.selector().is_none();
         let is_newest_served = bonfire_records::deployments(db)?.iter().any(serves_newest);
+
         Ok(Stored {
             is_newest_served,
             retrainings: Retraining::read_all(&deployment.retrainings),
@@ -72,7 +74,7 @@ impl Stored {
         })
     }
 
-    /// A new retraining; `None` if one has not ended.
+    /// A new retraining; `None` if an earlier retraining has not ended.
     pub(crate) fn wanted(&self, cause: &str, time: i64) -> Option<Retraining> {
         Retraining::wanted(&self.retrainings, cause, self.served, time)
     }
@@ -90,6 +92,7 @@ impl Stored {
         let state = retraining.state;
         let reason = retraining.reason.clone();
         let is_in_vain = retraining.has_ended() && !retraining.replaced;
+
         let all = retraining.after(&self.retrainings);
         let write = ServingWrite::Retrain {
             deployment: deployment.clone(),
@@ -98,6 +101,7 @@ impl Stored {
             with: with.map(Box::new),
         };
         let is_stored = runs.write(Write::Serving(write)).await? != WriteResult::Nothing;
+
         if is_stored && is_in_vain {
             tracing::warn!(
                 deployment,
@@ -112,8 +116,8 @@ impl Stored {
     }
 }
 
-/// The sweep of the retraining that has not ended, as the key `retraining` of a deployment's
-/// document has it.
+/// The sweep of the retraining that is still training. This is the value of the key `retraining` in
+/// a deployment's document.
 pub(crate) fn current_sweep(deployment: &Deployment) -> Option<String> {
     let last = Retraining::read_all(&deployment.retrainings).pop()?;
     let is_training = !last.has_ended() && last.version.is_none();
@@ -129,8 +133,8 @@ pub(crate) struct Retrainer {
 }
 
 impl Retrainer {
-    /// Runs until the coordinator stops or no longer leads. The next leader goes on from the
-    /// records.
+    /// Runs until the coordinator stops or no longer leads. The next leader continues from the
+    /// stored records.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let rounds = async {
             let mut is_first = true;
@@ -146,21 +150,24 @@ impl Retrainer {
         stop.run_until_cancelled(rounds).await;
     }
 
-    /// Takes the next step of each deployment. Returns whether there was any.
+    /// One reconcile pass: takes the next step of each deployment. Returns whether any step was
+    /// taken.
     ///
-    /// - `adopts`: whether to continue searches that an earlier version has started. Later ones
-    ///   belong to a running command of that version.
+    /// - `adopts`: whether to adopt searches that an earlier version of bonfire has started.
+    ///   Searches that appear after the first passes belong to a running command of that version.
     async fn round(&self, adopts: bool) -> Outcome<bool> {
-        // The workers of a command such as `run` are for its own sweep.
+        // The workers of a command such as `run` are only for that command's sweep.
         if self.app.read_local(|view| view.is_for_command).await? {
             return Ok(false);
         }
+
         let read = self.runs.read(|db| {
             let mut all = bonfire_records::deployments(db)?;
             all.retain(|one| !one.retrainings.is_empty() || !one.retraining.is_empty());
             all.into_iter().map(|one| Stored::read(db, one)).collect()
         });
         let all: Vec<Stored> = read.await?;
+
         let mut has_acted = false;
         for stored in all {
             let sweep = &stored.deployment.retraining;
@@ -170,10 +177,11 @@ impl Retrainer {
                 None => self.advance(&stored).await?,
             };
         }
+
         Ok(has_acted)
     }
 
-    /// Takes the next step of one deployment. Returns whether there was any.
+    /// Takes the next step of one deployment. Returns whether a step was taken.
     async fn advance(&self, stored: &Stored) -> Outcome<bool> {
         let Some(last) = stored.retrainings.last() else {
             return Ok(false);
@@ -214,7 +222,7 @@ impl Retrainer {
         })
     }
 
-    /// The command that removes a finished job, and the step of the last retraining.
+    /// Returns the command that removes a finished job, and the next step of the latest retraining.
     async fn decide(
         &self,
         stored: Stored,
@@ -225,6 +233,7 @@ impl Retrainer {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             system: format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         };
+
         let decided = self.app.read_local(move |view| {
             let now = DeploymentSituation {
                 cluster: view.cluster,
@@ -246,9 +255,9 @@ impl Retrainer {
 
     /// Admits and proposes a search, a refit or a job. The inner error says why it is refused.
     ///
-    /// Its spec counts as a change of the one that the user has applied. So a problem that only the
-    /// newest rows bring, such as a new class with a single row, does not keep a model from being
-    /// retrained if its trials can run.
+    /// The submitted spec is admitted as a change of the spec that the user has applied. So a
+    /// problem that only the newest rows cause, such as a new class with a single row, does not
+    /// block a retraining whose trials can run.
     async fn submit(
         &self,
         command: Command,
@@ -264,8 +273,9 @@ impl Retrainer {
                 return Ok(Err(describe(&problems)));
             }
         }
+
         Ok(match self.propose(command).await? {
-            // If the name is taken, the next round tries another one.
+            // If the name is taken, the next reconcile pass tries another name.
             Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
             Err(refusal) => Err(refusal.to_string()),
         })

@@ -1,10 +1,11 @@
 //! The coordinator's clock, with which time limits are measured.
 //!
-//! Time without a coordinator must not count towards these limits. So after a start, the clock
-//! continues from the last stored time, and is behind the system clock. The leader then logs the
-//! difference ([`Command::ShiftTimes`]). This shifts the clock, and also the times from which the
-//! limits of running sweeps and attempts are measured. Other stored times do not change, such as
-//! the start times that users see. The same happens if the system clock was changed.
+//! Time in which no coordinator runs must not count towards these limits. So after a start, the
+//! clock continues from the last stored time, and is behind the system clock. The leader then logs
+//! the difference ([`Command::ShiftTimes`]). That command shifts the clock, and also the times from
+//! which the limits of running sweeps and attempts are measured. Other stored times, such as the
+//! start times that users see, do not change. The leader also logs a shift if the system clock was
+//! changed.
 //!
 //! Deadlines of external trials are not shifted if clients need no running coordinator, see
 //! [`LeaderConfig::outages_move_deadlines`](bonfire_domain::LeaderConfig::outages_move_deadlines).
@@ -20,8 +21,8 @@ use bonfire_domain::{Now, WallMs};
 
 /// Smaller differences from the system clock are ignored.
 const DIFFERENCE_MS_MAX: u64 = 1_000;
-/// Longest time between two iterations of the main loop, which gets a tick every 100 ms. More
-/// passes only if the process was stopped.
+/// Longest time between two iterations of the main loop, which gets a tick every 100 ms. More time
+/// passes only if the process was suspended.
 const ITERATION_MS_MAX: u64 = 1_000;
 
 #[derive(Clone, Debug)]
@@ -82,9 +83,9 @@ impl Clock {
     }
 }
 
-/// The time with which the main loop measures how long workers are silent. It leaves out the time
-/// in which the process was stopped, for example by Ctrl-Z: the messages of that time have arrived,
-/// but are not read yet.
+/// The time with which the main loop measures how long workers are silent. Time in which the
+/// process was suspended, for example by Ctrl-Z, is left out: the workers' messages from that time
+/// have arrived, but are not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct LoopTime {
     now: Now,

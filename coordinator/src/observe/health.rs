@@ -1,4 +1,5 @@
-//! The current problems of the coordinator. It is ready if there are none. `/readyz` shows them.
+//! The current problems of the coordinator. The coordinator is ready if it has no problems.
+//! `/readyz` shows the problems.
 //!
 //! Notices are conditions that may delay trials, although the coordinator is ready.
 
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 /// A notice is shown for this long after it was last set.
 const NOTICE_SHOWN: Duration = Duration::from_secs(30);
 
-/// A part that can have a problem.
+/// A part of the coordinator that can have a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Component {
     Log,
@@ -24,7 +25,7 @@ pub(crate) enum Component {
 pub(crate) enum Notice {
     /// Connections are refused, because there are too many.
     Connections,
-    /// The object store is away, throttles, or refuses requests.
+    /// The object store is unreachable, throttles, or refuses requests.
     Store,
 }
 
@@ -32,22 +33,22 @@ pub(crate) enum Notice {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
     problems: Arc<RwLock<BTreeMap<Component, String>>>,
-    /// Each with the time at which it was last set.
+    /// The notices, each with the time at which it was last set.
     notices: Arc<RwLock<BTreeMap<Notice, (Instant, String)>>>,
     /// How often [`Notice::Store`] was set.
     store_failures: Arc<AtomicU64>,
 }
 
 impl Health {
-    /// Records the problem of a component. Returns true if it had none before, so that the caller
-    /// logs only new problems.
+    /// Records the problem of a component. Returns true if the component had no problem before, so
+    /// that the caller logs only new problems.
     pub(crate) fn set_problem(&self, component: Component, problem: impl Into<String>) -> bool {
         self.write().insert(component, problem.into()).is_none()
     }
 
     /// Removes the problem of a component. Returns true if there was one.
     pub(crate) fn clear_problem(&self, component: Component) -> bool {
-        // Usually there is none, and a shared lock is enough.
+        // Usually there is no problem, and a shared lock is enough.
         self.read().contains_key(&component) && self.write().remove(&component).is_some()
     }
 
@@ -61,8 +62,8 @@ impl Health {
         (!problems.is_empty()).then(|| problems.join("\n"))
     }
 
-    /// Records the cause and remedy of a condition. Returns true if it is not shown already, so
-    /// that the caller logs it once.
+    /// Records a notice with the cause and remedy of a condition. Returns true if the notice is not
+    /// shown already, so that the caller logs it once.
     pub(crate) fn set_notice(&self, notice: Notice, text: impl Into<String>) -> bool {
         if notice == Notice::Store {
             self.store_failures.fetch_add(1, Ordering::Relaxed);

@@ -85,7 +85,7 @@ struct StateLabel {
     state: &'static str,
 }
 
-/// The name of a token; empty for the fleet's own.
+/// The name of a token; empty for the fleet's own token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct UserLabel {
     user: String,
@@ -94,9 +94,9 @@ struct UserLabel {
 /// Values that are computed when Prometheus asks for the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Levels {
-    /// `None` if the file system does not say.
+    /// `None` if the file system does not report its free space.
     pub(crate) disk_free_bytes: Option<f64>,
-    /// The Raft term. Each election begins a new one.
+    /// The Raft term. Each election begins a new term.
     pub(crate) term: u64,
     pub(crate) coordinators: usize,
     pub(crate) coordinators_missing: usize,

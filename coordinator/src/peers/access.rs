@@ -1,4 +1,4 @@
-//! Keeps the same on all coordinators what decides about access: named tokens, the fleet's own
+//! Keeps the data for access control in sync on all coordinators: named tokens, the fleet's own
 //! token, and the names in certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +24,8 @@ use crate::replication::replicator::NAMED_TOKENS;
 use crate::server::disk::Disk;
 
 const ROTATION: &str = "/v1/peers/rotation";
-/// Time between two exchanges. They must be repeated, because `bonfire token` changes files without
-/// telling the coordinator.
+/// Time between two exchanges. Exchanges must be repeated, because `bonfire token` changes files
+/// without telling the coordinator.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A problem is logged once, when it has occurred this many times in a row. Tokens differ for a
 /// moment after each replacement.
@@ -62,7 +62,7 @@ async fn receive_rotation(
     store(tokens, move |data| Ok(adopt(data, received)?)).await
 }
 
-/// Changes the files of tokens, and reads them again.
+/// Applies a change to the token files, and reloads the tokens.
 async fn store(
     tokens: Tokens,
     change: impl FnOnce(&Path) -> Result<(), TokensError> + Send + 'static,
@@ -111,6 +111,7 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
                     }
                 }
             }
+
             if let Some(encryption) = &disk.encryption {
                 let hosts = nodes
                     .addresses
@@ -121,27 +122,30 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
             }
         }
 
-        // A new token is sent at once.
+        // Wake up early if the fleet's token is replaced, so that the new token is sent at once.
         let _ = tokio::time::timeout(PAUSE, disk.tokens.clone().wait_replaced(token)).await;
     }
 }
 
-/// Copies the named tokens of another coordinator, or sends it the fleet's token if it has an older
-/// one. Returns its names, if it has told them.
+/// Copies the named tokens of another coordinator, or sends that coordinator the fleet's token if
+/// it has an older token. Returns the coordinator's names for certificates, if it has reported
+/// them.
 ///
 /// # Errors
-/// A problem other than that the coordinator is away.
+/// Any problem except that the coordinator is unreachable.
 async fn exchange(address: &str, tokens: &Tokens) -> Result<Option<BTreeSet<String>>, String> {
     let token = tokens.fleet();
     let status: PeerStatus = match get_json(address, &token, "/v1/peers").await {
         Ok(status) => status,
         Err(PeerError::OtherToken) => {
             send_rotation(address, tokens).await?;
-            // Only the next exchange shows whether it has adopted the token. Older versions do not.
+            // Only the next exchange shows whether the peer has adopted the token. Older versions
+            // do not adopt it.
             return Err(OTHER_TOKEN.to_owned());
         }
         Err(PeerError::Failed(_)) => return Ok(None),
     };
+
     if let Ok(named) = get_json(address, &token, NAMED_TOKENS).await {
         let data = tokens.data().to_owned();
         let merged = spawn_blocking(move || tokens::merge(&data, named)).await;

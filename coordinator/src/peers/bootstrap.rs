@@ -1,5 +1,5 @@
-//! How coordinators find each other at their first start. Each one asks all addresses in its
-//! `--join` list. They form a group when all of them respond and have the same list.
+//! How coordinators find each other at their first start. Each coordinator queries all addresses in
+//! its `--join` list. The coordinators form a group when all addresses respond with the same list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,34 +24,35 @@ use crate::server::disk::Disk;
 /// Time between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// What a coordinator tells the others about itself.
+/// The status that a coordinator reports to the other coordinators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerStatus {
     pub(crate) id: u64,
-    /// The [newer settings](bonfire_domain::model::settings) that it knows.
+    /// The [newer settings](bonfire_domain::model::settings) that the coordinator supports.
     #[serde(default)]
     pub(crate) settings: Vec<String>,
-    /// The `--join` list that it was started with.
+    /// The `--join` list that the coordinator was started with.
     pub(crate) join: BTreeSet<String>,
-    /// Its group, as in [`Coordinators`].
+    /// The addresses of the coordinator's group, as in [`Coordinators`].
     #[serde(rename = "all")]
     pub(crate) addresses: BTreeMap<u64, String>,
     #[serde(default)]
     pub(crate) generation: u64,
-    /// It had a log before it joined the others, which then start from its state.
+    /// The coordinator had a log before it joined the group. The other coordinators then start from
+    /// its state.
     #[serde(default)]
     pub(crate) has_state: bool,
-    /// The names and IP addresses by which clients reach it, for certificates.
+    /// The names and IP addresses by which clients reach the coordinator, for certificates.
     #[serde(default)]
     pub(crate) names: BTreeSet<String>,
-    /// Its object store.
+    /// The coordinator's object store.
     #[serde(default)]
     pub(crate) store: Option<Record>,
-    /// Its main loop has ended, so it neither votes nor stores the log.
+    /// The coordinator's main loop has ended, so the coordinator neither votes nor stores the log.
     #[serde(default)]
     pub(crate) has_ended: bool,
-    /// The index of its last applied log entry; 0 while its log is closed. Earlier versions do not
-    /// tell it.
+    /// The index of the coordinator's last applied log entry; 0 while its log is closed. Earlier
+    /// versions do not report the index.
     #[serde(default)]
     pub(crate) applied: Option<u64>,
 }
@@ -124,6 +125,7 @@ pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartE
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => return Err(io_error(&path, error)),
     }
+
     let random =
         getrandom::u64().map_err(|e| io_error(&path, std::io::Error::other(e.to_string())))?;
     let nodes = Coordinators {
@@ -155,6 +157,7 @@ pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<
                 disk.store.as_ref(),
                 from.as_ref().or(nodes.addresses.values().next()),
             )?;
+
             let from = from.filter(|_| !peer_server.has_state());
             let entered = match nodes.generation {
                 0 => store_nodes(disk.data.path(), &nodes).map_err(|e| e.to_string()),
@@ -169,13 +172,14 @@ pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<
                 Err(problem) => round.problems.push(problem),
             }
         }
+
         log_problems(&round.problems, &mut logged);
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Logs why this coordinator cannot join the others yet, unless these are the problems that were
-/// logged last.
+/// Logs why this coordinator cannot join the group yet, unless the same problems were logged last
+/// time.
 fn log_problems(problems: &[String], logged: &mut String) {
     let problems = problems.join(", ");
     if !problems.is_empty() && problems != *logged {
@@ -189,11 +193,11 @@ fn log_problems(problems: &[String], logged: &mut String) {
 struct Round {
     /// Addresses of coordinators that have no group yet, by node id.
     waiting: BTreeMap<u64, String>,
-    /// Addresses of those among them that have a log, each with the generation that would begin
-    /// with its state.
+    /// Addresses of the coordinators in `waiting` that have a log, each with the generation that
+    /// would begin with that coordinator's state.
     sources: Vec<(String, u64)>,
-    /// Address and status of a coordinator that belongs to a group. If there are several groups, it
-    /// belongs to the newest one.
+    /// Address and status of a coordinator that belongs to a group. If there are several groups,
+    /// the coordinator is from the newest group.
     running: Option<(String, PeerStatus)>,
     /// The object stores of the coordinators, by address.
     stores: BTreeMap<String, Record>,
@@ -202,8 +206,8 @@ struct Round {
 }
 
 impl Round {
-    /// Takes the id under which the coordinator at this address owns the object store, so that all
-    /// of the group have the same.
+    /// Adopts the id under which the coordinator at `from` owns the object store, so that the whole
+    /// group uses the same id.
     fn adopt_store(&self, own: Option<&Attachment>, from: Option<&String>) -> Result<(), RunError> {
         match (own, from.and_then(|address| self.stores.get(address))) {
             (Some(own), Some(record)) => own
@@ -217,7 +221,7 @@ impl Round {
     ///
     /// # Errors
     /// Two addresses lead to the same coordinator. The group would be smaller than it seems, and
-    /// might not survive the loss of one.
+    /// might not survive the loss of one coordinator.
     async fn request_all(
         peer_server: &PeerServer,
         token: &Token,
@@ -309,7 +313,7 @@ impl Round {
                     address: address.clone(),
                     join: peer_server.join().iter().cloned().collect(),
                 };
-                // Only the leader handles the request. The others ignore it.
+                // Only the leader handles the request. Followers ignore it.
                 for address in status.addresses.values() {
                     if let Err(reason) = post_json(address, token, "/v1/peers/join", &request).await
                     {
@@ -322,7 +326,7 @@ impl Round {
 
         let finds_itself = self.waiting.contains_key(&current.own_id);
         if !self.problems.is_empty() {
-            // Its own address may only be reachable later.
+            // This coordinator's own address may become reachable later, so this is only a hint.
             if !finds_itself {
                 let hint = "no address in --join leads to this coordinator (list all coordinators, including this one)";
                 self.problems.push(hint.to_owned());

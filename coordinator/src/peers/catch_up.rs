@@ -1,5 +1,5 @@
-//! Before a backup of one of several coordinators: waits until it has everything that the group has
-//! acknowledged. Runs in the process of the backup, beside that of the coordinator.
+//! Before a backup of a coordinator in a group: waits until that coordinator has everything that
+//! the group has acknowledged. This code runs in the backup's process, not in the coordinator's.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::requests::{get_bytes, get_json};
 use crate::config::data_dir::discover;
 use crate::replication::group::{Coordinators, FILE, has_others};
 
-/// How long to wait for the other coordinators, and for this one to catch up.
+/// How long to wait for the other coordinators to respond, and for this coordinator to catch up.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -29,8 +29,9 @@ pub(crate) enum Behind {
     Silent,
 }
 
-/// Returns the metrics and log lines in the journals of the others. They are not in the log, and
-/// only a majority has each of them.
+/// Waits until this coordinator has caught up, and returns the metrics and log lines in the
+/// journals of the other coordinators. These reports are not in the Raft log, and each report is
+/// only guaranteed to be on a majority.
 ///
 /// # Errors
 /// It cannot be shown that the data directory has all changes up to this call.
@@ -40,7 +41,7 @@ pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, Behind> {
     }
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        // Read each time, because the group may change.
+        // The group is read before each try, because it may change.
         let (nodes, token) = read_group(data).ok_or(Behind::Stopped)?;
         match try_once(&nodes, &token, deadline).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
@@ -49,7 +50,8 @@ pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, Behind> {
     }
 }
 
-/// Whether the directory belongs to one of several coordinators, and that one is stopped or hangs.
+/// Whether the data directory belongs to a coordinator in a group, and that coordinator is stopped
+/// or hangs.
 pub async fn is_silent_member(data: &Path) -> bool {
     let own_status = async {
         let (nodes, token) = read_group(data)?;
@@ -79,19 +81,21 @@ async fn try_once(
         if status.generation > nodes.generation {
             return Err(Behind::Slow);
         }
+
         // A leader of an earlier version would damage its journals by reading them.
         if status.applied.is_some() {
             let Some(theirs) = reports_of(address, token).await else {
                 continue;
             };
             reports.extend(theirs);
-            // Reports that have left its journals by now are in a segment, which its log has up to
-            // this index.
+            // Read the status again: reports that have left the peer's journals by now are in a
+            // segment, and the peer's log records that segment at or before the applied index.
             let Some(later) = status_of(address, token).await else {
                 continue;
             };
             status = later;
         }
+
         if status.generation == nodes.generation {
             responding += 1;
             target = target.max(status.applied.unwrap_or(0));

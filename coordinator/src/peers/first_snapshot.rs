@@ -1,12 +1,13 @@
 //! The state with which a new log begins. Each change of the group of coordinators starts a new
 //! log, of the next generation (decision 0025).
 //!
-//! - If a group has changed, this is the state at the end of the previous log.
+//! - If a group has changed, the new log begins with the state at the end of the previous log.
 //! - If a group is new, one of its coordinators may already have a log, because it ran alone before
-//!   or was started with `--anew`. Then this is the state of that coordinator.
-//! - If none of them has a log, the new log begins without a state. This is generation 0.
+//!   or was started with `--anew`. The new log then begins with that coordinator's state.
+//! - If no coordinator has a log, the new log begins without a state. This is generation 0.
 //!
-//! A coordinator does not vote before it has the state, so every elected leader has it.
+//! A coordinator does not vote before it has the initial state, so every elected leader has that
+//! state.
 
 use std::fs;
 use std::path::Path;
@@ -25,14 +26,14 @@ use crate::server::disk::Disk;
 
 /// The file with the generation, the last log index, and the state.
 const FILE: &str = "beginning";
-/// The directory with the log of the next generation, until it replaces the current one.
+/// The directory with the log of the next generation, until that log replaces the current log.
 const NEXT: &str = "log.next";
 
 /// Stores the state at the end of this coordinator's log. Returns the change of the group that has
 /// ended the log, if there is one.
 ///
-/// - `generation`: the generation that will begin with this state. Ignored if a change has ended
-///   the log, because the change contains it.
+/// - `generation`: the generation that will begin with this state. Ignored if a change of the group
+///   has ended the log, because the change names the generation.
 ///
 /// # Errors
 /// The log cannot be read, or the disk is full.
@@ -43,8 +44,9 @@ pub(super) async fn save(
     let (_, last) = disk.runs.progress();
     let (runs_entries, mut entries) = RunsEntries::new(last);
     let data = disk.data.path().to_path_buf();
-    // The database may be ahead of the log, as in backups of earlier versions. It would skip new
-    // entries with the indexes in between.
+    // The database may be ahead of the log, as in backups of earlier versions. The new log must
+    // begin after the database's last entry, or the database would skip new entries with the
+    // indexes in between.
     let in_database = disk.runs.last_entry().await.map_err(StartError::Runs)?;
 
     let change = tokio::task::spawn_blocking(move || -> Result<_, StartError> {
@@ -56,6 +58,7 @@ pub(super) async fn save(
             let error = error.to_string();
             return Err(RunError::Entry { index, error }.into());
         }
+
         let last_change = machine.change();
         let mut bytes = BytesMut::new();
         bytes.put_u64(last_change.map_or(generation, |(_, change)| change.generation));
@@ -107,11 +110,11 @@ async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), Stri
     write_private(&data.join(FILE), &bytes).map_err(|e| e.to_string())
 }
 
-/// Enters a new generation. A crash leaves this coordinator in the old generation or in the new
-/// one, never between them.
+/// Enters a new generation. A crash leaves this coordinator in either the old or the new
+/// generation, never in between.
 ///
-/// - `from`: the address of a coordinator from which to copy the state. `None` if it is already
-///   stored here.
+/// - `from`: the address of a coordinator from which to copy the state. `None` if the state is
+///   already stored here.
 ///
 /// # Errors
 /// The other coordinator does not respond, or the disk cannot be written.
@@ -124,18 +127,21 @@ pub(super) async fn enter_generation(
         let fetched = fetch_from(disk, from, nodes.generation).await;
         fetched.map_err(|e| format!("{from} ({e})"))?;
     }
+
     let data = disk.data.path().to_path_buf();
     let nodes = nodes.clone();
     let entered = tokio::task::spawn_blocking(move || {
         let mut state = read(&data, nodes.generation)?;
         let index = state.get_u64();
         let voters: Vec<u64> = nodes.addresses.keys().copied().collect();
-        // A previous attempt may have left it behind.
+
+        // A previous try may have left the directory behind.
         let _ = fs::remove_dir_all(data.join(NEXT));
         let (mut log, _) = DiskLog::open(&data.join(NEXT)).map_err(StartError::Log)?;
         let snapshot = SnapshotFile::beginning(index, &voters, state.to_vec());
         log.store_snapshot(&snapshot).map_err(StartError::Log)?;
         drop(log);
+
         let nodes = Coordinators {
             has_next_log: true,
             ..nodes
@@ -147,8 +153,8 @@ pub(super) async fn enter_generation(
     entered.map(drop).map_err(|e| e.to_string())
 }
 
-/// If the log of the next generation is complete, replaces the current log by it. Returns the group
-/// as it is now stored.
+/// Replaces the current log by the log of the next generation, if that log is complete. Returns the
+/// group as it is now stored.
 pub(super) fn replace_log(
     data: &Path,
     mut nodes: Coordinators,

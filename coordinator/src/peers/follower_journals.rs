@@ -1,4 +1,4 @@
-//! Stores copies of the reports of the leader, while this coordinator follows.
+//! Stores copies of the leader's reports while this coordinator is a follower.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use bonfire_store::{Journal, StoreError, journal};
 
 use crate::tracking::tracker::{journals, remove_journal, unsealed};
 
-/// The journals with the copies. Cheap to clone.
+/// The journals that contain the copies of the leader's reports. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct FollowerJournals(Arc<JournalsInner>);
 
@@ -49,11 +49,11 @@ impl FollowerJournals {
         };
     }
 
-    /// Appends reports to a journal. Returns false if they do not come from the current leader.
-    /// Blocks on the disk.
+    /// Appends reports to a journal. Returns false if the reports do not come from the current
+    /// leader. Blocks on the disk.
     ///
-    /// - `replaces_all`: this journal replaces all others.
-    /// - `cluster`: shows which journals already have a segment. They are deleted.
+    /// - `replaces_all`: this journal replaces all other journals.
+    /// - `cluster`: shows which journals already have a segment. Such journals are deleted.
     /// - `is_from_leader`: whether the sender still leads.
     pub(super) fn append(
         &self,
@@ -64,8 +64,8 @@ impl FollowerJournals {
         is_from_leader: impl FnOnce() -> bool,
     ) -> Result<bool, StoreError> {
         let mut state = self.state();
-        // Checked under the lock. Otherwise the next leader could already have read the journals,
-        // and miss these reports.
+        // This is checked under the lock. Otherwise the next leader could already have read the
+        // journals, and would miss these reports.
         if state.is_closed || !is_from_leader() {
             return Ok(false);
         }
@@ -92,8 +92,8 @@ impl FollowerJournals {
         if let Some(journal) = state.open.as_mut().filter(|_| !batches.is_empty())
             && let Err(error) = journal.append(batches)
         {
-            // An incomplete record may be left at the end. It is removed when the journal is opened
-            // again.
+            // An incomplete record may be left at the end of the journal. Opening the journal again
+            // removes that record.
             state.open = None;
             return Err(error);
         }
@@ -108,10 +108,13 @@ impl FollowerJournals {
         if !dir.exists() {
             return Ok(Vec::new());
         }
+
         if !state.is_closed {
             return unsealed(dir, cluster);
         }
-        // The tracker appends to them, and opening one would cut off a record that is half written.
+
+        // Read from a temporary copy: the tracker appends to the journals, and opening a journal
+        // would cut off a record that is half written.
         let fail = |e| StoreError::io("copy", dir, e);
         let copy = tempfile::tempdir_in(dir.parent().unwrap_or(dir)).map_err(fail)?;
         for entry in std::fs::read_dir(dir).map_err(fail)? {
@@ -124,6 +127,7 @@ impl FollowerJournals {
                 return Err(fail(error));
             }
         }
+
         unsealed(copy.path(), cluster)
     }
 }

@@ -1,4 +1,4 @@
-//! Connections of workers and clients to a coordinator that does not lead.
+//! Forwards the connections of workers and clients from a follower to the leader.
 
 use std::time::Duration;
 
@@ -34,17 +34,18 @@ pub(super) async fn forward(
         answer_once(client, &limits, encryption, without_leader).await;
         return;
     };
+
     let _ = leader.set_nodelay(true);
     // Ends when either side closes the connection.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut leader).await;
 }
 
-/// Waits until connections to the leader with this node id should be closed, because another one
-/// leads. If the old one hangs, it closes none itself. That no leader is known is not enough: this
-/// coordinator may only have missed some heartbeats.
+/// Waits until connections to the leader with this node id should be closed, because another
+/// coordinator has become the leader. An old leader that hangs closes no connections itself. It is
+/// not enough that no leader is known: this coordinator may only have missed some heartbeats.
 pub(super) async fn wait_until_replaced(id: Option<u64>, mut leader: watch::Receiver<Option<u64>>) {
     let replaced = leader.wait_for(|now| id.is_some() && now.is_some() && *now != id);
-    // After an error, this coordinator no longer follows.
+    // An error means that this coordinator is no longer a follower.
     drop(replaced.await);
     tokio::time::sleep(LAST_RESPONSES).await;
 }

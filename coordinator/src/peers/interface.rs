@@ -1,5 +1,5 @@
-//! The HTTP interface between coordinators: messages of Raft, copies of blobs, metrics and runs,
-//! and their status. It uses the port after the normal one.
+//! The HTTP interface between coordinators: Raft messages, copies of blobs, metrics and runs, and
+//! each coordinator's status. The interface listens on the port for workers and clients plus one.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ use crate::server::disk::Disk;
 use crate::server::listen::bind;
 use crate::tracking::runs::{DATABASE, Runs, copy_runs};
 
-/// Maximum size of a request. Earlier versions send a snapshot in a single one.
+/// Maximum size of a request. Earlier versions send a whole snapshot in a single request.
 const BODY_BYTES_MAX: usize = 512 << 20;
 
 /// The folder in the data directory with temporary copies of the database of runs.
@@ -65,7 +65,7 @@ pub(crate) struct PeerServer(Arc<PeersInner>);
 struct PeersInner {
     /// The `--join` list that this coordinator was started with.
     join: Vec<String>,
-    /// The data directory had a log before this coordinator joined others.
+    /// The data directory had a log before this coordinator joined a group.
     has_state: bool,
     data: PathBuf,
     nodes: RwLock<Coordinators>,
@@ -161,7 +161,7 @@ impl PeerServer {
         nodes.generation == generation && nodes.addresses.contains_key(&node)
     }
 
-    /// Whether the given coordinator leads, as far as this one knows.
+    /// Whether the given coordinator is the leader, as far as this coordinator knows.
     fn follows(&self, node: u64) -> bool {
         let app = self.0.app.read();
         let app = app.unwrap_or_else(PoisonError::into_inner);
@@ -179,8 +179,9 @@ pub(super) async fn listen(
     stop: CancellationToken,
 ) -> Result<JoinHandle<()>, StartError> {
     let listener = bind(peer_port(config.listen)).await?;
-    // Copies that a crash has left.
+    // Delete the temporary copies that a crash has left behind.
     let _ = std::fs::remove_dir_all(disk.data.path().join(COPIES));
+
     let router = Router::new()
         .route("/v1/peers", get(status))
         .route("/v1/peers/authority", get(authority))
@@ -286,12 +287,14 @@ async fn receive_piece(
     if !peer_server.is_member(from, generation) {
         return StatusCode::FORBIDDEN;
     }
+
     let added = {
         let pieces = peer_server.0.pieces.lock();
         pieces
             .unwrap_or_else(PoisonError::into_inner)
             .add(from, body)
     };
+
     match (added, peer_server.app()) {
         (Err(error @ PieceError::TooLarge(_)), _) => {
             tracing::error!(%error, "cannot take the state of the leader: delete sweeps that you no longer need");
@@ -301,7 +304,8 @@ async fn receive_piece(
         (Ok(_), None) => StatusCode::SERVICE_UNAVAILABLE,
         (Ok(None), _) => StatusCode::NO_CONTENT,
         (Ok(Some(message)), Some(app)) => {
-            // Waits if the main loop is busy, because sending all this again would take longer.
+            // Wait if the main loop is busy, because sending the whole message again would take
+            // longer.
             let _ = app.send(Input::Peer { from, message }).await;
             StatusCode::NO_CONTENT
         }
@@ -323,7 +327,8 @@ async fn reports(State(peer_server): State<PeerServer>) -> Result<Vec<u8>, Statu
     body.ok_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-/// Adds a new coordinator, if this one leads. Otherwise ignores the request.
+/// Adds a new coordinator to the group, if this coordinator is the leader. A follower ignores the
+/// request.
 async fn join(State(peer_server): State<PeerServer>, Json(request): Json<JoinRequest>) -> Response {
     let nodes = peer_server.nodes();
     let Some(app) = peer_server
@@ -379,6 +384,7 @@ async fn runs(State(peer_server): State<PeerServer>) -> Result<Body, StatusCode>
         return Err(StatusCode::SERVICE_UNAVAILABLE);
     }
     peer_server.0.runs.catch_up().await;
+
     let copied = tokio::task::spawn_blocking(move || {
         let PeersInner { data, runs, .. } = &*peer_server.0;
         let folder = create_temporary_folder(data)?;
@@ -389,6 +395,7 @@ async fn runs(State(peer_server): State<PeerServer>) -> Result<Body, StatusCode>
         let _ = std::fs::remove_dir_all(&folder);
         opened
     });
+
     let file = copied
         .await
         .ok()
@@ -418,6 +425,7 @@ async fn store_reports(
     let Some(cluster) = cluster(&peer_server).await else {
         return StatusCode::SERVICE_UNAVAILABLE;
     };
+
     let replaces_all = kind == "all";
     let server = peer_server.clone();
     let append = move || {
@@ -425,6 +433,7 @@ async fn store_reports(
         let journals = server.journals();
         journals.append(journal, replaces_all, &batches, &cluster, is_from_leader)
     };
+
     match tokio::task::spawn_blocking(append).await {
         Ok(Ok(true)) => {
             peer_server.0.stores_reports.store(true, Ordering::Relaxed);
@@ -432,7 +441,7 @@ async fn store_reports(
         }
         Ok(Ok(false)) => StatusCode::CONFLICT,
         Ok(Err(error)) => {
-            // Logged once, because the leader sends the reports again.
+            // The error is logged only once, because the leader keeps sending the reports.
             if peer_server.0.stores_reports.swap(false, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot store copies of metrics for the leader");
             }

@@ -1,7 +1,8 @@
 //! Runs a group of several coordinators with a common Raft log.
 //!
-//! One of them leads and serves. The others store the log and forward connections to the leader. A
-//! coordinator that loses the lead closes everything and starts again as a follower.
+//! One coordinator is the leader and serves requests. The followers store the log and forward
+//! connections to the leader. A coordinator that loses leadership closes everything and starts
+//! again as a follower.
 
 mod access;
 mod bootstrap;
@@ -57,7 +58,7 @@ pub(crate) use start::start;
 
 const REMOVED: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
                        to continue from a restored backup instead, stop the others and start it with --anew";
-/// How long a coordinator waits at shutdown until another one leads.
+/// How long a leader waits at shutdown for another coordinator to become the leader.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks whether the other coordinators have copied all blobs.
 const COPIES_CHECK_PAUSE: Duration = Duration::from_millis(250);
@@ -73,10 +74,10 @@ struct Node {
     disk: Arc<Disk>,
     peer_server: PeerServer,
     metrics: Arc<Metrics>,
-    /// The group has just begun with the state of one coordinator, and the others may still be
-    /// copying its blobs.
+    /// The group has just formed from the state of one coordinator, and the other coordinators may
+    /// still be copying that coordinator's blobs.
     is_new_group: AtomicBool,
-    /// This coordinator has finished that.
+    /// This coordinator has finished copying the blobs with which the group began.
     has_had_all_blobs: Arc<AtomicBool>,
 }
 
@@ -116,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Enters a new generation. `from`: as in [`first_snapshot::enter_generation`].
+    /// Enters a new generation of the group. `from`: as in [`first_snapshot::enter_generation`].
     async fn enter(
         &self,
         generation: u64,
@@ -157,8 +158,9 @@ impl Node {
         }
     }
 
-    /// Follows, and then leads if it is elected. Returns when it loses the lead, the group changes,
-    /// `token` is replaced, or `shutdown` is cancelled.
+    /// Runs this coordinator as a follower, and as the leader once it is elected. Returns when the
+    /// coordinator loses leadership, the group changes, `token` is replaced, or `shutdown` is
+    /// cancelled.
     async fn run_role(
         &self,
         nodes: &Coordinators,
@@ -176,7 +178,8 @@ impl Node {
         let peers = Peers::start(nodes, token);
         let replicator = &Replicator::new(nodes, token);
 
-        // These have the token, so the role ends when it is replaced.
+        // `peers` and `replicator` keep a copy of the token, so the role ends when the token is
+        // replaced.
         let shutdown = &shutdown.child_token();
         let replaced = self.disk.tokens.clone().wait_replaced(token.clone());
         let end_role = shutdown.clone();
@@ -184,6 +187,7 @@ impl Node {
             replaced.await;
             end_role.cancel();
         }));
+
         let clock = Clock::start(self.disk.data.last_time());
         let health = Health::default();
         let (message_sender, messages) = mpsc::unbounded_channel();
@@ -228,6 +232,7 @@ impl Node {
         self.peer_server
             .set_app(Some((app.clone(), leader.clone())));
         self.peer_server.journals().set_closed(false);
+
         let listener = self.bind().await?;
         log_listening(&self.disk, self.config.listen);
         let stop = CancellationToken::new();
@@ -235,7 +240,7 @@ impl Node {
         let file = self.disk.data.time_file();
         let storing_time = tokio::spawn(store_time(clock.clone(), file, stop.clone()));
 
-        // Only until the services of the leader send ticks.
+        // This task sends ticks only until the leader's services send their own.
         let ticking = AbortOnDropHandle::new(tokio::spawn(send_ticks(app.clone())));
         let deleting = delete_orphans_as_follower(
             app.clone(),
@@ -244,6 +249,7 @@ impl Node {
             self.config.limits.orphan_age(),
         );
         let deleting = AbortOnDropHandle::new(tokio::spawn(deleting));
+
         let stores = self.disk.blob_stores();
         let has_had_all = Arc::clone(&self.has_had_all_blobs);
         let fetching =
@@ -251,7 +257,7 @@ impl Node {
 
         let database = runs.clone();
         let fetching = AbortOnDropHandle::new(tokio::spawn(async move {
-            // The database refers to blobs, too.
+            // The database of runs refers to blobs too, so wait until the database is complete.
             while runs_follower::is_incomplete(&database) {
                 tokio::time::sleep(COPIES_CHECK_PAUSE).await;
             }
@@ -264,6 +270,7 @@ impl Node {
         // A forwarded connection has two sockets.
         let metrics = self.metrics.clone();
         let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
+
         let newer = no_leader::newer_generation(&self.peer_server, leader.clone(), token);
         let mut newer = std::pin::pin!(newer);
         let mut newer_peer = None;
@@ -304,12 +311,14 @@ impl Node {
         if !is_leading {
             let _ = app.send(Input::Stop).await;
             main_loop_result(&mut end).await?;
+
             let Some((address, status)) = newer_peer else {
                 return Ok(());
             };
             if !status.addresses.contains_key(&nodes.own_id) {
                 return Err(RunError::Fatal(REMOVED.to_owned()));
             }
+
             let entered = self.enter(status.generation, status.addresses, Some(&address));
             if let Err(reason) = entered.await {
                 tracing::warn!(reason, "cannot join the new group of coordinators yet");
@@ -320,7 +329,7 @@ impl Node {
         tracing::info!("this coordinator leads");
         let taken = tokio::select! {
             taken = self.take_over(&app, replicator) => taken,
-            // It must not serve without the data that it was copying.
+            // A leader must not serve without the data that it was still copying.
             () = shutdown.cancelled() => Err("it stops, or the fleet's token is replaced".to_owned()),
         };
         if let Err(reason) = taken {
@@ -362,8 +371,8 @@ impl Node {
         }
     }
 
-    /// Prepares to lead: copies everything from the other coordinators that was acknowledged and is
-    /// missing here. A majority has it.
+    /// Prepares to lead: copies from the other coordinators all acknowledged data that is missing
+    /// here. A majority of the coordinators has that data.
     async fn take_over(&self, app: &App, replicator: &Replicator) -> Result<(), String> {
         if runs_follower::is_incomplete(&self.disk.runs) {
             let text = "not all logged runs are copied yet: start the other coordinators";
@@ -375,11 +384,13 @@ impl Node {
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let copied = app.unless_ended(self.copy_blobs(app, replicator)).await;
         copied.map_err(|e| e.to_string())??;
+
         let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
         let reports = replicator
             .fetch_reports(is_new_group)
             .await
             .ok_or("too few of the other coordinators respond")?;
+
         let dir = journals.dir().to_owned();
         let blobs = self.disk.blobs.clone();
         let merging = tokio::task::spawn_blocking(move || {
@@ -402,16 +413,17 @@ impl Node {
         Ok(())
     }
 
-    /// Copies the blobs that are missing here. This may take long, and may be given up at any time.
+    /// Copies the blobs that are missing here. This may take long, and is safe to cancel at any
+    /// time.
     async fn copy_blobs(&self, app: &App, replicator: &Replicator) -> Result<(), String> {
-        // The database refers to blobs, too.
+        // The database of runs refers to blobs too, so the database must be up to date.
         self.disk.runs.catch_up().await;
         let stores = self.disk.blob_stores();
         let unavailable = fetch(stores.missing_now(app).await?, replicator).await;
 
-        // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other
-        // coordinators lack it, too. In a new group, a single coordinator may be the only one that
-        // has it, until this one has copied all that the group began with.
+        // A blob is acknowledged only when a majority has it. So a missing blob is lost if half of
+        // the other coordinators lack it too. In a new group, however, a blob may exist on a single
+        // coordinator, until this coordinator has copied all blobs with which the group began.
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let peers = replicator.peer_count();
         let needed = if is_new_group && !self.has_had_all_blobs.load(Ordering::Relaxed) {
@@ -442,8 +454,8 @@ impl Node {
         Ok(())
     }
 
-    /// Opens the port for workers and clients. Repeats this for a while, because the same port may
-    /// just have been closed.
+    /// Opens the port for workers and clients. Retries for a while, because this process may just
+    /// have closed the port.
     async fn bind(&self) -> Result<TcpListener, RunError> {
         for _ in 0..BIND_ATTEMPTS {
             if let Ok(listener) = bind(self.config.listen).await {
@@ -456,7 +468,7 @@ impl Node {
     }
 }
 
-/// Hands over the lead at a shutdown, so that clients need not wait for an election. Then cancels
+/// Hands over leadership at shutdown, so that clients need not wait for an election. Then cancels
 /// `stop`.
 async fn hand_over(
     app: App,
@@ -473,7 +485,8 @@ async fn hand_over(
         .is_err();
     stop.cancel();
     if is_late {
-        // The majority may be gone. Tasks that wait for it to store an entry would then never end.
+        // The majority may be gone. Tasks that wait for a majority to store a log entry would then
+        // never end.
         let _ = app.send(Input::Stop).await;
     }
 }
@@ -483,7 +496,7 @@ async fn send_ticks(app: App) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        // Skipped if the main loop is busy.
+        // The tick is dropped if the main loop is busy.
         let _ = app.try_send(Input::RaftTick);
     }
 }

@@ -16,11 +16,11 @@ use crate::replication::group::Coordinators;
 const PAUSE: Duration = Duration::from_secs(1);
 /// An election ends within this number of checks.
 const ELECTION_CHECKS_MAX: u32 = 10;
-/// A leader that can reach a coordinator does so within this number of checks.
+/// If a leader can reach a coordinator, the leader contacts it within this number of checks.
 const CONTACT_CHECKS_MAX: u32 = 3;
 
-/// Waits until there is a coordinator in a newer generation. Returns its address and status. If
-/// there is no leader, logs the reason.
+/// Waits until there is a coordinator in a newer generation, and returns that coordinator's address
+/// and status. Meanwhile logs the reason if there is no leader.
 pub(super) async fn newer_generation(
     peer_server: &PeerServer,
     leader: watch::Receiver<Option<u64>>,
@@ -63,8 +63,8 @@ pub(super) async fn newer_generation(
         }
 
         if has_other_token {
-            // The token was probably just replaced. If the difference stays, `access.rs` logs the
-            // remedy.
+            // The token was probably just replaced. If the tokens continue to differ, `access.rs`
+            // logs the remedy.
             continue;
         }
 
@@ -76,10 +76,10 @@ pub(super) async fn newer_generation(
     }
 }
 
-/// The addresses of the coordinators that do not run, if the others have no majority. Otherwise
-/// empty.
+/// The addresses of the coordinators that are down, if the remaining coordinators are not a
+/// majority. Otherwise empty.
 ///
-/// - `running`: the node ids of the coordinators that respond, with or without this one.
+/// - `running`: the node ids of the coordinators that respond, with or without this coordinator.
 fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
     let missing: Vec<&str> = nodes
         .others()
@@ -95,8 +95,8 @@ fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
 
 /// Why this coordinator finds no leader, and what to do. Empty if an election may still be running.
 ///
-/// `--anew` begins a second fleet if the others still run, and a new data directory loses data
-/// unless they do. So each is only mentioned where it is safe.
+/// `--anew` begins a second fleet if the other coordinators still run, and a new data directory
+/// loses data if they do not. So each remedy is only suggested where it is safe.
 ///
 /// - `join`: the `--join` list of this start.
 /// - `running`: as in [`awaited`].

@@ -1,5 +1,4 @@
-//! Applies changes of the database of runs, which the log contains, to the database of this
-//! coordinator.
+//! Applies the changes in the Raft log to this coordinator's database of runs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,8 +19,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// A copy is given up after this time without data, because its sender may hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A file that exists while the database lacks changes that are no longer in the log. They must be
-/// copied from another coordinator.
+/// A marker file that exists while the database lacks changes that are no longer in the log. These
+/// changes must be copied from another coordinator.
 fn incomplete_mark(runs: &Runs) -> PathBuf {
     runs.path().with_extension("incomplete")
 }
@@ -42,17 +41,18 @@ pub(super) async fn apply_entries(
     nodes: Coordinators,
     token: Token,
 ) {
-    // Copies the database again if a restart has interrupted that.
+    // Copy the database again if a restart has interrupted the copying.
     let mut next = if is_incomplete(&runs) {
         Some(RunsEntry::Skipped)
     } else {
         entries.recv().await
     };
+
     while let Some(entry) = next {
         match entry {
             RunsEntry::Change { index, data } => runs.apply_entry(index, &data).await,
             RunsEntry::Skipped => {
-                // If this fails, the copying is not repeated after a restart.
+                // If the marker cannot be written, the copying is not repeated after a restart.
                 let _ = std::fs::write(incomplete_mark(&runs), "");
                 tracing::info!("copying the database of runs from the leader");
                 loop {
@@ -71,8 +71,8 @@ pub(super) async fn apply_entries(
     }
 }
 
-/// Replaces the database by a copy of another coordinator's, which includes the changes of all
-/// skipped entries.
+/// Replaces the database by a copy of another coordinator's database, which includes the changes of
+/// all skipped entries.
 pub(super) async fn copy_database(runs: &Runs, from: &str, token: &Token) -> Result<(), String> {
     let body = get_stream(from, token, "/v1/peers/runs").await?;
     let to = runs.path().with_extension("copy");

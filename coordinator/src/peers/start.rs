@@ -15,8 +15,8 @@ use crate::server::disk::Disk;
 use crate::server::listen::{bind, publish_address};
 use crate::server::running::RunningCoordinator;
 
-/// Starts one of several coordinators. The fleet is served once all have found each other, and as
-/// long as a majority of them runs.
+/// Starts a coordinator that belongs to a group. The group serves the fleet once all its
+/// coordinators have found each other, and as long as a majority of the coordinators runs.
 pub(crate) async fn start(
     config: CoordinatorConfig,
     shutdown: CancellationToken,
@@ -38,8 +38,9 @@ pub(crate) async fn start(
         first_snapshot::save(&disk, nodes.generation).await?;
     }
 
-    // Checks that the port is free. It is opened again later.
+    // Check that the port is free. The port is opened again later.
     drop(bind(config.listen).await?);
+
     let metrics = Arc::new(Metrics::new());
     let peer_server = PeerServer::new(nodes, &config, &disk, metrics.clone());
     let stop_peers = CancellationToken::new();
@@ -69,7 +70,8 @@ pub(crate) async fn start(
         };
         let result = node.run(&shutdown).await;
         shutdown.cancel();
-        // Ends last, because a leader that hands over must hear from the next one.
+        // The server for peers stops last, because a leader that hands over must hear from the next
+        // leader.
         stop_peers.cancel();
         let _ = peers.await;
         node.disk.data.remove_address();

@@ -1,4 +1,4 @@
-//! The members of a group of coordinators, and the file in which each of them stores the list.
+//! The members of a group of coordinators, and the file in which each coordinator stores the list.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use crate::config::error::StartError;
 
 pub(crate) const FILE: &str = "nodes.json";
 
-/// The group of coordinators, as each of them stores it.
+/// The group of coordinators, as each coordinator stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coordinators {
     /// The node id of this coordinator: a random number that belongs to its data directory.
@@ -61,7 +61,7 @@ pub(crate) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), Start
     write_private(&path, &text)
 }
 
-/// The address for other coordinators: the port after the one for workers and clients.
+/// The address on which other coordinators connect: the port for workers and clients plus one.
 pub(crate) fn peer_port(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip(), address.port().saturating_add(1))
 }

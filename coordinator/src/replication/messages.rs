@@ -1,5 +1,5 @@
-//! Sends the messages of Raft to the other coordinators, several in one request, and large ones in
-//! pieces.
+//! Sends Raft messages to the other coordinators. Small messages are batched into one request, and
+//! large messages are sent in chunks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 use super::group::{Coordinators, peer_address};
 use super::pieces;
 
-/// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft
-/// sends them again.
+/// Maximum number of messages that are queued for one coordinator. Further messages are dropped,
+/// and Raft sends them again.
 const MESSAGES_MAX: usize = 4_096;
-/// Messages are added to a request until it has this size. A message that is larger by itself is
-/// sent in pieces.
+/// Messages are added to a request until the request has this size. A single message that is larger
+/// is sent in chunks.
 const BODY_BYTES_TARGET: usize = 4 << 20;
-/// Time before the next request after a failed one.
+/// The pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for the response to a request with messages. Such requests are not repeated, because
 /// Raft sends lost messages again.
@@ -75,6 +75,7 @@ impl MessageSender {
                     next = self.queue.try_recv().ok();
                 }
             }
+
             if !body.is_empty() {
                 self.post(&self.path, body.freeze()).await;
             }
@@ -84,9 +85,10 @@ impl MessageSender {
         }
     }
 
-    /// Heartbeats go on meanwhile: the leader would step down if this is its only follower and does
-    /// not answer. Other messages are dropped, because the follower would refuse entries that come
-    /// before its snapshot, and the leader would send the snapshot again.
+    /// Sends a large message in chunks. Heartbeats are still sent between the chunks, because the
+    /// leader would step down if its only follower did not answer. Other messages are dropped,
+    /// because the follower would refuse entries that arrive before its snapshot, and the leader
+    /// would then send the snapshot again.
     async fn send_in_pieces(&mut self, message: &[u8]) {
         let path = format!("{}/pieces", self.path);
         for piece in pieces::split(message) {
@@ -99,6 +101,7 @@ impl MessageSender {
             if !body.is_empty() {
                 self.post(&self.path, body.freeze()).await;
             }
+
             match self.post(&path, piece).await {
                 Some(status) if status.is_success() && !self.queue.is_closed() => {}
                 // Earlier versions only take whole messages.
@@ -130,7 +133,7 @@ fn append_message(body: &mut BytesMut, message: &[u8]) {
     body.put_slice(message);
 }
 
-/// Splits the body of a request into its messages. An incomplete one at the end is ignored.
+/// Splits the body of a request into its messages. An incomplete message at the end is ignored.
 pub(crate) fn split_messages(mut body: Bytes) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     while body.len() >= 4 {

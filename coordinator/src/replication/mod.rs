@@ -1,5 +1,5 @@
-//! The group of coordinators as this one knows it, and the clients that send log entries and data
-//! to the others.
+//! This coordinator's view of its group, and the clients that send log entries and data to the
+//! other coordinators.
 
 pub(crate) mod group;
 pub(crate) mod messages;

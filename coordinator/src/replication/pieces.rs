@@ -1,17 +1,17 @@
-//! Splits a large message of Raft, which is usually a snapshot, into pieces, and joins them again.
-//! No I/O.
+//! Splits a large Raft message, which is usually a snapshot, into chunks, and reassembles the
+//! chunks. No I/O.
 //!
-//! A piece begins with the length of the whole message and its own offset, each a big-endian `u64`.
-//! A coordinator sends one message at a time to another one, and the pieces in order. If one is
-//! lost, Raft sends the message again.
+//! A chunk begins with the length of the whole message and the chunk's offset, each a big-endian
+//! `u64`. A coordinator sends one message at a time to each peer, and sends the chunks in order. If
+//! a chunk is lost, Raft sends the whole message again.
 
 use std::collections::BTreeMap;
 
 use bonfire_consensus::MESSAGE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Heartbeats are sent between two pieces, so on a slow link a piece must take less time than an
-/// election timeout.
+/// Heartbeats are sent between two chunks, so even on a slow link a chunk must take less time than
+/// an election timeout.
 const PIECE_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 16;
 
@@ -35,16 +35,17 @@ pub(crate) enum PieceError {
     TooLarge(u64),
 }
 
-/// The messages that have arrived in part, by the node id of their sender, each with its whole
-/// length.
+/// The partly received messages, by the node id of their sender, each with the length of the whole
+/// message.
 #[derive(Default)]
 pub(crate) struct PartialMessages(BTreeMap<u64, (u64, Vec<u8>)>);
 
 impl PartialMessages {
-    /// Adds a piece. Returns the message if this was its last one.
+    /// Adds a chunk. Returns the message if this was the message's last chunk.
     ///
     /// # Errors
-    /// The message is dropped then.
+    /// The chunk is out of order, or the message is too large. The partly received message is then
+    /// dropped.
     pub(crate) fn add(
         &mut self,
         from: u64,
@@ -54,11 +55,13 @@ impl PartialMessages {
         if piece.len() < HEADER_BYTES {
             return Err(PieceError::OutOfOrder);
         }
+
         let length = piece.get_u64();
         let offset = piece.get_u64();
         if length > MESSAGE_BYTES_MAX {
             return Err(PieceError::TooLarge(length));
         }
+
         let mut message = match begun {
             _ if offset == 0 => Vec::new(),
             Some((whole, start)) if whole == length && start.len() as u64 == offset => start,
@@ -68,6 +71,7 @@ impl PartialMessages {
         if message.len() as u64 >= length {
             return Ok(Some(message));
         }
+
         self.0.insert(from, (length, message));
         Ok(None)
     }

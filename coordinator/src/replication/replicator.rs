@@ -1,5 +1,5 @@
-//! Copies blobs and reports to the other coordinators. They are acknowledged when a majority of the
-//! coordinators has them, so that every coordinator that is elected later can get them.
+//! Copies blobs and reports to the other coordinators. A blob or report is acknowledged when a
+//! majority of the coordinators has it, so that every later leader can fetch it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -65,8 +65,8 @@ struct Peer {
     runs_client: HttpClient,
 }
 
-/// The part of the status of a coordinator that says which one has responded, and whether it takes
-/// part.
+/// The part of a coordinator's status that says which coordinator has responded, and whether that
+/// coordinator still takes part in the group.
 #[derive(Deserialize)]
 struct Identity {
     id: u64,
@@ -102,7 +102,7 @@ impl Replicator {
         }))
     }
 
-    /// A replicator that only copies to those of its coordinators that are in `addresses`.
+    /// A replicator that only copies to the peers that are also in `addresses`.
     pub(crate) fn limited_to(&self, addresses: &BTreeMap<u64, String>) -> Replicator {
         let peers = self.0.peers.iter();
         Replicator(Arc::new(ReplicatorInner {
@@ -117,7 +117,7 @@ impl Replicator {
     }
 
     /// Calls `act` for all other coordinators. Returns true as soon as a majority of all
-    /// coordinators has succeeded, where this one counts as successful. The remaining calls
+    /// coordinators has succeeded, counting this coordinator as a success. The remaining calls
     /// continue in the background.
     async fn majority<F>(&self, act: impl Fn(Peer) -> F) -> bool
     where
@@ -133,6 +133,7 @@ impl Replicator {
             });
         }
         drop(sender);
+
         let mut still_needed = peers.len().div_ceil(2);
         while still_needed > 0 {
             match results.recv().await {
@@ -163,7 +164,8 @@ impl Replicator {
         is_copied
     }
 
-    /// Removes the blobs that [`Replicator::copy_upload`] has copied, and forgets them.
+    /// Removes from `digests` the blobs that [`Replicator::copy_upload`] has copied, and forgets
+    /// that these blobs were copied.
     pub(crate) fn remove_fresh(&self, digests: &mut BTreeSet<Digest>) {
         let mut fresh = self.fresh();
         digests.retain(|digest| !fresh.remove(digest));
@@ -175,7 +177,7 @@ impl Replicator {
 
     /// Copies reports to the other coordinators. Returns whether a majority has them.
     ///
-    /// - `replaces_all`: this journal replaces all others.
+    /// - `replaces_all`: this journal replaces all other journals.
     pub(crate) async fn copy_reports(&self, journal: u64, replaces_all: bool, body: Bytes) -> bool {
         let kind = if replaces_all { "all" } else { "more" };
         let path = format!("/v1/peers/{}/reports/{journal}/{kind}", self.0.own_id);
@@ -224,14 +226,16 @@ impl Replicator {
         missing: Vec<(Digest, PathBuf)>,
     ) -> Vec<(Digest, usize)> {
         let mut unavailable = Vec::new();
-        // A coordinator that hangs would delay each blob.
+        // Skip unreachable coordinators, because a coordinator that hangs would delay each blob.
         let mut away = if missing.is_empty() {
             BTreeSet::new()
         } else {
             self.unreachable_peers().await
         };
+
         for (digest, path) in missing {
-            // Not the name of a partial upload, because the blob may be uploaded at the same time.
+            // The name differs from that of a partial upload, because the blob may be uploaded at
+            // the same time.
             let part = path.with_file_name(format!("{}-copy", digest.hex()));
             let mut is_here = false;
             let mut lacking = 0;
@@ -246,6 +250,7 @@ impl Replicator {
                     Err(_) => {}
                 }
             }
+
             if !is_here {
                 unavailable.push((digest, lacking));
             }
@@ -255,8 +260,8 @@ impl Replicator {
 
     /// Whether a majority of the coordinators has all blobs.
     ///
-    /// - `missing_here`: blobs that this coordinator lacks itself. The others need not have them
-    ///   either.
+    /// - `missing_here`: blobs that this coordinator lacks itself. The other coordinators need not
+    ///   have these blobs either.
     pub(crate) async fn have_all_blobs(&self, missing_here: &[Digest]) -> bool {
         let Ok(body) = postcard::to_stdvec(missing_here) else {
             return false;
@@ -283,7 +288,7 @@ impl Replicator {
     }
 
     /// Node ids of coordinators that do not respond, or whose main loop has ended. If a coordinator
-    /// with another id responds at an address, the expected one counts as unreachable.
+    /// with another id responds at an address, the expected coordinator counts as unreachable.
     pub(crate) async fn unreachable_peers(&self) -> BTreeSet<u64> {
         let check = |peer: Peer| async move {
             let request = async {
@@ -313,10 +318,10 @@ impl Replicator {
         }
     }
 
-    /// The reports that the other coordinators have. `None` if too few of them respond.
+    /// The reports that the other coordinators have. `None` if too few coordinators respond.
     ///
-    /// - `waits_for_all`: also waits for those that seem to be away, although the others are a
-    ///   majority.
+    /// - `waits_for_all`: also wait for coordinators that seem unreachable, even if a majority has
+    ///   responded.
     pub(crate) async fn fetch_reports(&self, waits_for_all: bool) -> Option<Vec<ReportBatch>> {
         let fetch = |peer: Peer| async move {
             let path = "/v1/peers/reports";
@@ -326,12 +331,14 @@ impl Replicator {
             };
             (peer.id, batches)
         };
+
         let peers = &self.0.peers;
         let mut fetches: JoinSet<_> = peers.iter().cloned().map(fetch).collect();
         let mut awaited: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect();
         if !waits_for_all {
             awaited = &awaited - &self.unreachable_peers().await;
         }
+
         let mut all = Vec::new();
         let mut still_needed = peers.len().div_ceil(2);
         while (still_needed > 0 || !awaited.is_empty())

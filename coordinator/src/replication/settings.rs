@@ -12,8 +12,8 @@ use serde::Deserialize;
 use super::group::Coordinators;
 use super::replicator::Replicator;
 
-/// A coordinator that is away must not keep sweeps from starting. If it is an older one, it stops
-/// at the sweep when it comes back.
+/// An unreachable coordinator must not keep sweeps from starting. If that coordinator runs an older
+/// version, it stops at the sweep's log entry when it comes back.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A part of the status of a coordinator.
@@ -25,7 +25,7 @@ struct Status {
 }
 
 /// # Errors
-/// Which coordinator lacks which setting, and what to do.
+/// A message that says which coordinator lacks which setting, and what to do.
 pub(crate) async fn check(
     replicator: &Replicator,
     nodes: &Coordinators,

@@ -23,8 +23,8 @@ use crate::server::connections::Acceptor;
 
 /// Maximum size of the headers of a request.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Flow-control windows of a stream and of a connection. The second is larger, so that one unread
-/// stream does not block the others.
+/// Flow-control windows of a stream and of a connection. The connection's window is larger, so that
+/// one unread stream does not block the other streams.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// A connection is closed after the client has opened and reset this many streams.
@@ -57,7 +57,7 @@ fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
 }
 
 /// Waits until the first bytes show whether the client uses HTTP/2 or HTTP/1.1. The caller adds a
-/// timeout; hyper would wait for them forever.
+/// timeout; hyper would wait for these bytes forever.
 async fn wait_for_protocol(stream: &TcpStream) -> io::Result<()> {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let mut received = [0; PREFACE.len()];
@@ -65,7 +65,7 @@ async fn wait_for_protocol(stream: &TcpStream) -> io::Result<()> {
         match stream.peek(&mut received).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             n if n == PREFACE.len() || received[..n] != PREFACE[..n] => return Ok(()),
-            // Only a part of the preface is there, for which `peek` does not wait.
+            // Only a part of the preface has arrived, and `peek` does not wait for the rest.
             _ => time::sleep(Duration::from_millis(5)).await,
         }
     }
@@ -115,6 +115,7 @@ async fn serve_client(
         }
         return;
     };
+
     let handshake = select! {
         () = stop.cancelled() => return,
         handshake = time::timeout(first_bytes, encryption.acceptor.accept(stream)) => handshake,
@@ -122,6 +123,7 @@ async fn serve_client(
     let Ok(Ok(stream)) = handshake else {
         return;
     };
+
     // The protocol was negotiated during the TLS handshake.
     let builder = match stream.get_ref().1.alpn_protocol() {
         Some(b"h2") => builder.http2_only(),
@@ -130,8 +132,8 @@ async fn serve_client(
     serve_connection(stream, &builder, app, stop, abort).await;
 }
 
-/// Answers one request and closes the connection, so that the client connects again for the next
-/// one.
+/// Answers one request and closes the connection, so that the client connects again for its next
+/// request.
 ///
 /// - `respond`: returns `None` to close the connection without a response.
 pub(crate) async fn answer_once(
@@ -144,6 +146,7 @@ pub(crate) async fn answer_once(
     let abort = CancellationToken::new();
     let answered = stop.clone();
     let refused = abort.clone();
+
     let app = Router::new().fallback(move |request: Request| async move {
         answered.cancel();
         let response = respond(&request);
@@ -161,8 +164,9 @@ pub(crate) async fn answer_once(
             }
         }
     });
+
     let serving = serve_client(client, app, limits, encryption, &stop, &abort);
-    // For the handshake, and for the request.
+    // The timeout is doubled: once for the handshake, and once for the request.
     let _ = time::timeout(limits.first_bytes().saturating_mul(2), serving).await;
 }
 
@@ -177,6 +181,7 @@ pub(crate) async fn serve(
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
     let limits = acceptor.limits.clone();
+
     loop {
         let (stream, permit) = select! {
             () = stop.cancelled() => break,
@@ -192,6 +197,7 @@ pub(crate) async fn serve(
             serve_client(stream, app, &limits, encryption, &stop, &abort).await;
         });
     }
+
     drop(listener);
     tasks.close();
     if time::timeout(limits.drain(), tasks.wait()).await.is_err() {

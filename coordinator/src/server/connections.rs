@@ -1,5 +1,5 @@
-//! Limits the number of open connections. Clients beyond the limit, and the log, are told the cause
-//! and the remedy.
+//! Limits the number of open connections. Clients beyond the limit are told the cause and the
+//! remedy, which are also logged.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,16 +15,16 @@ use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::Metrics;
 use crate::server::accept::answer_once;
 
-/// Maximum number of connections beyond the limit that are answered at the same time. Further ones
-/// are closed at once.
+/// Maximum number of connections beyond the limit that are answered at the same time. Further
+/// connections are closed at once.
 const REFUSALS_MAX: usize = 32;
-/// A quarter of the open files is kept for the log, blobs and other coordinators, but not more than
-/// this.
+/// A quarter of the limit of open files, but at most this number, is reserved for the log, blobs
+/// and other coordinators.
 const RESERVED_FILES_MAX: usize = 2_048;
 /// Pause after an error. The connection stays in the queue, so without a pause the loop would use a
 /// whole core.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
-/// An error is logged again only after this long without one.
+/// An error is logged again only after this much time without errors.
 const QUIET_MIN: Duration = Duration::from_secs(60);
 
 /// Accepts the connections of one port.
@@ -67,8 +67,8 @@ impl Acceptor {
         }
     }
 
-    /// The next connection within the limit. It counts until the permit is dropped. Cancelling this
-    /// loses no connection.
+    /// Accepts the next connection within the limit. The connection counts towards the limit until
+    /// the permit is dropped. Cancelling this call loses no connection.
     pub(crate) async fn accept(
         &mut self,
         listener: &TcpListener,
@@ -99,6 +99,7 @@ impl Acceptor {
         if self.health.set_notice(Notice::Connections, &*self.reason) {
             tracing::warn!("{}", self.reason);
         }
+
         let Ok(permit) = self.refusals.clone().try_acquire_owned() else {
             return;
         };

@@ -29,7 +29,8 @@ impl Disk {
     /// Locks and opens a data directory, without its store. Blocks on the disk.
     ///
     /// # Errors
-    /// [`StartError::InUse`] if another coordinator uses it; otherwise the problem and the file.
+    /// [`StartError::InUse`] if another coordinator uses the directory; otherwise the problem and
+    /// the file.
     pub(crate) fn open(config: &CoordinatorConfig) -> Result<Disk, StartError> {
         check_restore_finished(&config.data)?;
         let data = DataDir::open(&config.data)?;
@@ -38,8 +39,10 @@ impl Disk {
         } else {
             None
         };
+
         let authority = encryption.as_ref().map(|e| e.authority.clone());
-        // Other commands need the fingerprint in the file to reach a coordinator that encrypts.
+        // Other commands need the fingerprint in the token file to reach a coordinator that
+        // encrypts.
         let keeps_file = config.for_command && authority.is_none();
         let token = data.open_token(authority, keeps_file)?;
         let worker_token = (!config.for_command).then(|| {
@@ -49,6 +52,7 @@ impl Disk {
         if let Err(error) = tokens::jobs::inherit_if_copied(&data) {
             tracing::warn!(%error, "cannot note which jobs of pools this directory has started");
         }
+
         let blobs = LocalBlobs::open(&data.blobs())?;
         let runs = Runs::open(&data.runs())?;
         Ok(Disk {
@@ -84,8 +88,8 @@ impl Disk {
     }
 }
 
-/// Refuses to start with an empty log if there are blobs. The log was lost then, and all blobs
-/// would be deleted as unused.
+/// Refuses to start with an empty log if there are blobs. In that case the log was lost, and all
+/// blobs would be deleted as unused.
 fn check_log_not_lost(
     data: &DataDir,
     blobs: &LocalBlobs,

@@ -1,11 +1,11 @@
-//! Hands over the lead when the disk is full, because another coordinator may have space.
+//! Hands over leadership when the disk is full, because another coordinator may have free space.
 
 use std::time::Duration;
 
 use crate::api::context::Context;
 use crate::app::Input;
 
-/// Time between two checks. If all disks are full, the lead changes this often.
+/// Time between two checks. If all disks are full, the leader changes this often.
 const PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) async fn hand_over_when_full(context: Context) {
@@ -19,7 +19,7 @@ pub(super) async fn hand_over_when_full(context: Context) {
         }
         if let Some(reason) = context.problem() {
             tracing::warn!(reason, "handing over the lead to another coordinator");
-            // Fails only while this coordinator ends.
+            // Sending fails only while this coordinator shuts down.
             let _ = context.app.send(Input::HandOver).await;
         }
     }

@@ -120,6 +120,7 @@ impl LeaderServices {
             .map_err(|e| RunError::Fatal(e.to_string()))?;
         let restore_mark = cluster.restore_mark();
         let instance = getrandom::u64().map_err(|e| RunError::Fatal(e.to_string()))?;
+
         let dir = disk.data.tracker();
         let blobs = disk.blobs.clone();
         let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
@@ -190,7 +191,8 @@ impl LeaderServices {
             stop: stop.clone(),
         };
 
-        // Before any worker can connect. If the main loop has ended, `run` reports that.
+        // Send the GPU limits before any worker can connect. If the main loop has ended, `run`
+        // reports that.
         let _ = context.app.send(context.gpu_limits()).await;
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
@@ -271,15 +273,16 @@ impl LeaderServices {
         let app = self.context.app.clone();
         let overdue = async {
             app.ended().await;
-            // In steps, so that the time in which the process is stopped does not count.
+            // Sleep in steps, so that time in which the process is suspended does not count.
             for _ in 0..END_SECONDS_MAX {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };
+
         tokio::select! {
             result = self.serve_and_end(end, shutdown, remove_address) => result,
-            // Without its loop the coordinator is of no use, and only a new process gets rid of a
-            // task that hangs.
+            // Without its main loop the coordinator is useless, and only a new process gets rid of
+            // a task that hangs.
             () = overdue => Err(RunError::Fatal(format!(
                 "a task of the coordinator has not ended {END_SECONDS_MAX} s after its main loop: start the coordinator again"
             ))),
@@ -334,7 +337,7 @@ impl LeaderServices {
     }
 }
 
-/// Starts the tasks that look after blobs, notifications, deployments and retrainings.
+/// Starts the controllers for blobs, notifications, deployments and retrainings.
 fn spawn_controllers(
     context: &Context,
     messages: mpsc::UnboundedReceiver<LoopMessage>,
@@ -386,9 +389,10 @@ async fn tick(context: Context, mut readiness: Readiness) {
             () = context.stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        // Skipped if the main loop is busy.
+        // The tick is dropped if the main loop is busy.
         let _ = context.app.try_send(Input::Tick);
         readiness.report(context.health.is_ready()).await;
+
         until_tracker_tick = until_tracker_tick.saturating_sub(TICK);
         if until_tracker_tick.is_zero() {
             until_tracker_tick = TRACKER_TICK;
@@ -415,8 +419,8 @@ pub(crate) async fn store_time(clock: Clock, file: PathBuf, stop: CancellationTo
     }
 }
 
-/// Overwrites the stored time. The file is not truncated before, because a full disk might then
-/// have no space for the new time.
+/// Overwrites the stored time. The file is not truncated first, because a full disk might then have
+/// no space for the new time.
 fn write_time(path: &Path, time: WallMs) -> std::io::Result<()> {
     let mut options = File::options();
     options.write(true).create(true).truncate(false);
@@ -424,7 +428,8 @@ fn write_time(path: &Path, time: WallMs) -> std::io::Result<()> {
     options.open(path)?.write_all_at(text.as_bytes(), 0)
 }
 
-/// Adds stored segments of metrics to the log. The tracker can then delete their journals.
+/// Records stored segments of metrics in the log. The tracker can then delete the journals of these
+/// segments.
 async fn log_segments(
     context: Context,
     mut stored_segments: mpsc::UnboundedReceiver<StoredSegment>,

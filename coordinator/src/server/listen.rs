@@ -12,8 +12,8 @@ pub(crate) async fn bind(listen: SocketAddr) -> Result<TcpListener, StartError> 
     bound.map_err(|source| StartError::Listen { listen, source })
 }
 
-/// Writes the address to the data directory, where local clients find it. Logs if it is only for
-/// them.
+/// Writes the address to the data directory, where local clients find it. Logs a hint if only local
+/// clients can connect to the address.
 pub(crate) fn publish_address(disk: &Disk, address: SocketAddr) {
     if address.ip().is_loopback() {
         tracing::info!(

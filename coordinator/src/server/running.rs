@@ -17,17 +17,17 @@ const DELETION_CHECK_PAUSE: Duration = Duration::from_millis(10);
 /// A running coordinator.
 #[derive(Debug)]
 pub struct RunningCoordinator {
-    /// The address on which it listens.
+    /// The address on which the coordinator listens.
     pub address: SocketAddr,
     /// The fleet's token at the start. Must not appear in logs.
     pub token: Token,
     /// The token in the file `WORKER_TOKEN`. `None` if the coordinator is part of a command, or the
     /// file cannot be written.
     pub worker_token: Option<Token>,
-    /// The absolute path of its data directory.
+    /// The absolute path of the coordinator's data directory.
     pub data: PathBuf,
     /// `None` if there are several coordinators, because the main loop is then replaced whenever
-    /// this one loses the lead.
+    /// this coordinator loses leadership.
     pub(crate) app: Option<App>,
     /// `None` if there are several coordinators.
     pub(crate) pools: Option<PoolsHandle>,
@@ -35,7 +35,7 @@ pub struct RunningCoordinator {
 }
 
 impl RunningCoordinator {
-    /// Waits until unused blobs are deleted, but not longer than `timeout`. The remaining ones are
+    /// Waits until unused blobs are deleted, but not longer than `timeout`. The remaining blobs are
     /// deleted after the next start.
     pub async fn finish_deletions(&self, timeout: Duration) {
         let is_done = |view: &View<'_>| {
@@ -53,8 +53,8 @@ impl RunningCoordinator {
         let _ = tokio::time::timeout(timeout, done).await;
     }
 
-    /// Ends the jobs of all pools, and waits until they are gone. Returns those that are left after
-    /// `timeout`.
+    /// Ends the jobs of all pools, and waits until they are gone. Returns the jobs that are left
+    /// after `timeout`.
     pub async fn release_pools(&self, timeout: Duration) -> Vec<String> {
         match &self.pools {
             Some(pools) => pools.release(timeout).await,
@@ -65,7 +65,7 @@ impl RunningCoordinator {
     /// Waits until the coordinator has ended.
     ///
     /// # Errors
-    /// [`RunError`] if it ended because of an error.
+    /// [`RunError`] if the coordinator ended because of an error.
     pub async fn join(self) -> Result<(), RunError> {
         self.handle.await.unwrap_or(Err(RunError::Panicked))
     }

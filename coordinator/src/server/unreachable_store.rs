@@ -1,4 +1,5 @@
-//! Hands over the lead if another coordinator reaches the store, and this one does not.
+//! Hands over leadership if another coordinator reaches the object store, and this coordinator does
+//! not.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use crate::app::Input;
 use crate::blobs::store::Attachment;
 use crate::observe::health::Notice;
 
-/// Time between two checks. They send requests only while the store fails.
+/// Time between two checks. A check sends requests only while the store fails.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn hand_over_without_store(context: Context, store: Option<Attachment>) {
@@ -21,11 +22,11 @@ pub(super) async fn hand_over_without_store(context: Context, store: Option<Atta
             if context.health.has_notice(Notice::Store)
                 && !store.is_reachable().await
                 && let Some(node) = replicator.peer_with_store().await
-                // Otherwise the store has just come back for all.
+                // Check again: the store may just have come back for all coordinators.
                 && !store.is_reachable().await
             {
                 tracing::warn!("handing over the lead to a coordinator that reaches the store");
-                // Fails only while this coordinator ends.
+                // Sending fails only while this coordinator shuts down.
                 let _ = context.app.send(Input::HandOverTo(node)).await;
             }
         }

@@ -1,5 +1,5 @@
-//! Which changes of runs and models a submitter may make. Each write passes here, and one without a
-//! rule is refused.
+//! Which changes of runs and models a submitter may make. Each write of a submitter is checked
+//! here, and a write without a rule is refused.
 
 use bonfire_domain::view::run_id;
 use bonfire_records::{
@@ -10,9 +10,10 @@ use rusqlite::Connection;
 
 use crate::access::caller::Submitter;
 
-/// Checks a write, and marks what it creates as the submitter's own.
+/// Checks a write, and tags whatever the write creates as owned by the submitter.
 ///
-/// - `own_run`: the run of the trial that makes the request. The database may not have it yet.
+/// - `own_run`: the run of the trial that makes the request. The database may not have that run
+///   yet.
 pub(super) fn admit(
     db: &Connection,
     who: &Submitter,
@@ -57,7 +58,7 @@ pub(super) fn admit(
             None
         }
         // The coordinator copies trials before it answers a search. The owners of datasets are in
-        // the log, so their handlers check them.
+        // the log, so the request handlers for datasets check the owner.
         Write::Trials { .. } | Write::Data(_) => None,
         _ => {
             return Err(forbidden(
@@ -67,7 +68,7 @@ pub(super) fn admit(
     };
 
     if let Some(changed) = changed {
-        // If it does not exist, the write says so.
+        // If the changed object does not exist, the write itself reports that.
         check(db, who, &changed)?;
     }
 
@@ -86,7 +87,8 @@ pub(crate) fn check_file(
         &parts[..],
         parts.iter().position(|part| *part == "artifacts"),
     ) {
-        // `bonfire model register` writes these. Several names of models may give the same folder.
+        // `bonfire model register` writes these paths. Several model names may map to the same
+        // folder.
         (["registered", folder, ..], _) => {
             let names = model_names(db)?
                 .into_iter()
@@ -101,6 +103,7 @@ pub(crate) fn check_file(
         },
         (_, None) => vec![],
     };
+
     let mut exists = false;
     for holder in &holders {
         exists |= check(db, who, holder)?;
@@ -111,7 +114,7 @@ pub(crate) fn check_file(
     }
 }
 
-/// Refuses what belongs to somebody else. Returns whether it exists.
+/// Refuses a change to an object that belongs to somebody else. Returns whether the object exists.
 fn check(db: &Connection, who: &Submitter, changed: &Owned) -> Result<bool, RunsError> {
     let Some(found) = changed.ownership(db)? else {
         return Ok(false);

@@ -1,6 +1,7 @@
-//! The database of runs that programs log. One thread writes to it, and others read.
+//! The database of runs that programs log. One thread writes to the database, and other threads
+//! read it.
 //!
-//! Changes that arrive together are committed together. They are acknowledged when they are stored.
+//! Changes that arrive together are committed together. A change is acknowledged when it is stored.
 
 mod writer;
 
@@ -42,7 +43,7 @@ enum WriterRequest {
         index: Option<u64>,
         reply: Option<WriteReply>,
     },
-    /// Replaces the database by a copy of another coordinator's.
+    /// Replaces the database by a copy of another coordinator's database.
     Replace { with: PathBuf, reply: WriteReply },
 }
 
@@ -50,8 +51,8 @@ enum WriterRequest {
 #[derive(Clone)]
 pub(crate) struct Runs {
     jobs: mpsc::Sender<WriterRequest>,
-    /// This list is replaced together with the database, so that connections to the previous one
-    /// are not used again.
+    /// The list of readers is replaced together with the database, so that connections to the
+    /// previous database are not used again.
     readers: Arc<Mutex<Readers>>,
     path: PathBuf,
     /// Files of runs.
@@ -77,7 +78,7 @@ struct Replication {
     waiting: HashMap<u64, WriteReply>,
 }
 
-/// The error if the writing thread has ended, or this coordinator has lost the lead.
+/// The error if the writing thread has ended, or this coordinator has lost leadership.
 fn interrupted() -> RunsError {
     failed("the coordinator stops or no longer leads: try again in a moment")
 }
@@ -94,6 +95,7 @@ impl Runs {
         let path = dir.join(DATABASE);
         let connection = bonfire_records::open(&path).map_err(StartError::Runs)?;
         let files = LocalBlobs::open(&dir.join(FILES))?;
+
         let (jobs, queue) = mpsc::channel(WRITES_MAX);
         let (stored_sender, stored) = watch::channel(0);
         let writer = RunsWriter {
@@ -105,6 +107,7 @@ impl Runs {
             .name("runs".into())
             .spawn(move || writer.run(queue))
             .map_err(crate::config::error::RunError::Thread)?;
+
         Ok(Runs {
             jobs,
             readers: Arc::default(),
@@ -138,8 +141,8 @@ impl Runs {
         (self.stored.clone(), self.last_logged.clone())
     }
 
-    /// Index of the last log entry in the file of the database. 0 if its changes never went through
-    /// a log.
+    /// Index of the last log entry in the database file. 0 if the database's changes never went
+    /// through a log.
     pub(crate) async fn last_entry(&self) -> Result<u64, RunsError> {
         self.read(|db| {
             if db.table_exists(None, "stored")? {
@@ -176,7 +179,7 @@ impl Runs {
         let _ = self.jobs.send(job).await;
     }
 
-    /// Replaces the database by a copy of another coordinator's.
+    /// Replaces the database by a copy of another coordinator's database.
     pub(crate) async fn replace(&self, with: PathBuf) -> Result<(), RunsError> {
         let (reply, answer) = oneshot::channel();
         let sent = self.jobs.send(WriterRequest::Replace { with, reply }).await;
@@ -194,7 +197,7 @@ impl Runs {
         &self.files
     }
 
-    /// Deletes files that no run refers to, and those of interrupted uploads, if they are older
+    /// Deletes files that no run refers to, and the files of interrupted uploads, if they are older
     /// than `age`.
     pub(crate) async fn delete_unused_files(&self, age: Duration) {
         let files = self.files.clone();
@@ -216,13 +219,14 @@ impl Runs {
         }
     }
 
-    /// Makes a change. It is stored when this returns.
+    /// Makes a change. The change is stored when this returns.
     pub(crate) async fn write(&self, mut write: Write) -> Result<WriteResult, RunsError> {
         if let Some(who) = submitter() {
             let run = calling_run();
             let admit = move |db: &Connection| owners::admit(db, &who, run.as_deref(), write);
             write = self.read(admit).await?;
         }
+
         let (reply, answer) = oneshot::channel();
         let (is_on, app) = {
             let replication = self.replication();
@@ -238,9 +242,11 @@ impl Runs {
             sent.map_err(|_| interrupted())?;
             return answer.await.map_err(|_| interrupted())?;
         }
+
         let app = app.ok_or_else(|| failed("this coordinator does not lead"))?;
         let id = getrandom::u64().map_err(|e| failed(e.to_string()))?;
         let entry = serde_json::to_vec(&(id, write)).map_err(|e| failed(e.to_string()))?;
+
         self.replication().waiting.insert(id, reply);
         if let Err(error) = app.append_runs_change(&entry).await {
             self.replication().waiting.remove(&id);
@@ -257,6 +263,7 @@ impl Runs {
         let readers = self.readers.lock();
         let readers = readers.unwrap_or_else(PoisonError::into_inner).clone();
         let path = self.path.clone();
+
         let done = spawn_blocking(move || {
             let free = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
             let connection = match free {
@@ -276,7 +283,7 @@ impl Runs {
 /// the database at the same time.
 ///
 /// # Errors
-/// It cannot be read, or the copy cannot be written.
+/// The database cannot be read, or the copy cannot be written.
 pub(crate) fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
     let reader = bonfire_records::open_reader(&from.join(DATABASE))?;
     let to = to.join(DATABASE).display().to_string();
@@ -284,8 +291,8 @@ pub(crate) fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
     Ok(())
 }
 
-/// Opens the database in a directory that no coordinator uses, and applies those of these log
-/// entries that it lacks.
+/// Opens the database in a directory that no coordinator uses, and applies the given log entries
+/// that the database lacks.
 pub(crate) fn open_with_changes(
     dir: &Path,
     entries: &[(u64, Vec<u8>)],
@@ -297,12 +304,14 @@ pub(crate) fn open_with_changes(
         path,
         stored: watch::channel(0).0,
     };
+
     let mut writes = Vec::new();
     for (index, entry) in entries {
         let (_, write): (u64, Write) =
             serde_json::from_slice(entry).map_err(|e| io_error(dir, e.into()))?;
         writes.push((write, Some(*index)));
     }
+
     writer
         .commit(&writes)
         .map_err(|e| StartError::Runs(e.into()))?;

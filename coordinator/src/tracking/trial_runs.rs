@@ -1,5 +1,5 @@
-//! Copies trials to the database of runs, so that MLflow clients find them. This happens when a
-//! client searches for runs.
+//! Copies trials to the database of runs, so that MLflow clients find them. The copies are updated
+//! when a client searches for runs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct TrialRuns {
     app: App,
     tracker: Tracker,
     runs: Runs,
-    /// This is one of several coordinators.
+    /// This coordinator belongs to a group of coordinators.
     is_in_group: bool,
     copied: Arc<Mutex<Copied>>,
 }
@@ -39,8 +39,8 @@ struct Copied {
     trials: HashMap<TrialId, Fingerprint>,
 }
 
-/// State, attempts, epochs and value of a trial. If these have not changed, the copy is still
-/// correct.
+/// State, attempts, epochs and value of a trial. If these fields have not changed, the trial's copy
+/// is still correct.
 type Fingerprint = (TrialState, u32, u64, Option<u64>);
 
 fn fingerprint(trial: &Trial) -> Fingerprint {
@@ -62,8 +62,8 @@ impl TrialRuns {
     /// Updates the copies before runs are read.
     pub(crate) async fn update_for_reading(&self) -> Result<(), RunsError> {
         let updated = self.update(PAUSE).await;
-        // While the disk is full, runs can still be read. With several coordinators, the error may
-        // mean that this one no longer leads.
+        // A single coordinator ignores the error, so that runs can still be read while the disk is
+        // full. In a group, the error may mean that this coordinator is no longer the leader.
         if self.is_in_group { updated } else { Ok(()) }
     }
 
@@ -130,6 +130,7 @@ async fn read(
     let ids: Vec<TrialId> = ids.collect();
     // If the tracker has ended, only the objective is known.
     let series = tracker.find(ids.clone()).await.unwrap_or_default();
+
     let cluster = Arc::clone(cluster);
     let runs = spawn_blocking(move || {
         let mut series = series.into_iter();
@@ -174,7 +175,7 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
     };
 
     if let Some(value) = value {
-        // A run shows the value of the trial, which need not be the last one.
+        // A run shows the trial's value, which need not be the last reported value.
         last_values.retain(|(key, _)| key != objective);
         last_values.push((objective.clone(), value));
     }

@@ -1,9 +1,10 @@
 //! Decides whether a sweep may run with a spec, and completes the spec from its data.
 //!
-//! The coordinator calls [`admit`] before it proposes a command, and never while it applies one: a
-//! log must give the same state with the rules of a later version. Clients call it to show problems
-//! at their positions in a file. It only knows the statistics of columns, so findings that need
-//! rows, such as a column that gives the label away, are left to clients.
+//! The coordinator calls [`admit`] before it proposes a command, and never while it applies a
+//! command: replaying a log must give the same state under the rules of a later version. Clients
+//! call [`admit`] to show problems at their positions in a file. Admission only knows column
+//! statistics, so checks that need rows, such as for a column that leaks the label, are left to
+//! clients.
 
 pub mod change;
 mod data_files;
@@ -33,27 +34,29 @@ pub use data_files::{ROWS_AS_FILES, data_files_problems};
 pub use memory::describe_memory;
 pub use secrets::secret_warnings;
 
-/// Where a spec comes from. That decides what is filled in, and which problems count.
+/// Where a spec comes from. The stage decides which settings are filled in, and which problems
+/// count.
 #[derive(Clone, Debug)]
 pub enum Stage {
-    /// A user has written it. The settings that depend on the data are filled in.
+    /// A user has written the spec. The settings that depend on the data are filled in.
     Written,
-    /// A client has completed it, and it stays as it is. What is missing, such as the positive
-    /// class, is unknown to the client's release, which could neither resume the sweep nor use its
-    /// models if that were added.
+    /// A client has completed the spec, so admission leaves it unchanged. A missing setting, such
+    /// as the positive class, is unknown to the client's release. If that setting were added, the
+    /// client could neither resume the sweep nor use its models.
     Completed,
-    /// It replaces this stored spec, and stays as it is. Only the problems that it brings count.
+    /// The spec replaces the given stored spec, and admission leaves it unchanged. Only the
+    /// problems that the change introduces count.
     Changed(Arc<Spec>),
 }
 
-/// What is known about the rows of a spec.
+/// What is known about the data that a spec refers to.
 #[derive(Clone, Copy, Debug)]
 pub struct KnownData<'a> {
     pub training: Table<'a>,
     /// The version of `data.valid`.
     pub valid: Option<&'a DatasetManifest>,
-    /// The features of `data.join` are not among the columns yet, so the columns that the spec
-    /// names cannot be checked.
+    /// Whether the features of `data.join` are still missing from the columns. If so, the columns
+    /// that the spec names cannot be checked.
     pub awaits_join: bool,
 }
 
@@ -65,12 +68,12 @@ pub enum Table<'a> {
     Files(&'a [Column], Rows),
 }
 
-/// The workers that may run a sweep. The default stands for unknown ones.
+/// The workers that may run a sweep. The default value means that the workers are unknown.
 #[derive(Clone, Debug, Default)]
 pub struct Workers {
-    /// The memory of the largest one, if that of all is known.
+    /// The memory of the largest worker, if the memory of all workers is known.
     memory_bytes_max: Option<u64>,
-    /// Their numerics classes.
+    /// The numerics classes of the workers.
     classes: Vec<String>,
     /// The memory of the smallest GPU that the sweep can get.
     gpu_bytes_min: Option<u64>,
@@ -83,7 +86,7 @@ pub struct Admitted {
     pub notices: Notices,
 }
 
-/// What a user should know about a spec, one sentence each.
+/// What a user should know about a spec. Each entry is one sentence.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notices {
     /// Probable mistakes.
@@ -93,7 +96,7 @@ pub struct Notices {
 }
 
 impl<'a> KnownData<'a> {
-    /// The versions that a sweep trains and validates on.
+    /// Takes the dataset versions that a sweep trains and validates on.
     pub fn of(training: &'a DatasetManifest, valid: Option<&'a DatasetManifest>) -> KnownData<'a> {
         KnownData {
             training: Table::Version(training),
@@ -111,8 +114,8 @@ impl<'a> KnownData<'a> {
 }
 
 impl Workers {
-    /// - `workers`: the memory of each in bytes, 0 if it is unknown, and its numerics class.
-    /// - `has_pools`: whether pools may bring any other workers.
+    /// - `workers`: each worker's memory in bytes (0 if unknown) and numerics class.
+    /// - `has_pools`: whether pools may start further workers, of any kind.
     pub fn new<'a>(workers: impl Iterator<Item = (u64, &'a str)>, has_pools: bool) -> Workers {
         if has_pools {
             return Workers::default();
@@ -136,14 +139,14 @@ impl Workers {
     }
 }
 
-/// Checks a spec against its data and the workers, and completes it if a user has written it.
+/// Checks a spec against its data and the workers, and completes a spec that a user has written.
 ///
 /// - `spec`: valid in itself, as [`crate::spec::check`] returns it.
-/// - `data`: `None` if the spec has none, or nothing is known about it.
+/// - `data`: `None` if the spec has no data, or nothing is known about the data.
 ///
 /// # Errors
-/// All problems, each with the path of its field. [`crate::spec::place`] adds their positions in a
-/// text.
+/// Returns all problems, each with the path of its field. [`crate::spec::place`] adds the problems'
+/// positions in the spec's text.
 pub fn admit(
     spec: &Spec,
     stage: &Stage,
@@ -153,6 +156,7 @@ pub fn admit(
     let (mut problems, mut warnings) = judge(spec, data, workers);
     let mut notes = Vec::new();
     let mut admitted = spec.clone();
+
     match (stage, data) {
         (Stage::Written, Some(data)) if problems.is_empty() => {
             let (columns, rows) = data.statistics();
@@ -160,26 +164,29 @@ pub fn admit(
             notes = notes_about(spec, &admitted, data, workers);
         }
         (Stage::Written, _) => {}
-        // A refit or a retraining may still name a column that is gone. These two settings then
-        // have no effect on its trials.
+        // A refit or a retraining may still name a column that is gone. `data.drop` and
+        // `data.types` then have no effect on the trials.
         (Stage::Completed, _) => problems.retain(|problem| {
             !problem.path.starts_with("data.drop[") && !problem.path.starts_with("data.types.")
         }),
         (Stage::Changed(stored), _) => {
             let (known_problems, mut known_warnings) = judge(stored, data, workers);
-            // The virtual shards may have changed, so this note about the data counts as a warning
-            // here.
+
+            // The virtual shards may have changed, so the note about small shards counts as a
+            // warning here.
             let small_shards = |spec| normalisation_notice(spec, data?.statistics().1.count());
             warnings.extend(small_shards(spec));
             known_warnings.extend(small_shards(stored));
-            // With other workers, all warnings are repeated, since the user may expect them to be
-            // solved.
+
+            // If the placement changes, all warnings are repeated, since the user may expect other
+            // workers to resolve them.
             if stored.has_same_placement(spec) {
                 warnings.retain(|warning| !known_warnings.contains(warning));
             }
+
             // A field that was wrong before may now be wrong with other numbers, such as a model
-            // that is smaller but still too large. The change has not brought that, but the user
-            // should learn of it.
+            // that is smaller but still too large. The change did not cause that problem, so the
+            // user only gets a warning.
             problems.retain(|problem| !known_problems.contains(problem));
             let was_wrong = |new: &mut Problem| known_problems.iter().any(|p| p.path == new.path);
             warnings.extend(problems.extract_if(.., was_wrong).map(|p| p.to_string()));
@@ -196,7 +203,7 @@ pub fn admit(
     }
 }
 
-/// A written spec as [`admit`] completes it, whether or not it has problems.
+/// Completes a user-written spec as [`admit`] does, whether or not the spec has problems.
 pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = complete(spec, columns, rows);
     name_positive(&mut spec, columns);
@@ -261,10 +268,11 @@ fn judge(
         rows.count(),
         workers.gpu_bytes_min,
     ));
+
     (problems, warnings)
 }
 
-/// The notes for a spec as it was written. Those about the columns of `data.valid` come last,
+/// The notes about a spec as the user wrote it. Notes about the columns of `data.valid` come last,
 /// because there may be very many.
 fn notes_about(
     written: &Spec,
@@ -275,23 +283,27 @@ fn notes_about(
     let (columns, rows) = data.statistics();
     let classes: Vec<_> = workers.classes.iter().map(String::as_str).collect();
     let mut notes: Vec<_> = precision_note(written, &classes).into_iter().collect();
+
     if let Some(valid) = data.valid {
         notes.extend(valid_label_notes(completed, valid));
     }
+
     notes.extend(unused_notices(written, columns, rows.count()));
     notes.extend(notices(written, columns, rows.count()));
     if let (Table::Version(training), Some(valid)) = (data.training, data.valid) {
         notes.extend(valid_notices(written, training, valid));
     }
+
     notes
 }
 
-/// Notes about the labels of `data.valid`: rows without one, and a positive class without rows.
+/// Notes about the labels of `data.valid`: rows without a label, and a positive class without rows.
 fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     let name = completed.data.as_ref().and_then(|data| data.label.as_ref());
     let Some(label) = valid.columns.iter().find(|c| Some(&c.name) == name) else {
         return Vec::new();
     };
+
     let mut notes = Vec::new();
     if label.nulls > 0 {
         notes.push(format!(
@@ -299,6 +311,7 @@ fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
             label.name, label.nulls, valid.rows
         ));
     }
+
     let classes = Categories::new(label.top.iter().map(|(class, _)| class));
     let lists_all = label.distinct == Some(label.top.len() as u64);
     let is_missing = |class: &&str| lists_all && classes.find(class).is_none();
@@ -307,5 +320,6 @@ fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
             "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"
         ));
     }
+
     notes
 }

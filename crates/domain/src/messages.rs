@@ -1,5 +1,5 @@
-//! What the state machines tell each other: commands, their effects, and the orders and events of
-//! workers.
+//! The messages between the state machines: commands, their effects, the orders to workers, and the
+//! events from workers.
 
 pub mod command;
 pub mod effect;

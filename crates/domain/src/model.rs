@@ -1,4 +1,4 @@
-//! Plain types that all other folders share.
+//! Plain data types that all other modules share.
 
 pub mod allocation;
 pub mod arguments;

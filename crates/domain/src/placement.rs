@@ -26,11 +26,11 @@ pub use gpu::{
 pub use load::{Load, QUEUE_PER_SLOT};
 pub use requirements::ResourceRequirements;
 
-/// Label of workers that run users' programs. Old workers lack it, and cannot run programs.
+/// Label of workers that run users' programs. Old workers lack this label, and cannot run programs.
 pub const PROGRAMS: &str = "programs";
 
-/// Label with the version of a worker's `python3`, such as `3.12`. A pickled function only runs
-/// with the version that has pickled it.
+/// Label with the version of a worker's `python3`, such as `3.12`. A pickled function runs only on
+/// the Python version that pickled the function.
 pub const PYTHON: &str = "python3";
 
 /// Label with a worker's [`Platform`].
@@ -72,10 +72,10 @@ pub fn parts(worker: &WorkerInfo) -> (&BTreeMap<String, String>, u64, &[SlotInfo
     (&worker.labels, worker.memory, &worker.slots)
 }
 
-/// Whether an attempt only fits on these workers with GPUs of several models, even if they are
-/// idle. It then gets them, instead of waiting for ever.
+/// Whether an attempt fits on these workers only if it mixes several GPU models, even when the
+/// workers are idle. The attempt then gets mixed GPUs, instead of waiting forever.
 ///
-/// - `workers`: the labels, the bytes of memory and the devices of the slots of each.
+/// - `workers`: each worker's labels, bytes of memory, and slot devices.
 pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
     spec: &Spec,
     workers: impl Iterator<Item = (&'a BTreeMap<String, String>, u64, &'a [D])>,
@@ -88,6 +88,7 @@ pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
             continue;
         };
         mixed += members;
+
         let mut here = BTreeMap::<&str, usize>::new();
         for kind in kinds(spec, labels, devices, true).unwrap_or_default() {
             *here.entry(kind.model).or_default() += kind.members_max(spec, true);
@@ -100,10 +101,11 @@ pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
             }
         }
     }
+
     mixed >= wanted
 }
 
-/// The GPUs that one member of an attempt counts as, in hundredths.
+/// The number of GPUs that one member of an attempt counts as, in hundredths of a GPU.
 pub fn gpu_share(spec: &Spec) -> u32 {
     spec.resources.gpu_percent()
 }
@@ -114,7 +116,7 @@ pub fn has_several_gpus(spec: &Spec) -> bool {
     resources.gpu > 1.0 || (resources.gpu > 0.0 && resources.workers > 1)
 }
 
-/// Whether one idle slot may be too little for an attempt of this spec.
+/// Whether a single idle slot may not be enough for an attempt of this spec.
 pub fn takes_several(spec: &Spec) -> bool {
     let resources = &spec.resources;
     resources.slots > 1
@@ -123,19 +125,20 @@ pub fn takes_several(spec: &Spec) -> bool {
         || resources.memory.is_some()
 }
 
-/// Whether a sweep gets the first choice of a slot that one of its attempts has left. These sweeps
-/// only ask for it after that end.
+/// Whether a sweep has the first claim to a slot that one of its attempts has freed. Such a sweep
+/// asks for the slot only after the attempt has ended.
 pub fn reuses_slots(spec: &Spec) -> bool {
     spec.resources.preempt || spec.parallel_max().is_some()
 }
 
-/// Whether no attempt may wait on a slot behind one of this spec.
+/// Whether an attempt of this spec has its slots exclusively, so that no other attempt may queue
+/// behind it.
 pub fn holds_slots_alone(spec: &Spec) -> bool {
     takes_several(spec) || spec.is_server() || reuses_slots(spec)
 }
 
-/// How many members of attempts of this spec a worker can run at a time; at least one. `memory` is
-/// in bytes.
+/// How many members of this spec's attempts a worker can run at a time. The result is at least one.
+/// `memory` is in bytes.
 ///
 /// # Errors
 /// What the worker lacks.
@@ -164,6 +167,7 @@ pub fn take_free(
     {
         return 0;
     }
+
     let rules = Rules {
         any_slots: capabilities.has(ANY_SLOTS),
         attempts_max: 1,
@@ -175,6 +179,7 @@ pub fn take_free(
         .collect();
     free.sort_unstable();
     free.truncate(wanted.min(members_in_memory(spec, memory_left(worker, load))));
+
     for one in &free {
         load.add(spec, &one.place);
     }

@@ -1,8 +1,9 @@
 //! The state machine of a worker.
 //!
-//! It knows slots, attempts and unacknowledged events, and nothing about processes, sockets or
-//! files. A slot runs one attempt; others may wait in its queue. Events are kept until they are
-//! acknowledged, and sent again after a reconnect or a timeout.
+//! The state machine tracks slots, attempts and unacknowledged events. It knows nothing about
+//! processes, sockets or files. A slot runs one attempt, and further attempts may wait in the
+//! slot's queue. Events are kept until they are acknowledged, and are sent again after a reconnect
+//! or a timeout.
 
 pub mod checkpoint_queue;
 pub mod checkpoint_uploads;
@@ -25,7 +26,7 @@ use crate::model::fault::AttemptEnd;
 #[derive(Clone, Debug)]
 struct RunningAttempt {
     id: AttemptId,
-    /// When it was told to stop, and whether to save a checkpoint.
+    /// When the attempt was told to stop, and whether it should save a checkpoint.
     stopping: Option<(Now, bool)>,
     killed: bool,
 }
@@ -46,11 +47,11 @@ impl SlotState {
     }
 }
 
-/// Maximum number of attempts in the queue of a slot. Further ones are ignored, and the leader
-/// sends them again.
+/// Maximum number of attempts in the queue of a slot. Further start orders are ignored, and the
+/// leader sends them again.
 const QUEUE_MAX: usize = 4;
 
-/// See the description of this module.
+/// The state machine of a worker. See the module documentation.
 #[derive(Clone, Debug)]
 pub struct Session {
     config: SessionConfig,
@@ -108,8 +109,8 @@ impl Session {
         }
     }
 
-    /// The content of a heartbeat. Its attempts are running or queued, or have ended without an
-    /// acknowledgement.
+    /// The content of a heartbeat. The heartbeat lists the attempts that are running or queued, and
+    /// the attempts whose end is not yet acknowledged.
     pub fn status(&self) -> WorkerStatus {
         let mut attempts = Vec::new();
         for slot in &self.slots {
@@ -121,11 +122,13 @@ impl Session {
             );
             attempts.extend(slot.queue.iter().map(|order| order.id));
         }
+
         for event in self.outbox.others() {
             if let WorkerEvent::Ended { id, .. } = event {
                 attempts.push(*id);
             }
         }
+
         let first = self.outbox.events().keys().next().copied();
         WorkerStatus {
             attempts,
@@ -133,13 +136,13 @@ impl Session {
             first_unacknowledged: first.unwrap_or(self.outbox.next_sequence),
             replaces: self.config.replaces,
             unstarted: self.unstarted.clone(),
-            // The agent adds the rest.
+            // The agent fills in the other fields.
             ..WorkerStatus::default()
         }
     }
 
-    /// The number of an unacknowledged event of an attempt, if there is any. With the last result
-    /// as `known`, most calls need no search.
+    /// The sequence number of an unacknowledged event of an attempt, if there is any. Pass the
+    /// previous result as `known`, so that most calls need no search.
     pub fn unacknowledged_of(&self, id: AttemptId, known: Option<u64>) -> Option<u64> {
         let events = self.outbox.events();
         let last = || {
@@ -172,7 +175,8 @@ impl Session {
                 self.upload_again(id, chunks).into_iter().collect()
             }
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
-            // `Stay` is for the worker's `Lifetime`, and the last three are for its supervisors.
+            // The worker's `Lifetime` handles `Stay`, and the worker's supervisors handle the last
+            // three orders.
             Order::Leave
             | Order::Stay
             | Order::Discard { .. }
@@ -195,7 +199,7 @@ impl Session {
         }
     }
 
-    /// Removes an attempt from the queue. Returns whether it was there.
+    /// Removes an attempt from its slot's queue. Returns whether the attempt was queued.
     fn remove_queued(&mut self, id: AttemptId) -> bool {
         let mut removed = false;
         for slot in &mut self.slots {
@@ -219,6 +223,7 @@ impl Session {
         if self.leaving.is_some() {
             return self.hand_back(now, id, AttemptEnd::Yielded);
         }
+
         slot.queue.push_back(order);
         self.start_next(number)
     }
@@ -234,6 +239,7 @@ impl Session {
         let Some(order) = slot.queue.pop_front() else {
             return vec![];
         };
+
         slot.running = Some(RunningAttempt {
             id: order.id,
             stopping: None,
@@ -255,8 +261,10 @@ impl Session {
         if self.remove_queued(id) {
             return self.hand_back(now, id, AttemptEnd::on_order(save));
         }
+
         if let Some((slot, running)) = self.find_running(id) {
-            // Repeating an order changes nothing, unless it no longer asks for a checkpoint.
+            // A repeated stop order changes nothing, unless the new order no longer asks for a
+            // checkpoint.
             let skips_checkpoint = matches!(running.stopping, Some((_, true))) && !save;
             if running.stopping.is_some() && !skips_checkpoint {
                 return vec![];
@@ -264,7 +272,8 @@ impl Session {
             running.stopping = Some((now, save));
             return vec![SessionAction::End { slot, id, save }];
         }
-        // If the attempt is not here, it has ended, and the leader must be told.
+
+        // An attempt that this worker does not have has ended, and the leader must be told.
         if self.status().attempts.contains(&id) {
             vec![]
         } else {
@@ -292,7 +301,7 @@ impl Session {
                 slot.uploading.extend(slot.running.take());
                 self.start_next(number)
             }
-            // Belongs to an earlier attempt on this slot.
+            // The event belongs to an earlier attempt on this slot.
             ExecutorEvent::Report(event)
                 if event
                     .attempt()
@@ -327,6 +336,7 @@ impl Session {
         if self.leaving.is_some() {
             return vec![];
         }
+
         self.leaving = Some(now);
         let mut actions = Vec::new();
         let mut returned = Vec::new();
@@ -341,10 +351,12 @@ impl Session {
                 });
             }
         }
+
         for id in returned {
             self.remove_queued(id);
             actions.extend(self.hand_back(now, id, AttemptEnd::Yielded));
         }
+
         if self.connected {
             actions.push(SessionAction::Heartbeat(self.status()));
         }
@@ -388,14 +400,14 @@ impl Session {
         actions
     }
 
-    /// Whether nothing runs, waits or needs an acknowledgement.
+    /// Whether no attempt is running, uploading or queued, and all events are acknowledged.
     pub fn is_idle(&self) -> bool {
         let is_free =
             |s: &SlotState| s.running.is_none() && s.uploading.is_empty() && s.queue.is_empty();
         self.outbox.events().is_empty() && self.slots.iter().all(is_free)
     }
 
-    /// Ends an attempt that no executor has got.
+    /// Ends an attempt that never reached an executor.
     fn hand_back(&mut self, now: Now, id: AttemptId, end: AttemptEnd) -> Vec<SessionAction> {
         let events = self.report(now, ended(id, end));
         let mut actions = self.note_unstarted(now, id);
@@ -403,13 +415,14 @@ impl Session {
         actions
     }
 
-    /// Returns the heartbeat that must be sent before the end of the attempt.
+    /// Records that an attempt never started. Returns the heartbeat that must be sent before the
+    /// end of the attempt is reported.
     fn note_unstarted(&mut self, now: Now, id: AttemptId) -> Vec<SessionAction> {
         self.unstarted.push(id);
         self.step(now, SessionInput::Changed)
     }
 
-    /// Numbers an event, and sends it now or after the next connection.
+    /// Gives an event its sequence number, and sends the event now or after the next reconnect.
     fn report(&mut self, now: Now, mut event: WorkerEvent) -> Vec<SessionAction> {
         self.missing_blobs.note_event(&mut event);
         self.outbox.add(event);

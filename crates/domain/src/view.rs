@@ -1,5 +1,5 @@
-//! The JSON documents for scripts, made from the replicated state. Field names do not change once
-//! they are released.
+//! The JSON documents that scripts read, built from the replicated state. Field names do not change
+//! once they are released.
 
 mod artifacts;
 mod attempts;
@@ -85,21 +85,21 @@ pub struct BestDocument {
     /// Metrics on the test rows at the best evaluation, after the sweep has ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub test: BTreeMap<String, f64>,
-    /// After the sweep has ended: why the fleet has no weights with this value. Left out if it has
-    /// them, and in lists of sweeps.
+    /// Why the fleet has no weights that achieve `value`, after the sweep has ended. Omitted if the
+    /// fleet has the weights, and in lists of sweeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_weights: Option<String>,
 }
 
-/// `run SPEC -o json` and `sweep show NAME -o json`.
+/// The output of `run SPEC -o json` and `sweep show NAME -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepDocument {
     pub sweep: String,
     pub state: SweepStatus,
-    /// The name of the token that has submitted it, unless that was the fleet's own.
+    /// The name of the token that submitted the sweep, unless that was the fleet's own token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Its state is `running`, but none of its trials has a worker.
+    /// Whether the sweep's state is `running` while none of its trials has a worker.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waiting: bool,
     pub reason: Option<String>,
@@ -131,21 +131,21 @@ pub struct SweepDocument {
     /// `tracking.tags`
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
-    /// How it was submitted.
+    /// How the sweep was submitted.
     pub origin: Option<Origin>,
     /// Epochs (or units) after which trials are compared, and the full length of the training.
     #[serde(default)]
     pub rungs: Vec<RungDocument>,
-    /// Who did what, for callers with named tokens.
+    /// The sweep's audit log: the actions of callers with named tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<AuditEntryDocument>,
-    /// Signs that its results are not what its user wants.
+    /// Signs that the sweep's results are not what the user wants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<WarningDocument>,
-    /// Earlier sweeps whose trials it has used.
+    /// Earlier sweeps whose trials this sweep has reused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<SourceDocument>,
-    /// The results of `search.confirm`, once it has begun.
+    /// The results of `search.confirm`, once the confirmation has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<ConfirmationDocument>,
 }
@@ -153,13 +153,13 @@ pub struct SweepDocument {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AuditEntryDocument {
     pub time: String,
-    /// The name of the token.
+    /// The name of the caller's token.
     pub by: String,
-    /// For example `paused`.
+    /// The action, for example `paused`.
     pub what: String,
 }
 
-/// The trials that a sweep has taken over from another one.
+/// The trials that a sweep has reused from an earlier sweep.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SourceDocument {
     pub sweep: String,
@@ -167,14 +167,14 @@ pub struct SourceDocument {
     pub trials: u32,
 }
 
-/// How many trials have trained this far.
+/// A rung (a training length at which trials are compared), and how many trials reach it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RungDocument {
-    /// In the sweep's unit.
+    /// The training length, in the sweep's unit.
     pub at: u64,
-    /// Trials that have reached it.
+    /// The number of trials that have reached the rung.
     pub trials: u32,
-    /// Trials that are expected to reach it, if the number of trials is known.
+    /// The number of trials expected to reach the rung, if the sweep's number of trials is known.
     pub planned: Option<u32>,
 }
 
@@ -183,10 +183,10 @@ pub struct RungDocument {
 pub struct SweepRow {
     pub sweep: String,
     pub state: SweepStatus,
-    /// The name of the token that has submitted it, unless that was the fleet's own.
+    /// The name of the token that submitted the sweep, unless that was the fleet's own token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Its state is `running`, but none of its trials has a worker.
+    /// Whether the sweep's state is `running` while none of its trials has a worker.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waiting: bool,
     pub reason: Option<String>,
@@ -196,7 +196,7 @@ pub struct SweepRow {
     pub step: Option<StepDocument>,
     pub objective: ObjectiveDocument,
     pub best: Option<BestDocument>,
-    /// Number of trials in each state, and of all trials.
+    /// The number of trials in each state. `trials` is the total.
     pub counts: BTreeMap<String, u32>,
     pub trials: u32,
     /// `limit.trials`, if it is set.
@@ -211,10 +211,10 @@ pub struct SweepRow {
     pub experiment: String,
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
-    /// Version of its dataset.
+    /// The version of the sweep's dataset.
     #[serde(default)]
     pub dataset: Option<String>,
-    /// Those that its trials have reported.
+    /// The warnings that the sweep's trials have reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<WarningDocument>,
     /// Some of the running trials.
@@ -223,11 +223,11 @@ pub struct SweepRow {
     /// Whether the value of a trial is its mean over folds or seeds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub averages: bool,
-    /// Whether it runs in place, under an account or with a terminal, so that only its owner may
-    /// retry it.
+    /// Whether the sweep runs in place, under an account or with a terminal. Only the owner may
+    /// retry such a sweep.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub personal: bool,
-    /// The command of a program without a search.
+    /// The command line, if the sweep runs a program without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -263,6 +263,7 @@ fn best(sweep: &Sweep) -> Option<BestDocument> {
     } else {
         BTreeMap::new()
     };
+
     Some(BestDocument {
         trial: sweep.label_of(number),
         value,
@@ -280,7 +281,7 @@ fn spec_digest(sweep: &Sweep) -> String {
     Digest::of(sweep.spec_text.as_bytes()).hex()
 }
 
-/// The limit of trials, if there is one.
+/// The maximum number of trials, if the sweep has a limit.
 fn trials_max(sweep: &Sweep) -> Option<u32> {
     match &sweep.spec.search {
         None => Some(1),
@@ -292,14 +293,17 @@ fn rungs(sweep: &Sweep) -> Vec<RungDocument> {
     if !sweep.spec.has_planned_length() {
         return Vec::new();
     }
+
     // In a population, each member or its replacement trains to the end.
     let limit = match sweep.scheduler().kind().population() {
         None => trials_max(sweep).map(|limit| limit.max(sweep.sampled)),
         population => population,
     };
+
     let trials = sweep.trials();
     let searched = trials.iter().filter(|trial| sweep.is_searched(trial));
     let reached: Vec<u64> = searched.map(|trial| trial.epochs()).collect();
+
     let plan = sweep.scheduler().plan(limit.unwrap_or(0));
     let rung = |rung: &RungPlan| RungDocument {
         at: rung.target,

@@ -1,5 +1,5 @@
-//! The header with which an upload asks the coordinator not to delete its blob before the attempt
-//! has published a checkpoint with it.
+//! The claim header. With this header, an upload asks the coordinator to keep the blob until the
+//! attempt has published a checkpoint that uses the blob.
 
 use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId};
 use http::HeaderMap;

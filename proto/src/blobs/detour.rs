@@ -1,5 +1,5 @@
-//! The way of blobs through the coordinator, if it cannot sign addresses or this machine cannot use
-//! them.
+//! The detour: blobs pass through the coordinator instead of going directly to the object store, if
+//! the coordinator cannot presign URLs or this machine cannot use the URLs.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,24 +11,24 @@ use super::signed::DETOUR_HEADER;
 use super::{Content, HttpClient, Stored, blob_path, header_text};
 use crate::client::ClientError;
 
-/// A transfer takes the detour after this many failures in a row. Single ones are normal.
+/// A transfer takes the detour after this many failures in a row. Isolated failures are normal.
 const FAILURES_MAX: u32 = 3;
-/// How long all transfers take it before the store is tried again. The time doubles whenever that
-/// fails.
+/// How long all transfers take the detour before direct access is tried again. The time doubles
+/// whenever direct access fails again.
 const FIRST_TIME: Duration = Duration::from_secs(10);
 const TIME_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// For all clients of this process, since they have the same network.
+/// Shared by all clients of this process, since they use the same network.
 static DETOUR: Mutex<Detour> = Mutex::new(Detour::NONE);
 
 pub(super) fn detour() -> MutexGuard<'static, Detour> {
     DETOUR.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What is known about the way to the store. An *obstacle* is the error of a signed address.
+/// What is known about direct access to the store. An *obstacle* is an error from a presigned URL.
 pub(super) struct Detour {
-    /// The obstacle, when the detour began, and how long it lasts. `None` while signed addresses
-    /// work.
+    /// The obstacle, the start of the detour, and the detour's duration. `None` while presigned
+    /// URLs work.
     last: Option<(String, Instant, Duration)>,
     is_logged: bool,
 }
@@ -45,7 +45,7 @@ impl Detour {
         (now < *since + *time).then(|| obstacle.clone())
     }
 
-    /// After how many failures in a row a transfer takes it.
+    /// The number of failures in a row after which a transfer takes the detour.
     pub(super) fn failures_max(&self) -> u32 {
         if self.last.is_some() { 1 } else { FAILURES_MAX }
     }
@@ -64,15 +64,15 @@ impl Detour {
         }
     }
 
-    /// Notes that a signed address has worked.
+    /// Ends the detour, because a presigned URL has worked.
     pub(super) fn end(&mut self) {
         self.last = None;
     }
 }
 
 impl HttpClient {
-    /// Sends a whole blob to the coordinator, which writes it to the store. `obstacle` is `None` if
-    /// the coordinator has asked for that.
+    /// Sends a whole blob to the coordinator, which writes the blob to the store. `obstacle` is
+    /// `None` if the coordinator has asked for the detour.
     pub(super) async fn upload_by_detour(
         &self,
         digest: Digest,
@@ -81,18 +81,20 @@ impl HttpClient {
     ) -> Result<(), ClientError> {
         let mut request = Request::builder().method(Method::PUT);
         if let Some(obstacle) = &obstacle {
-            // This also shows whether the store is away for everybody.
+            // This request also shows whether the store is unreachable for the coordinator, too.
             if let Stored::Complete(_) = self.head(digest).await? {
                 return Ok(());
             }
             request = request.header(DETOUR_HEADER, header_text(obstacle));
         }
+
         let path = blob_path(digest);
         let body = self.body(content, 0).await?;
         let response = self.request(request, &path, None, Some(body)).await?;
         if !response.status().is_success() {
             return Err(self.response_error(response).await);
         }
+
         if let Some(obstacle) = obstacle {
             detour().note_success(obstacle, Instant::now());
         }

@@ -19,11 +19,11 @@ use crate::client::ClientError;
 /// The end of a range that reaches to the end of the blob.
 const END: u64 = u64::MAX;
 
-/// The way of the bytes, if the coordinator has a store.
+/// The route that a download takes if the coordinator has an object store.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
     Direct,
-    /// For objects that are missing or damaged. The coordinator then notices that, too.
+    /// Used for missing or damaged objects, so that the coordinator notices the fault, too.
     ThroughCoordinator,
 }
 
@@ -69,8 +69,8 @@ impl HttpClient {
         }
     }
 
-    /// Downloads a part of a blob. The caller must verify it, because the digest only covers the
-    /// whole.
+    /// Downloads a byte range of a blob. The caller must verify the bytes, because the digest only
+    /// covers the whole blob.
     ///
     /// # Errors
     /// [`ClientError::NotFound`]; [`ClientError::Damaged`] if the blob ends before the range does.
@@ -85,8 +85,8 @@ impl HttpClient {
         Ok(bytes)
     }
 
-    /// Downloads a blob to `path` and verifies its digest. Until it is complete, the file has the
-    /// extension `part`. An interrupted download continues with this file.
+    /// Downloads a blob to `path` and verifies its digest. Until the download is complete, the file
+    /// has the extension `part`. An interrupted download resumes from that file.
     pub async fn get_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
         let part = path.with_extension("part");
         let mut route = Route::Direct;
@@ -123,8 +123,8 @@ impl HttpClient {
             file.flush().await?;
             match file.written() {
                 found if found == (place.end - place.start, digest) => return Ok(()),
-                // Bytes beyond the place have overwritten others, so a second try would not make
-                // the file right.
+                // A retry only helps if the bytes stayed within `place`. Any excess has overwritten
+                // other data in the file.
                 (bytes, _) if bytes <= place.end - place.start && self.is_from_store(route) => {
                     route = Route::ThroughCoordinator
                 }
@@ -153,7 +153,7 @@ impl HttpClient {
         Ok(bytes.freeze())
     }
 
-    /// Appends what is missing to a partial file, and verifies it.
+    /// Appends the missing bytes to a partial file, and verifies the file's digest.
     async fn fetch_file(
         &self,
         digest: Digest,
@@ -165,18 +165,18 @@ impl HttpClient {
         let downloaded = self
             .download(digest, file.written().0..END, route, Sink::File(&mut file))
             .await;
-        // Also after an error, so that the next call need not download these bytes again.
+        // Flush even after an error, so that the next call need not download these bytes again.
         downloaded.and(file.flush().await)?;
         let (_, actual) = file.written();
         if actual != digest {
-            // So that the next call starts from the beginning.
+            // Delete the damaged file, so that the next call starts from the beginning.
             tokio::fs::remove_file(part).await.map_err(io)?;
             return Err(digest_mismatch(digest, actual));
         }
         file.sync().await
     }
 
-    /// Downloads a range, as far as the blob reaches. Continues after lost connections.
+    /// Downloads a byte range, cut off at the end of the blob. Resumes after lost connections.
     async fn download(
         &self,
         digest: Digest,
@@ -202,7 +202,7 @@ impl HttpClient {
         Ok(())
     }
 
-    /// Asks for the missing bytes, and receives those that one response has.
+    /// Requests the missing bytes, and receives as many as a single response contains.
     async fn download_more(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
         let mut request = Request::builder().method(Method::GET);
         request = match (download.missing.start, download.missing.end) {
@@ -245,7 +245,8 @@ impl HttpClient {
         Ok(())
     }
 
-    /// Receives from the piece that has the first missing byte. `bytes`: the size of the blob.
+    /// Downloads from the stored chunk that contains the first missing byte. `bytes`: the size of
+    /// the blob.
     async fn download_piece(
         &self,
         download: &mut Download<'_>,
@@ -258,6 +259,7 @@ impl HttpClient {
         if wanted.is_empty() {
             return Ok(());
         }
+
         let range = (wanted != piece).then(|| wanted.start - piece.start..wanted.end - piece.start);
         let response = self
             .store
@@ -276,6 +278,7 @@ impl HttpClient {
             self.receive(download, ResponseBody::Store(response), position)
                 .await?;
         }
+
         if download.missing.start < wanted.end {
             download.route = Route::ThroughCoordinator;
         }

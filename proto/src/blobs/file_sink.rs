@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::client::ClientError;
 
-/// So many bytes are collected for each switch to a thread that may block.
+/// The number of bytes that are buffered before a blocking thread writes them.
 const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct FileSink {
@@ -19,15 +19,15 @@ pub(super) struct FileSink {
     file: Arc<File>,
     /// Where the blob begins in the file.
     start: u64,
-    /// Of the bytes of the blob that the file has.
+    /// The hash of the blob's bytes that are already in the file.
     hash: Box<blake3::Hasher>,
     waiting: Vec<Bytes>,
     waiting_bytes: usize,
 }
 
 impl FileSink {
-    /// `start`: the offset of the blob in an existing file. Without one, the file has only the
-    /// blob, and what it has already stays.
+    /// `start`: the offset of the blob in an existing file. With `None`, the file holds only the
+    /// blob, and the bytes already in the file are kept.
     pub async fn open(path: &Path, start: Option<u64>) -> Result<FileSink, ClientError> {
         let own = path.to_owned();
         let open = blocking(path, move || {

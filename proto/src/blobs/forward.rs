@@ -61,8 +61,8 @@ impl HttpClient {
     /// Sends JSON, and reads the JSON of the response.
     ///
     /// # Errors
-    /// The coordinator does not respond, or refuses. A conflict is not temporary, since the same
-    /// request would meet it again.
+    /// The coordinator does not respond, or refuses the request. A conflict is not temporary, since
+    /// the same request would conflict again.
     pub async fn post<T: serde::de::DeserializeOwned>(
         &self,
         path: &str,
@@ -77,6 +77,7 @@ impl HttpClient {
         request
             .headers_mut()
             .insert(http::header::CONTENT_TYPE, json);
+
         let response = self.forward(request, path).await?;
         let status = response.status();
         let mut body = BytesMut::new();
@@ -84,6 +85,7 @@ impl HttpClient {
         if status.is_success() {
             return serde_json::from_slice(&body).map_err(invalid);
         }
+
         let error = serde_json::from_slice::<crate::bodies::ErrorBody>(&body);
         let reason = error
             .ok()
@@ -99,11 +101,11 @@ impl HttpClient {
         })
     }
 
-    /// Like [`HttpClient::forward`], but repeats the request while it is refused because the
-    /// coordinator's store is away.
+    /// Like [`HttpClient::forward`], but retries while the coordinator refuses the request because
+    /// its object store is unreachable.
     ///
     /// # Errors
-    /// The coordinator does not respond, or the store stays away.
+    /// The coordinator does not respond, or the store stays unreachable.
     pub async fn forward_patiently(
         &self,
         request: Request<Full<Bytes>>,
@@ -112,8 +114,8 @@ impl HttpClient {
         let mut retries = Retries::default();
         loop {
             let response = match self.forward(request.clone(), path).await {
-                // The leader may be handing over to one that reaches the store. Only requests for
-                // files wait, and these can be repeated.
+                // The leader may be handing over to a coordinator that can reach the store. Only
+                // requests for files wait for the store, and such requests are safe to retry.
                 Err(error) if retries.store_failures > 0 => {
                     retries.pause(self, error).await?;
                     continue;

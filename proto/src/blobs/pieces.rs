@@ -1,8 +1,8 @@
-//! Uploads a blob directly to the store, in pieces.
+//! Uploads a blob directly to the object store, in chunks.
 //!
-//! The coordinator never sees these bytes, so this side verifies the digest: the last piece is only
-//! sent if all pieces together match it. The store verifies the checksum of each piece. So an
-//! upload with all its pieces has the right content.
+//! The coordinator never sees these bytes, so the client verifies the digest: the last chunk is
+//! only sent if all chunks together match the digest. The store verifies the checksum of each
+//! chunk. So an upload that has all its chunks has the right content.
 
 use std::fs::File;
 use std::ops::Range;
@@ -23,12 +23,12 @@ use super::signed::{CHECKSUM_HEADER, DIRECT_HEADER, checksum, piece_count, piece
 use super::{Content, HttpClient, Stored, signed_address};
 use crate::client::ClientError;
 
-/// Maximum number of pieces of a blob that are sent at a time.
+/// Maximum number of chunks of a blob that are sent in parallel.
 const PARALLEL_MAX: usize = 4;
-/// Maximum size of the pieces of all blobs that a client and its clones send at a time.
+/// Maximum total size of the chunks that a client and its clones have in flight.
 pub(super) const MEMORY_BYTES_MAX: usize = 128 << 20;
 
-/// Reads the pieces of a blob in order, and computes its digest.
+/// Reads the chunks of a blob in order, and computes the blob's digest.
 struct Reader {
     source: PieceSource,
     bytes: u64,
@@ -37,7 +37,7 @@ struct Reader {
 
 enum PieceSource {
     Bytes(Bytes),
-    /// With the offset of the blob.
+    /// A file, its path, and the offset of the blob in the file.
     File(File, std::path::PathBuf, u64),
 }
 
@@ -63,10 +63,10 @@ impl Reader {
         })
     }
 
-    /// Reads the next piece. Blocks on the disk.
+    /// Reads the next chunk. Blocks on the disk.
     ///
     /// # Errors
-    /// It is the last one, and the content does not match the digest.
+    /// The chunk is the last, and the blob's content does not match the digest.
     fn read(&mut self, index: u64, digest: Digest) -> Result<Bytes, ClientError> {
         let range = piece_range(self.bytes, index);
         let piece = match &self.source {
@@ -89,8 +89,8 @@ impl Reader {
     }
 }
 
-/// Reads a piece into memory that returns to the system when it is dropped. glibc's allocator would
-/// keep freed pieces for each thread that has read one, which adds up to several times
+/// Reads a chunk into memory that is returned to the system on drop. glibc's allocator would keep
+/// freed chunks for each thread that has read a chunk, which adds up to several times
 /// [`MEMORY_BYTES_MAX`].
 fn read_range(file: &File, range: &Range<u64>) -> std::io::Result<Bytes> {
     let mut piece = MmapMut::map_anon((range.end - range.start) as usize)?;
@@ -99,7 +99,7 @@ fn read_range(file: &File, range: &Range<u64>) -> std::io::Result<Bytes> {
 }
 
 impl HttpClient {
-    /// Uploads a blob, unless the store has it.
+    /// Uploads a blob, unless the store already has the blob.
     pub(super) async fn upload_pieces(
         &self,
         digest: Digest,
@@ -160,7 +160,7 @@ impl HttpClient {
         }
     }
 
-    /// Sends a piece until the store accepts it. Each attempt gets a new address, because addresses
+    /// Sends a chunk until the store accepts it. Each try gets a new presigned URL, because URLs
     /// expire.
     async fn send_piece(&self, path: &str, index: u64, piece: Bytes) -> Result<Sent, ClientError> {
         let hashed = piece.clone();
@@ -186,6 +186,7 @@ impl HttpClient {
         if let Some(obstacle) = retries.take_obstacle() {
             return Ok(Sent::Ended(Uploaded::NeedsDetour(Some(obstacle))));
         }
+
         let request = Request::builder()
             .method(Method::POST)
             .header(CHECKSUM_HEADER, checksum);
@@ -202,6 +203,7 @@ impl HttpClient {
             }
             _ => return Err(self.response_error(response).await),
         };
+
         let failures = retries.store_failures;
         let sent = self.store.put(&address, piece.clone(), checksum, failures);
         sent.await.map_err(|problem| retries.store_error(problem))?;
@@ -212,15 +214,16 @@ impl HttpClient {
 
 pub(super) enum Uploaded {
     Complete,
-    /// It was deleted in the meantime.
+    /// The blob was deleted in the meantime.
     Missing,
-    /// With the error of a signed address; without one if the coordinator cannot sign.
+    /// The blob must go through the coordinator. Holds the error from a presigned URL, or `None` if
+    /// the coordinator cannot presign.
     NeedsDetour(Option<String>),
 }
 
 enum Sent {
     Stored,
-    /// No further piece is needed.
+    /// No further chunk is needed.
     Ended(Uploaded),
 }
 
@@ -228,7 +231,7 @@ fn joined(result: Result<Result<Sent, ClientError>, JoinError>) -> Result<Sent, 
     result.map_err(interrupted)?
 }
 
-/// A random number that keeps the pieces of this upload apart from those of others.
+/// A random number that keeps the chunks of this upload apart from the chunks of other uploads.
 fn upload_id() -> Result<u64, ClientError> {
     let mut bytes = [0; 8];
     let filled = SystemRandom::new().fill(&mut bytes);

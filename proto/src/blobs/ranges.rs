@@ -1,8 +1,8 @@
 //! Reads many small ranges of stored blobs, and of files that stay in place in a bucket.
 //!
-//! Presigned URLs are kept, and those that are wanted at the same time are signed in one call.
-//! After any trouble with a URL, the range is requested from the coordinator, which tells an outage
-//! from a refusal.
+//! Presigned URLs are cached, and URLs that are needed at the same time are signed in one call.
+//! After any error with a URL, the range is requested from the coordinator, which can tell an
+//! outage from a refusal.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -22,7 +22,7 @@ use crate::client::ClientError;
 
 /// Maximum number of objects that are signed in one call.
 pub const OBJECTS_MAX: usize = 1_024;
-/// A URL is valid for at least twice as long.
+/// How long a URL is cached. A URL is valid for at least twice as long.
 const KEPT_FOR: Duration = Duration::from_secs(5 * 60);
 const KEPT_MAX: usize = 32_768;
 /// How long files in place pass through the coordinator after this machine has failed to reach
@@ -33,7 +33,7 @@ const DETOUR_TIME: Duration = Duration::from_secs(60);
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Object {
-    /// A blob, and the index of its piece in the store.
+    /// A blob, and the index of one of its chunks in the store.
     Piece(Digest, u64),
     /// Such as `s3://bucket/key`.
     File(String),
@@ -55,7 +55,8 @@ pub(super) struct Addresses {
 
 #[derive(Default)]
 struct Known {
-    /// Each with the time at which it was signed. `None` if the coordinator cannot sign it.
+    /// Each object's URL, with the time at which the URL was signed. The URL is `None` if the
+    /// coordinator cannot sign it.
     urls: HashMap<Object, (Option<Url>, Instant)>,
     wanted: HashSet<Object>,
     /// The number of direct reads of files that have failed in a row, and the time of the last.
@@ -67,8 +68,8 @@ impl Addresses {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the coordinator has lately answered about an object. Otherwise the next call asks
-    /// for the object.
+    /// Whether the coordinator has recently answered about an object. If not, the object is queued
+    /// for the next signing call.
     fn has_or_wants(&self, object: &Object) -> bool {
         let mut known = self.lock();
         let has = known
@@ -81,8 +82,8 @@ impl Addresses {
 }
 
 impl HttpClient {
-    /// Asks whether a folder or a prefix may be read in place. Returns all that the operator lists,
-    /// or `None` without a fleet.
+    /// Asks whether a folder or a prefix may be read in place. Returns all places that the operator
+    /// lists, or `None` without a fleet.
     pub async fn check_place(&self, source: &str) -> Result<Option<Vec<String>>, ClientError> {
         self.post("/v1/ranges/places", &source)
             .await
@@ -119,8 +120,8 @@ impl HttpClient {
         self.get_range(digest, range).await
     }
 
-    /// A range of a file in a bucket, with the version of the file. The bytes are fewer if the file
-    /// is shorter.
+    /// Reads a byte range of a file in a bucket, and returns the bytes with the file's version.
+    /// Returns fewer bytes if the file ends within the range.
     pub async fn get_in_place(
         &self,
         address: &str,

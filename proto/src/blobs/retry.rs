@@ -1,4 +1,4 @@
-//! Decides whether a failed transfer is repeated, and waits before that.
+//! Decides whether a failed transfer is retried, and waits before the retry.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::client::ClientError;
 /// uploads get one more.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSES: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
-/// How long a transfer waits for a store that is away or throttles.
+/// How long a transfer waits for a store that is unreachable or throttling.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 /// Waiting for a store is logged after this time.
 const STORE_WAIT_SILENT: Duration = Duration::from_secs(10);
@@ -26,10 +26,11 @@ pub(super) struct Retries {
     /// Number of failures of the store since the last progress, and the time of the first.
     pub(super) store_failures: u32,
     waits_since: Option<Instant>,
-    /// The last error of a busy store. The next request tells the coordinator, which shows it as
-    /// the reason why trials wait.
+    /// The last error of a busy store. The next request passes the error to the coordinator, which
+    /// shows it as the reason why trials wait.
     pub(super) problem: Option<String>,
-    /// The last other error of a signed address, and the number of these since the last progress.
+    /// The last presigned-URL error that was not caused by a busy store, and the number of such
+    /// errors since the last progress.
     obstacle: Option<(String, u32)>,
 }
 
@@ -76,7 +77,7 @@ impl Retries {
         self.obstacle = None;
     }
 
-    /// The error for a problem with a signed address.
+    /// Records a failed request to a presigned URL, and returns the matching client error.
     pub(super) fn store_error(&mut self, error: SignedError) -> ClientError {
         let before = self.obstacle.take().map_or(0, |(_, count)| count);
         if error.is_busy {

@@ -1,5 +1,5 @@
-//! Transfers to and from an object store, by addresses that the coordinator has signed. These are
-//! secrets, and never appear in errors.
+//! Transfers to and from an object store, through URLs that the coordinator has presigned. These
+//! URLs are secrets, and never appear in errors.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -15,23 +15,23 @@ use md5::{Digest as _, Md5};
 
 use super::STALL_TIMEOUT;
 
-/// A store keeps a blob as objects of this size, its pieces. Only the last one is smaller.
+/// A store keeps a blob as chunks: objects of this size. Only the last chunk is smaller.
 pub const PIECE_BYTES: u64 = 16 << 20;
 /// Header in the responses of a coordinator that has a store.
 pub const STORE_HEADER: &str = "blob-store";
-/// Header in a download request that accepts a signed address instead of the content. With `false`,
-/// it is the coordinator's answer that it has no address for an upload.
+/// In a download request, this header accepts a presigned URL instead of the content. In a
+/// response, the value `false` says that the coordinator has no URL for an upload.
 pub const DIRECT_HEADER: &str = "blob-direct";
-/// Request header with the reason why the client sends or wants the bytes themselves.
+/// Request header with the reason why the client transfers the bytes through the coordinator.
 pub const DETOUR_HEADER: &str = "blob-detour";
-/// Header with the size of the whole blob, beside the signed address of a piece.
+/// Header with the size of the whole blob, sent with the presigned URL of a chunk.
 pub const BYTES_HEADER: &str = "blob-bytes";
-/// Request header with the [`checksum`] of the piece for which an address is wanted.
+/// Request header with the [`checksum`] of the chunk for which a URL is requested.
 pub const CHECKSUM_HEADER: &str = "piece-md5";
-/// Header with an error of the store. In a request, it is from the client's last use of a signed
-/// address.
+/// Header with an error of the store. In a request, the error is from the client's last use of a
+/// presigned URL.
 pub const PROBLEM_HEADER: &str = "store-problem";
-/// Maximum length of that error.
+/// Maximum length of the error in [`PROBLEM_HEADER`].
 pub const PROBLEM_CHARS_MAX: usize = 500;
 /// Header with the checksum that the store verifies before it accepts an object.
 pub const CONTENT_MD5: &str = "content-md5";
@@ -43,24 +43,24 @@ pub fn checksum(piece: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(Md5::digest(piece))
 }
 
-/// The number of pieces of a blob. An empty blob has one.
+/// The number of chunks of a blob. An empty blob has one chunk.
 pub fn piece_count(bytes: u64) -> u64 {
     bytes.div_ceil(PIECE_BYTES).max(1)
 }
 
-/// The part of a blob of `bytes` bytes that a piece holds.
+/// The byte range that chunk `index` covers in a blob of `bytes` bytes.
 pub fn piece_range(bytes: u64, index: u64) -> Range<u64> {
     let start = index.saturating_mul(PIECE_BYTES).min(bytes);
     start..start.saturating_add(PIECE_BYTES).min(bytes)
 }
 
-/// Why a request to a signed address has failed.
+/// Why a request to a presigned URL has failed.
 #[derive(Debug)]
 pub struct SignedError {
-    /// For users.
+    /// The message for users.
     pub text: String,
-    /// The store was reached, but throttles or is slow. Waiting helps then, and another way to the
-    /// store does not.
+    /// The store was reached, but is throttling or slow. Waiting helps then, whereas a detour
+    /// through the coordinator does not.
     pub is_busy: bool,
 }
 
@@ -71,10 +71,10 @@ impl From<String> for SignedError {
     }
 }
 
-/// Sends requests to signed addresses.
+/// Sends requests to presigned URLs.
 #[derive(Default)]
 pub struct SignedClient {
-    /// Created at its first use, because that reads the system's certificates.
+    /// Created on first use, because creating the client reads the system's certificates.
     http: OnceLock<Result<bonfire_web::Client, String>>,
     /// The coordinator has said that it has a store.
     pub(super) is_offered: AtomicBool,
@@ -84,8 +84,8 @@ pub struct SignedClient {
 impl SignedClient {
     /// Writes an object.
     ///
-    /// - `failures`: how often this has failed before. The timeout grows with it, so that a slow
-    ///   network succeeds in the end.
+    /// - `failures`: how often this write has failed before. The timeout grows with each failure,
+    ///   so that the write eventually succeeds on a slow network.
     pub async fn put(
         &self,
         address: &Url,
@@ -109,7 +109,8 @@ impl SignedClient {
         }
     }
 
-    /// Starts to read an object, or a range of it. `None` if it does not exist, or is shorter.
+    /// Starts to read an object, or a byte range of the object. `None` if the object does not
+    /// exist, or is too short.
     pub async fn get(
         &self,
         address: &Url,
@@ -127,8 +128,8 @@ impl SignedClient {
         }
     }
 
-    /// Trusts the same certificates as the reading of a dataset from this kind of store. A fleet
-    /// has only one store.
+    /// The HTTP client, which trusts the same certificates as dataset reads from this kind of
+    /// store. One client suffices, because a fleet has only one store.
     fn http(&self, address: &Url) -> Result<&bonfire_web::Client, String> {
         let create = || {
             let is_s3 = address
@@ -191,7 +192,8 @@ fn unreachable(address: &Url, reason: &str) -> String {
     format!("cannot reach the store at {host}: {reason}")
 }
 
-/// Describes an error response. Only its code is used, because its text may repeat the signature.
+/// Describes an error response. Only the response's code is used, because its text may repeat the
+/// signature.
 async fn refusal(address: &Url, mut response: Response) -> SignedError {
     let host = address.origin().ascii_serialization();
     let status = response.status();

@@ -1,5 +1,5 @@
-//! Tells a coordinator that hangs from one that needs long for a request. HTTP/1.1 has no pings, so
-//! another request takes their place.
+//! Distinguishes a hung coordinator from a coordinator that is slow to answer one request. HTTP/1.1
+//! has no pings, so a second request serves as the ping.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ impl HttpClient {
         }
     }
 
-    /// Ends with any sign of life.
+    /// Returns as soon as the coordinator shows any sign of life.
     async fn check(&self) {
         loop {
             let request = Request::head(format!("{}/healthz", self.base_url));

@@ -1,5 +1,5 @@
-//! Both ends of a stream of bytes between a client and a running trial. Each stream has its own
-//! connection, so a reader that waits delays nothing else.
+//! Both ends of a byte stream between a client and a running trial. Each stream has its own
+//! connection, so a slow reader delays nothing else.
 
 use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio_stream::StreamExt;
@@ -14,7 +14,7 @@ impl Fleet {
     /// The client's end. A lost connection looks like the end of the stream.
     ///
     /// # Errors
-    /// The trial does not run, or belongs to somebody else.
+    /// The trial is not running, or belongs to another user.
     pub async fn attach(&self, trial: &str) -> Result<DuplexStream, ClientError> {
         self.open_passage(
             Passage {
@@ -54,11 +54,13 @@ impl Fleet {
             data,
             ..Passage::default()
         }));
+
         let mut incoming = if is_worker {
             own.call(own.worker().answer(outgoing)).await?
         } else {
             own.call(own.control().attach(outgoing)).await?
         };
+
         tokio::spawn(async move {
             while let Ok(Some(message)) = incoming.message().await {
                 writer.write_all(&message.data).await?;

@@ -1,8 +1,9 @@
-//! Why a coordinator that runs does not serve a call.
+//! Why a running coordinator does not serve a call.
 //!
-//! The status `unavailable` has a code for this in its metadata. Coordinators before version 0.2.0
-//! send none, and their clients read none: both go by the beginning of the message. So
-//! [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] stay as they are while these are supported.
+//! The status `unavailable` carries the cause as a code in its metadata. Coordinators before
+//! version 0.2.0 send no code, and their clients read none: both rely on the beginning of the
+//! message. So [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] must not change while those versions are
+//! supported.
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -15,10 +16,10 @@ pub const NO_LEADER: &str = "the coordinators have no leader";
 /// The beginning of the message of [`Cause::TooManyConnections`].
 pub const TOO_MANY_CONNECTIONS: &str = "the coordinator has too many connections";
 
-/// If several coordinators give different causes, the greatest counts.
+/// If several coordinators give different causes, the variant that sorts last wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// A coordinator responds, but none of them leads.
+    /// A coordinator responds, but there is no leader.
     NoLeader,
     /// The message says how to raise the limit.
     TooManyConnections,

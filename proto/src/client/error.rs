@@ -12,7 +12,7 @@ use crate::WireError;
 /// Why a call has failed. The texts never contain the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// No connection, a lost one, or a timeout. May succeed later.
+    /// The connection failed, was lost, or timed out. The call may succeed later.
     #[error("cannot reach {address}: {reason}")]
     Unreachable {
         address: String,
@@ -33,7 +33,7 @@ pub enum ClientError {
     /// queue was full.
     #[error("{reason}")]
     Failed { reason: String, retry: bool },
-    /// A disk is full: that of this machine (`is_local`) or that of the coordinator.
+    /// A disk is full, on this machine (`is_local`) or on the coordinator.
     #[error("{reason}")]
     Full { reason: String, is_local: bool },
     /// The received data does not match its digest.
@@ -73,7 +73,7 @@ impl ClientError {
         )
     }
 
-    /// Why a coordinator that runs has not served the call.
+    /// Why a running coordinator has not served the call.
     pub fn cause(&self) -> Option<Cause> {
         match self {
             ClientError::Unreachable { cause, .. } => *cause,

@@ -56,7 +56,7 @@ pub struct Hello {
     pub account: Option<String>,
 }
 
-/// A stream of JSON documents: new versions of a watched one, or the parts of a long one.
+/// A stream of JSON documents: new versions of a watched document, or the parts of a long document.
 pub type Watch = Receiver<pb::Document, Document>;
 
 impl Fleet {
@@ -75,8 +75,8 @@ impl Fleet {
         })
     }
 
-    /// Sets how long calls and transfers are repeated, so that they wait for a new leader if there
-    /// are several coordinators.
+    /// Sets how long calls and transfers are retried, so that they outlast a change of leader in a
+    /// fleet with several coordinators.
     #[must_use]
     pub fn retry_for(self, retry_time: Duration) -> Fleet {
         Fleet { retry_time, ..self }
@@ -150,7 +150,7 @@ impl Fleet {
             .name)
     }
 
-    /// Forks a trial and returns the name of the new one.
+    /// Forks a trial and returns the name of the new trial.
     pub async fn fork(&self, fork: Fork) -> Result<String, ClientError> {
         let request = pb::ForkRequest::from(fork);
         let send = || async { self.control().fork(with_timeout(request.clone())).await };
@@ -193,8 +193,8 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.into())
     }
 
-    /// Adds a dataset version. Returns the version, and whether the name referred to another one
-    /// before.
+    /// Adds a dataset version. Returns the version, and whether the name referred to a different
+    /// version before.
     pub async fn add_dataset(&self, add: AddDataset) -> Result<(Digest, bool), ClientError> {
         let request = pb::AddDatasetRequest::from(add);
         let send = || async {
@@ -231,7 +231,8 @@ impl Fleet {
             .name)
     }
 
-    /// Opens, closes or drains a worker or one of its GPUs, and returns the name of the worker.
+    /// Uncordons, cordons or drains a worker or one of its GPUs, and returns the name of the
+    /// worker.
     pub async fn set_admission(&self, request: SetAdmission) -> Result<String, ClientError> {
         Ok(self
             .call(self.control().admit(with_timeout(request.into())))
@@ -329,8 +330,8 @@ impl Fleet {
         utf8(&self.call_with_retries(send).await?.json)
     }
 
-    /// Returns those of the given blobs that the fleet no longer uses. `blobs`: at most
-    /// [`crate::wire::UNUSED_QUERY_BLOBS_MAX`].
+    /// Returns the subset of `blobs` that the fleet no longer uses. `blobs` has at most
+    /// [`crate::wire::UNUSED_QUERY_BLOBS_MAX`] entries.
     pub async fn find_unused(&self, blobs: Vec<Digest>) -> Result<Vec<Digest>, ClientError> {
         let request = pb::Digests::from(blobs);
         let send = || async {
@@ -387,8 +388,9 @@ impl Fleet {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     attempts += 1;
                 }
-                // A coordinator without a leader closes the connection after it has said so. The
-                // next attempt may only see that.
+                // A coordinator without a leader reports that cause and then closes the connection.
+                // The next try may only see the closed connection, so the earlier error is
+                // preferred.
                 Err(error @ ClientError::Unreachable { .. }) => {
                     return Err(without_leader.unwrap_or(error));
                 }

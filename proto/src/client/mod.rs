@@ -1,8 +1,8 @@
 //! Typed gRPC clients for the coordinator.
 //!
 //! Connections are opened by the first call, so only a successful call shows that a coordinator is
-//! running. Orders, heartbeats and simple calls share one connection. Reports and blobs use others,
-//! so that large transfers do not delay orders.
+//! running. Orders, heartbeats and simple calls share one connection. Reports and blobs use
+//! separate connections, so that large transfers do not delay orders.
 
 mod attach;
 mod cause;
@@ -37,27 +37,26 @@ use crate::tls::{self, Connector};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a call without streams.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Each connection gets a ping at this interval. It is closed if the coordinator does not answer
-/// within the timeout.
-/// A worker behind a follower that hangs must notice that, and connect again, before the leader
-/// gives it up.
+/// Each connection is pinged at this interval, and closed if the coordinator does not answer within
+/// the timeout. A worker connected to a hung follower must notice the hang and reconnect before the
+/// leader declares the worker lost.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// The next address is tried as well if a coordinator has not responded within this time.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// Time before an address is tried again, while another one has neither responded nor failed.
+/// The pause before an address is retried, while another address has neither responded nor failed.
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of unread bytes in a stream, and in a connection. The limit of a connection is
 /// much higher, so that one unread stream does not block the others.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
-/// Connects to the first address at which a coordinator responds. One that hangs does not hold up
-/// the others.
+/// Connects to the first address at which a coordinator responds. A hung coordinator does not delay
+/// the other addresses.
 ///
 /// # Errors
-/// [`ClientError::Unreachable`] if there is none, or the error with which the first coordinator
-/// responds.
+/// [`ClientError::Unreachable`] if no coordinator responds, or the error that the first coordinator
+/// returns.
 pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     let mut connected = reconnect(addresses, token).await;
     if let Err(ClientError::Unreachable {
@@ -105,8 +104,8 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
             Ok(_) => return Ok(fleet),
             Err(ClientError::Unreachable { reason, cause, .. }) => {
                 failures.insert(position, (reason, cause));
-                // This one may have no leader, because that is the one that hangs. Then it soon has
-                // another.
+                // This coordinator may have no leader because the hung coordinator was the leader.
+                // A new leader is then elected soon, so ask again.
                 calls.spawn(greet(position, fleet, REPEAT_PAUSE));
             }
             Err(error) => return Err(error),

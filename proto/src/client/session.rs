@@ -16,7 +16,7 @@ const OUTGOING_MAX: usize = 64;
 /// Maximum size of the events in one message. A larger event is sent alone.
 const EVENTS_BYTES_MAX: usize = 1 << 20;
 
-/// Sends messages to the coordinator. Dropping it ends this direction of the stream.
+/// Sends messages to the coordinator. Dropping the sender closes this direction of the stream.
 pub struct SessionSender {
     address: String,
     outgoing: mpsc::Sender<pb::FromWorker>,

@@ -1,5 +1,5 @@
-//! The abilities of workers, also of those that are too old to name them. This is the only place
-//! that reads the version of a worker.
+//! The capabilities of workers, including workers that are too old to list their capabilities. This
+//! is the only place that reads the version of a worker.
 
 use bonfire_domain::model::capability::Capabilities;
 
@@ -27,8 +27,8 @@ impl TryFrom<pb::Abilities> for Capabilities {
     }
 }
 
-/// What a worker can do, from its greeting. Workers name their abilities since version 0.3.0, so
-/// this function never grows.
+/// The capabilities of a worker, from its greeting. Workers list their capabilities since version
+/// 0.3.0, so this function never needs new cases.
 pub(super) fn of_worker(
     named: Option<pb::Abilities>,
     version: &str,
@@ -36,8 +36,8 @@ pub(super) fn of_worker(
     match (named, version) {
         (Some(named), _) => named.try_into(),
         (None, "0.1.0") => Ok(Capabilities::NONE),
-        // 0.2.0 uploads its files of a shared checkpoint only if the other members announce the
-        // same in a way of their own.
+        // A worker of version 0.2.0 uploads its files of a shared checkpoint only if the other
+        // members announce that capability through a mechanism of their own.
         (None, _) => Ok(Capabilities::named(&["positive-class", "column-inputs"])),
     }
 }

@@ -4,7 +4,8 @@ use super::{ControlSweep, ControlTrial, Fork, SPEC_BYTES_MAX, WireError, check_m
 use crate::pb;
 use crate::pb::change_request::{Setting, With};
 
-/// Edits a sweep, and resumes or forks. If one of the two is refused, neither happens.
+/// Edits a sweep, and resumes or forks. If either the edit or the action is refused, neither
+/// happens.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// Settings of the sweep by their paths, as in `--set`. May be empty.
@@ -14,11 +15,11 @@ pub struct Change {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Comes before the edit.
+    /// Applied before the edit.
     Sweep(ControlSweep),
-    /// Comes after the edit.
+    /// Applied after the edit.
     Trial(ControlTrial),
-    /// Comes after the edit.
+    /// Applied after the edit.
     Fork(Fork),
 }
 
@@ -49,7 +50,7 @@ impl From<Change> for pb::ChangeRequest {
 impl TryFrom<pb::ChangeRequest> for Change {
     type Error = WireError;
     fn try_from(m: pb::ChangeRequest) -> Result<Change, WireError> {
-        // As they would be written: `path=value`.
+        // Count the settings as they would be written: `path=value`.
         let bytes = m.settings.iter().map(|s| s.path.len() + 1 + s.value.len());
         check_max("settings", bytes.sum(), SPEC_BYTES_MAX)?;
         Ok(Change {

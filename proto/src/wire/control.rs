@@ -46,7 +46,7 @@ pub struct ControlTrial {
     pub action: TrialAction,
 }
 
-/// Creates a trial that starts from a checkpoint of another one.
+/// Creates a trial that starts from a checkpoint of another trial.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fork {
     /// A random number. Repeating the request with the same number returns the same trial.

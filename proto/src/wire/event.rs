@@ -175,7 +175,8 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             },
             Event::Kept(m) if !m.seen_files.is_empty() => WorkerEvent::SawFiles {
                 id: attempt_id("kept.attempt", m.attempt)?,
-                // A refusal would hold up the worker's later events.
+                // Ignore invalid JSON, because rejecting this event would block the worker's later
+                // events.
                 seen: serde_json::from_str(&cut(m.seen_files, SEEN_FILES_BYTES_MAX))
                     .unwrap_or_default(),
             },
@@ -255,7 +256,7 @@ impl From<AttemptEnd> for pb::AttemptEnd {
             AttemptEnd::Yielded => End::Yielded(Plain {}),
             AttemptEnd::Stopped => End::Stopped(Plain {}),
             AttemptEnd::Failed { failure, detail } => End::Failed(attempt_end::Failed {
-                // It may quote long lines of a program's output.
+                // The detail may quote long lines of a program's output.
                 detail: cut(detail, DETAIL_BYTES_MAX),
                 failure: Some(failure.into()),
             }),

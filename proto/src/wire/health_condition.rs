@@ -1,4 +1,4 @@
-//! What a worker finds wrong with its machine or its GPUs.
+//! Converts health conditions: the faults that a worker finds in its machine or its GPUs.
 
 use bonfire_domain::messages::order::{HealthCondition, HealthConditionKind};
 

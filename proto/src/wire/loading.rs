@@ -1,4 +1,4 @@
-//! The progress of attempts that load, and leases on preparing data.
+//! Converts the progress of loading attempts, and the leases on preparing data.
 
 use bonfire_domain::leader::lease::{
     LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest, PARTS_MAX, RESULT_BYTES_MAX, STEPS_MAX,
@@ -9,8 +9,8 @@ use super::{WireError, attempt_id, check_max, digest, digest_bytes, text};
 use crate::pb;
 use crate::pb::lease_request::Action;
 
-/// The attempts that prepare rows, and the others. Coordinators before version 0.3.0 would show
-/// each of the first list as preparing.
+/// Splits the loading attempts into those that prepare rows and the rest, because coordinators
+/// before version 0.3.0 show every attempt of the first list as preparing.
 pub(super) fn separate(all: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>) {
     let message = |loading: Loading| pb::Loading {
         attempt: Some(loading.id.into()),
@@ -22,7 +22,7 @@ pub(super) fn separate(all: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>
     all.into_iter().map(message).partition(is_preparing)
 }
 
-/// Leaves out the activities of newer workers.
+/// Merges the two lists again. Skips activities that only newer workers know.
 pub(super) fn join(
     preparing: Vec<pb::Loading>,
     others: Vec<pb::Loading>,

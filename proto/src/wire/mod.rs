@@ -37,8 +37,8 @@ use crate::pb;
 pub const MESSAGE_BYTES_MAX: usize = MANIFEST_BYTES_MAX + (2 << 20);
 /// Maximum size of a JSON document.
 pub const DOCUMENT_BYTES_MAX: usize = 256 << 20;
-/// The most lines in a response to `logs?after=`. So many of the longest lines still fit into a
-/// document.
+/// The maximum number of lines in a response to `logs?after=`. This many lines of maximum length
+/// still fit into a document.
 pub const LOG_PAGE_LINES: usize = 50_000;
 /// Maximum size of a canonical spec.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
@@ -105,7 +105,7 @@ fn text(field: &'static str, value: String, bytes_max: usize) -> Result<String, 
     check_max(field, value.len(), bytes_max).map(|()| value)
 }
 
-/// Cuts a text before it is sent, because the receiver refuses a message with a longer one.
+/// Truncates a text before it is sent, because the receiver rejects a message with a longer text.
 fn cut(mut value: String, bytes_max: usize) -> String {
     value.truncate(value.floor_char_boundary(bytes_max));
     value
@@ -135,7 +135,7 @@ fn check_metrics(
     Ok(metrics)
 }
 
-/// Maximum number of blobs in a request for unused ones (`Worker.FindUnused`).
+/// Maximum number of blobs in a query for unused blobs (`Worker.FindUnused`).
 pub const UNUSED_QUERY_BLOBS_MAX: usize = 4_096;
 
 impl From<Vec<Digest>> for pb::Digests {

@@ -13,7 +13,7 @@ pub const REPORT_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of log lines in a batch.
 const REPORT_LINES_MAX: usize = 10_000;
 
-/// Acknowledges all batches of an attempt up to a sequence number. They are stored.
+/// Acknowledges that all batches of an attempt up to a sequence number are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     pub trial: TrialId,
@@ -35,6 +35,7 @@ impl From<ReportBatch> for pb::ReportBatch {
             // A prefix or a replaced character may have made the line too long.
             text: cut(l.text, LOG_LINE_BYTES_MAX),
         });
+
         let trial = batch.trial;
         let attempt = batch.attempt;
         pb::ReportBatch {
@@ -57,6 +58,7 @@ impl TryFrom<pb::ReportBatch> for ReportBatch {
         }
         check_max("report.points", m.points.len(), REPORT_POINTS_MAX)?;
         check_max("report.logs", m.logs.len(), REPORT_LINES_MAX)?;
+
         let points = m.points.into_iter().map(|p| {
             Ok(Point {
                 key: text("report.points.key", p.key, METRIC_NAME_BYTES_MAX)?,
@@ -72,6 +74,7 @@ impl TryFrom<pb::ReportBatch> for ReportBatch {
                 text: text("report.logs.text", l.text, LOG_LINE_BYTES_MAX)?,
             })
         });
+
         Ok(ReportBatch {
             trial,
             attempt,

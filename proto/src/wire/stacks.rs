@@ -1,4 +1,4 @@
-//! The stacks of a trial's processes.
+//! Converts the stack traces of a trial's processes.
 
 use bonfire_domain::messages::stacks::{ProcessStack, StacksReply};
 

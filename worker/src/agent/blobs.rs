@@ -1,4 +1,4 @@
-//! Blobs on this machine: their cache, downloads and uploads, also for executors.
+//! Caches, downloads and uploads blobs on this machine, for the agent and for its executors.
 
 pub mod archive;
 pub mod cache;
@@ -16,7 +16,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use self::cache::Cache;
 use self::fetcher::FetchError;
 
-/// Runs a call of the cache on another thread, because it may read the disk.
+/// Runs a cache operation on a blocking thread, because the operation may read the disk.
 pub async fn on_cache<T: Send + 'static>(
     cache: &Cache,
     call: impl FnOnce(&Cache) -> T + Send + 'static,

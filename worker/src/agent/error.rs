@@ -10,10 +10,11 @@ use bonfire_runtime::machine::disk;
 pub enum WorkerEnd {
     /// Everything was saved, reported and acknowledged.
     Drained,
-    /// It was told to end, and then made no progress in saving and reporting for `drain_max`.
+    /// The worker was told to shut down, and then made no progress in saving and reporting for
+    /// `drain_max`.
     DrainTimeout,
-    /// It has given up on its coordinator: it has never reached it, or has results that it could
-    /// not report.
+    /// The worker has given up on its coordinator: either it never reached the coordinator, or it
+    /// has results that it could not report.
     CoordinatorUnreachable,
 }
 

@@ -23,9 +23,9 @@ const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
 /// A data folder that is locked, and ready for a worker.
 pub(super) struct DataFolder {
     path: PathBuf,
-    /// Its lock file contains the id of the worker that uses the folder.
+    /// The lock on the folder. The lock file contains the id of the worker that uses the folder.
     ownership: Ownership,
-    /// For temporary files of attempts.
+    /// The folder for temporary files of attempts.
     pub spool: PathBuf,
     pub cache: Cache,
     pub unsent_file: UnsentFile,
@@ -38,17 +38,20 @@ impl DataFolder {
             open_to_accounts(&path)
                 .map_err(|error| WorkerError::Refused(format!("--accounts: {error}")))?;
         }
+
         let ownership = lock_folder(&path)?;
-        // Absolute, because programs have another working directory.
+        // The path must be absolute, because programs have a different working directory.
         let spool = std::path::absolute(path.join("spool")).map_err(failed_at(path.clone()))?;
         kill_leftovers(&spool);
         if config.accounts {
             kill_leftovers(&spool.with_file_name(super::load::ACCOUNTS));
         }
+
         make_private(&path)?;
         install_module(&path).map_err(failed_at(path.join("python")))?;
         let cache = Cache::open(&path.join("cache"), config.cache_bytes_max);
         let cache = cache.map_err(failed_at(path.join("cache")))?;
+
         Ok(DataFolder {
             path,
             ownership,
@@ -58,8 +61,8 @@ impl DataFolder {
         })
     }
 
-    /// Returns what an earlier worker has left to send. If there is nothing, sets the outputs of
-    /// its attempts aside.
+    /// Returns the results that an earlier worker has left unsent. If there are none, sets aside
+    /// the outputs of that worker's attempts.
     pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
         let unsent = self.unsent_file.read();
         if unsent.is_none() {
@@ -76,8 +79,8 @@ impl DataFolder {
     }
 }
 
-/// The last worker of a data folder on this machine, if none of its programs runs. The caller must
-/// know that the worker itself has ended.
+/// The id of the last worker that used a data folder on this machine, if none of that worker's
+/// programs is still running. The caller must know that the worker itself has ended.
 pub fn worker_without_leftovers(dir: &Path) -> Option<WorkerId> {
     let id = std::fs::read_to_string(dir.join(LOCK_FILE))
         .ok()?
@@ -92,17 +95,19 @@ fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
     |source| WorkerError::Disk { path, source }
 }
 
-/// Lets users pass through the data folder to their own folders in it. They must not be able to
-/// replace any part of that path.
+/// Lets users traverse the data folder to reach their own folders inside it. Users must not be able
+/// to replace any component of that path.
 fn open_to_accounts(dir: &Path) -> io::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(io::Error::other("the worker must run as root"));
     }
+
     let parent = dir.join(super::load::ACCOUNTS);
     DirBuilder::new()
         .recursive(true)
         .mode(0o711)
         .create(&parent)?;
+
     for above in parent.canonicalize()?.ancestors() {
         let found = above.metadata()?;
         // In a folder such as /tmp, the sticky bit protects the entries.
@@ -115,6 +120,7 @@ fn open_to_accounts(dir: &Path) -> io::Result<()> {
             )));
         }
     }
+
     Ok(())
 }
 
@@ -138,14 +144,15 @@ fn replace_owner(mut lock_file: &File, worker: WorkerId) -> io::Result<Option<Wo
     // Ignores anything that is not an id.
     let read = lock_file.take(64).read_to_string(&mut text);
     let previous = read.ok().and_then(|_| text.trim().parse::<u64>().ok());
+
     lock_file.set_len(0)?;
     lock_file.seek(SeekFrom::Start(0))?;
     write!(lock_file, "{}", worker.0)?;
     Ok(previous.map(WorkerId))
 }
 
-/// Closes the folders with users' files to other accounts. If the data folder existed before, it
-/// may have other uses, and stays as it is.
+/// Makes the folders with users' files inaccessible to other accounts. A data folder that already
+/// existed may have other uses, so its own permissions are not changed.
 fn make_private(dir: &Path) -> Result<(), WorkerError> {
     for path in PRIVATE_FOLDERS.map(|name| dir.join(name)) {
         if let Err(source) = create_private(&path) {

@@ -41,7 +41,8 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
     );
 
     if !config.shared.is_empty() {
-        // Clients resolve links, too. A disk may not be mounted yet.
+        // Resolve symbolic links, as clients do. A path whose disk is not mounted yet is used as
+        // given.
         let paths = config.shared.iter().map(|path| {
             path.canonicalize()
                 .as_ref()

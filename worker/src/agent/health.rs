@@ -1,5 +1,5 @@
-//! Finds out what keeps trials from this machine or from one of its GPUs. The coordinator learns it
-//! from the heartbeats.
+//! Detects health conditions: problems that prevent trials from running on this machine or on one
+//! of its GPUs. The heartbeats report the conditions to the coordinator.
 
 mod check;
 mod engine;
@@ -31,16 +31,16 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
 const DRIVER_IS_BACK: &str =
     "the driver works now; the worker offers its GPUs as soon as it runs no trial";
 
-/// No method that is not `async` waits for a driver or a process.
+/// The health of this worker. Only the `async` methods wait for a driver or a process.
 pub(super) struct Health {
     pub monitor: GpuMonitor,
     check: Option<Check>,
     engine: Arc<EngineWatch>,
-    /// By the name of the GPU in the fleet.
+    /// The occupancy of each GPU, keyed by the GPU's name in the fleet.
     usage: Mutex<BTreeMap<String, GpuOccupancy>>,
     used_percent_max: u64,
     driver: Arc<Mutex<Driver>>,
-    /// Only if no other worker or program uses it.
+    /// Set only if no other worker or program uses the shared memory.
     shared_memory: Option<Mutex<SharedMemory>>,
     shutdown: CancellationToken,
     _driver_task: AbortOnDropHandle<()>,
@@ -96,7 +96,7 @@ impl Health {
         })
     }
 
-    /// Everything that is known now.
+    /// All currently known health conditions of the machine and its GPUs.
     pub fn health_conditions(&self) -> Vec<HealthCondition> {
         let driver = lock(&self.driver).error.clone();
         let driver = driver.map(|text| (HealthConditionKind::NoDriver, text));
@@ -112,22 +112,25 @@ impl Health {
             .into_iter()
             .flatten()
             .map(|found| (None, found));
+
         let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
         let of_gpus = devices.into_iter().filter_map(|device| {
             let found = self.of_gpu(&device)?;
             Some((Some(device), found))
         });
+
         let all = of_machine.chain(of_gpus);
         all.map(|(device, (kind, text))| HealthCondition { device, kind, text })
             .collect()
     }
 
-    /// Whether a new start of the worker would find GPUs, or facts about them, that it lacks.
+    /// Whether restarting the worker would discover GPUs, or facts about GPUs, that it does not
+    /// know yet.
     pub fn has_more_gpus(&self) -> bool {
         lock(&self.driver).has_more_gpus
     }
 
-    /// Notes on which GPUs something of this worker runs.
+    /// Records which GPUs this worker is using.
     pub fn note_use(&self, is_used: impl Fn(&String) -> bool) {
         for (device, usage) in lock(&self.usage).iter_mut() {
             match (is_used(device), *usage) {
@@ -141,7 +144,7 @@ impl Health {
         }
     }
 
-    /// Notes whether any attempt runs, and how one has ended.
+    /// Records whether any attempt is running and, if an attempt has just ended, how it ended.
     pub fn note_attempts(&self, is_running: bool, end: Option<&AttemptEnd>) {
         if let Some(memory) = &self.shared_memory {
             lock(memory).note(is_running, end);
@@ -153,13 +156,15 @@ impl Health {
         is_crowded.then(|| CROWDED.to_owned())
     }
 
-    /// Looks again just before an attempt starts on these GPUs. Returns why it must not.
+    /// Rechecks the machine and `devices` just before an attempt starts. Returns the reason if the
+    /// attempt must not start.
     pub async fn before_start(&self, devices: &[String]) -> Option<String> {
         if let Some(check) = &self.check
             && let Some(problem) = check.result().await
         {
             return Some(problem);
         }
+
         let is_ready = |memory: &Mutex<SharedMemory>| lock(memory).prepare_start();
         while !self.shared_memory.as_ref().is_none_or(is_ready) {
             tokio::time::sleep(RELEASE_INTERVAL).await;
@@ -167,16 +172,18 @@ impl Health {
         if let Some(problem) = self.crowded() {
             return Some(problem);
         }
+
         self.look_at(devices).await
     }
 
-    /// The engine for a trial with an image, or why it must not start.
+    /// The container engine for a trial with an image, or the reason why the trial must not start.
     pub async fn engine(&self) -> Result<Engine, String> {
         self.engine.get().await
     }
 
-    /// Begins to find out whether the machine or these GPUs are the cause of a failure. When the
-    /// future ends, [`Health::health_conditions`] says so. `None` if there is nothing to ask.
+    /// Starts to check whether the machine or these GPUs have caused a failure. When the future
+    /// completes, [`Health::health_conditions`] includes the result. `None` if there is nothing to
+    /// check.
     pub fn after_failure(
         self: &Arc<Self>,
         devices: Vec<String>,
@@ -184,10 +191,12 @@ impl Health {
         if self.check.is_none() && devices.is_empty() && !self.engine.is_wanted() {
             return None;
         }
+
         if !devices.is_empty() {
             reload_library();
         }
-        // At once, so that the next attempt already waits for it.
+
+        // Request the check immediately, so that the next attempt already waits for its result.
         self.check.iter().for_each(Check::ask);
         let health = Arc::clone(self);
         Some(async move {
@@ -201,7 +210,7 @@ impl Health {
         })
     }
 
-    /// Ends a check that still runs.
+    /// Stops the health check if it is running.
     pub fn stop(&self) {
         self.check.iter().for_each(Check::stop);
     }
@@ -231,13 +240,15 @@ impl Health {
     }
 }
 
-/// Logs which troubles have begun and ended. Their texts may change more often.
+/// Logs the health conditions that have appeared or cleared. A change of only a condition's text is
+/// not logged.
 pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
     let is_missing = |one: &HealthCondition, others: &[HealthCondition]| {
         let is_same =
             |other: &HealthCondition| other.device == one.device && other.kind == one.kind;
         one.kind != HealthConditionKind::Checking && !others.iter().any(is_same)
     };
+
     for HealthCondition { device, kind, text } in now.iter().filter(|one| is_missing(one, before)) {
         let place = device.as_deref().unwrap_or("this worker");
         match kind {
@@ -248,6 +259,7 @@ pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
             _ => tracing::warn!("{place} takes no trials: {text}"),
         }
     }
+
     for HealthCondition { device, text, .. } in before.iter().filter(|one| is_missing(one, now)) {
         let place = device.as_deref().unwrap_or("this worker");
         tracing::info!("{place} no longer has this trouble: {text}");

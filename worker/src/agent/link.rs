@@ -83,6 +83,7 @@ impl Link {
             upstream_sender,
             backoff: Backoff::for_network(seed),
         };
+
         let task = AbortOnDropHandle::new(tokio::spawn(task.run(to_send)));
         Link {
             outgoing,
@@ -93,13 +94,13 @@ impl Link {
         }
     }
 
-    /// Whether there is room for another message.
+    /// Whether the outgoing queue has space for another message.
     pub fn has_room(&self) -> bool {
         self.outgoing.capacity() > 0
     }
 
     pub fn send_events(&self, events: Vec<(u64, WorkerEvent)>) {
-        // If there is no room, the session sends them again.
+        // If the queue is full, the session sends the events again later.
         let _ = self.outgoing.try_send(FromWorker::Events(events));
     }
 
@@ -110,7 +111,7 @@ impl Link {
 
     /// Sends a heartbeat.
     pub fn send_heartbeat(&self, status: WorkerStatus) {
-        // If there is no room, the next heartbeat follows soon.
+        // If the queue is full, this heartbeat is dropped. The next heartbeat follows soon.
         let _ = self.outgoing.try_send(FromWorker::Heartbeat(status));
     }
 
@@ -153,7 +154,8 @@ impl ControlTask {
                 Ok((sender, receiver)) => {
                     self.backoff.reset();
                     last_logged.clear();
-                    // Drops messages for the previous stream. The session repeats them.
+                    // Drop the messages that were queued for the previous stream. The session
+                    // resends them.
                     while to_send.try_recv().is_ok() {}
                     if self.event_sender.send(LinkEvent::Connected).await.is_err() {
                         return;
@@ -205,12 +207,14 @@ impl ControlTask {
         } else {
             client::connect(&addresses, &self.token).await?
         };
+
         let status = self
             .status
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         let stream = fleet.worker_session(self.info.clone(), status).await?;
+
         let blobs = fleet.blobs();
         self.upstream_sender
             .send_replace(Some(Upstream { fleet, blobs }));
@@ -224,8 +228,8 @@ impl ControlTask {
         mut receiver: SessionReceiver,
         to_send: &mut mpsc::Receiver<FromWorker>,
     ) -> Option<String> {
-        // Both halves must be dropped together: the coordinator does not notice it if only one is
-        // closed.
+        // The sender and the receiver must be dropped together: the coordinator does not notice a
+        // stream of which only one half is closed.
         let mut sender = Some(sender);
         loop {
             tokio::select! {
@@ -394,8 +398,8 @@ pub async fn current_coordinator(
     coordinator.clone()
 }
 
-/// Waits until the worker has moved from its current coordinator to another one. Calls to the first
-/// one may hang then.
+/// Waits until the worker has switched to another coordinator. From then on, calls to the previous
+/// coordinator may hang.
 pub async fn coordinator_left(mut upstream: watch::Receiver<Option<Upstream>>) {
     if let Some(first) = current_coordinator(&mut upstream).await {
         let is_other = |now: &Upstream| now.fleet.address() != first.fleet.address();
@@ -404,5 +408,6 @@ pub async fn coordinator_left(mut upstream: watch::Receiver<Option<Upstream>>) {
             return;
         }
     }
+
     std::future::pending().await
 }

@@ -1,5 +1,5 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache
-//! are read later, in pieces.
+//! are streamed later.
 
 mod accounts;
 mod checkpoint;
@@ -52,18 +52,19 @@ pub enum LoaderRequest {
     Prepare {
         slot: Slot,
         job: Box<PrepareOrder>,
-        /// Gets the progress of the executor.
+        /// Receives the progress of the executor.
         stage: Stage,
-        /// Gets the prepared manifest as JSON, or the result of the part.
+        /// Receives the prepared manifest as JSON, or the result of one part of a shared
+        /// preparation.
         result: oneshot::Sender<Result<String, AttemptEnd>>,
     },
-    /// Data was prepared here and uploaded.
+    /// This worker has prepared a dataset and uploaded the result.
     Prepared {
         slot: Slot,
         key: Digest,
         manifest: String,
     },
-    /// Show a warning with the sweep, which keeps the first text of each topic.
+    /// Show a warning on the sweep. The sweep keeps only the first warning of each topic.
     Warn {
         slot: Slot,
         id: AttemptId,
@@ -89,7 +90,7 @@ pub struct Host {
     pub ports: Option<PortRange>,
     /// Whether the fleet encrypts its connections.
     pub encrypts: bool,
-    /// For programs that log with MLflow's client.
+    /// The proxy for programs that log with MLflow's client.
     pub proxy: Option<Proxy>,
 }
 
@@ -97,13 +98,14 @@ pub struct Host {
 #[derive(Clone)]
 pub struct Loader {
     pub fetcher: BlobFetcher,
-    /// All that touches the files of its attempts must run with these.
+    /// The permissions with which all code must run that touches the files of this loader's
+    /// attempts.
     pub rights: super::rights::Rights,
-    /// That of the attempt for which this clone loads.
+    /// The progress of the attempt for which this clone loads.
     pub progress: LoadProgress,
     host: Host,
     agent: mpsc::Sender<LoaderRequest>,
-    /// By the key of the preparation.
+    /// The prepared datasets, by the key of their preparation.
     prepared: Arc<Mutex<BTreeMap<Digest, Arc<PreparedData>>>>,
     /// Blobs that an executor needed, but of which the fleet had no intact copy.
     gone: Arc<Mutex<BTreeSet<Digest>>>,
@@ -114,13 +116,15 @@ pub struct Loader {
 /// An attempt that is ready to begin.
 pub struct Loaded {
     pub begin: Box<Begin>,
-    /// Keeps the files in the cache until the attempt has ended.
+    /// These pins keep the attempt's files in the cache until the attempt has ended.
     pub pins: Vec<Pin>,
-    /// Set if rows are read in pieces. Must be kept until the attempt has ended.
+    /// Set if the executor reads or writes blobs on demand. Must be kept until the attempt has
+    /// ended.
     pub blob_server: Option<BlobServer>,
-    /// Set for a program. Must be kept until its files are uploaded.
+    /// The trial's folder, if the attempt runs a program. Must be kept until the files in the
+    /// folder are uploaded.
     pub folder: Option<LockedTrialFolder>,
-    /// Must be kept until the attempt has ended.
+    /// The datasets and inputs of a program. Must be kept until the attempt has ended.
     pub data_files: Vec<DataFiles>,
 }
 
@@ -169,7 +173,7 @@ impl Loader {
     /// Downloads everything that an attempt needs.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if its files cannot be loaded.
     pub async fn load(&self, order: Box<StartOrder>, spec: &Spec) -> Result<Loaded, AttemptEnd> {
         let mut pins = Vec::new();
         let resume = self
@@ -272,7 +276,7 @@ impl Loader {
         Ok(blobs.into_iter().map(|b| self.local_blob(b)).collect())
     }
 
-    /// Downloads blobs into the cache, and reports how far that is.
+    /// Downloads blobs into the cache, and reports the progress.
     async fn download(&self, activity: Activity, blobs: &[BlobRef]) -> Result<(), FetchError> {
         let bytes = blobs.iter().map(|blob| blob.bytes).sum();
         let stage = Arc::new(self.progress.begin(activity, bytes));
@@ -285,14 +289,15 @@ impl Loader {
         Ok(())
     }
 
-    /// Makes room for files and pins them, if they fit into the cache. Returns whether they do.
+    /// Frees cache space for the files and pins them, if they fit. Returns whether they fit.
     async fn claim(&self, files: &[DatasetFile], pins: &mut Vec<Pin>) -> Result<bool, AttemptEnd> {
         let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
         let pin = on_cache(&self.fetcher.cache, move |cache| cache.claim(&blobs)).await?;
         Ok(pin.map(|pin| pins.push(pin)).is_some())
     }
 
-    /// `claimant`: the attempt, if the server uploads parts of its shared checkpoints.
+    /// Starts the server that transfers blobs for an executor. `claimant` is the attempt, if the
+    /// server uploads parts of that attempt's shared checkpoints.
     fn start_blob_server(&self, claimant: Option<AttemptId>) -> Result<BlobServer, AttemptEnd> {
         let spool = self.host.spool.clone();
         let gone = Arc::clone(&self.gone);

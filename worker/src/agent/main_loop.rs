@@ -1,8 +1,8 @@
 //! The agent's main loop passes the events of slots and connections to the worker's state machine
 //! ([`bonfire_domain::session`]), and carries out the actions that the state machine returns.
 //!
-//! The loop never waits for a process or a coordinator, and for the disk only to write unsent
-//! results.
+//! The loop never waits for a process or a coordinator. It waits for the disk only to write the
+//! file of unsent results.
 
 mod start;
 
@@ -46,8 +46,8 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a worker until `shutdown` is cancelled and everything is saved, reported and acknowledged.
 ///
-/// Without a coordinator it continues training and keeps trying to reconnect. It also ends as
-/// [`Lifetime`] decides.
+/// Without a coordinator, the worker continues training and keeps trying to reconnect. The worker
+/// also ends when its [`Lifetime`] is over.
 ///
 /// # Errors
 /// [`WorkerError`] before the first slot is offered.
@@ -60,14 +60,15 @@ pub async fn run(
     bonfire_launch::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
 
-    // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one,
-    // under the same name.
+    // A worker's slots never change. So to add GPUs that appear later, the worker leaves the fleet
+    // and joins again as a new worker, under the same name.
     loop {
         let unsent = folder.unsent_or_clear()?;
         let worker = match &unsent {
             Some(unsent) => unsent.info.worker,
             None => WorkerId(machine::random().map_err(WorkerError::Start)?),
         };
+
         config.name = Some(greeting::name(&config, worker));
         let find = gpus::find(&config.gpus, &kernels);
         let Some(found) = shutdown.run_until_cancelled(find).await else {
@@ -76,12 +77,14 @@ pub async fn run(
 
         let found = found.map_err(WorkerError::Refused)?;
         gpus::log(&found.gpus);
+
         let leave = shutdown.child_token();
         let health = Health::start(&config, &found, &folder.spool, leave.clone())?;
         let info = match &unsent {
             Some(unsent) => unsent.info.clone(),
             None => greeting::worker_info(&config, worker, &found.gpus),
         };
+
         let (mut agent, mut inputs) = Agent::start(
             &config,
             info,
@@ -131,17 +134,17 @@ struct Inputs {
 struct Agent {
     info: WorkerInfo,
     unsent_file: UnsentFile,
-    /// Set once that file is kept up to date: the number of the next event, and that of the running
-    /// attempts, at its last update.
+    /// The number of the next event and the count of running attempts when `unsent_file` was last
+    /// written. Once this is set, the file is kept up to date.
     written_at: Option<(u64, usize)>,
-    /// The attempts of an earlier worker whose results it sends.
+    /// The attempts of an earlier worker whose results this worker sends.
     adopted: BTreeSet<AttemptId>,
     clock: Clock,
     session: Session,
     lifetime: Lifetime,
     link: Link,
-    /// Keeps the blobs of unacknowledged checkpoints, because the coordinator may have deleted
-    /// them, and then asks for them again.
+    /// Pins the blobs of unacknowledged checkpoints in the cache, because the coordinator may have
+    /// deleted its copies, and then asks for the blobs again.
     checkpoint_blobs: Vec<Pin>,
     reports: SharedReports,
     event_queue: EventQueue,
@@ -150,7 +153,7 @@ struct Agent {
     /// Why the data folder cannot be written.
     disk_error: watch::Receiver<Option<String>>,
     health: Arc<Health>,
-    /// What the heartbeats say.
+    /// The health conditions that the heartbeats report.
     health_conditions: Vec<HealthCondition>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
@@ -171,8 +174,10 @@ impl Agent {
     ) -> Result<WorkerEnd, WorkerError> {
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         // Set when the worker is shutting down.
         let mut drain_deadline: Option<tokio::time::Instant> = None;
+
         loop {
             let is_busy = !self.session.is_idle()
                 || self
@@ -183,6 +188,7 @@ impl Agent {
             let departure = self
                 .lifetime
                 .check(self.clock.now(), self.is_connected, is_busy);
+
             if let Some(departure) = departure.filter(|_| drain_deadline.is_none()) {
                 tracing::info!("the worker ends: {departure}");
                 if departure == Departure::CoordinatorUnreachable
@@ -216,8 +222,8 @@ impl Agent {
                 () = tokio::time::sleep_until(deadline), if drain_deadline.is_some() => {
                     return Ok(WorkerEnd::DrainTimeout);
                 }
-                // Before the channels, which a busy program may never leave empty: the tick sends
-                // the heartbeats.
+                // The tick sends the heartbeats, so it comes before the channels, which a busy
+                // program may never leave empty.
                 _ = tick.tick() => {
                     self.report_health_conditions();
                     let released = self.supervisors.release_slots();
@@ -233,8 +239,8 @@ impl Agent {
                     }
                 }
                 Some(result) = inputs.task_results.recv() => {
-                    // The coordinator must know the trouble before the end of an attempt that it
-                    // has caused.
+                    // The coordinator must learn of a health condition before it learns of the end
+                    // of an attempt that the condition has caused.
                     self.report_health_conditions();
                     let session_inputs = self.supervisors.handle_result(result);
                     self.step_all(session_inputs);
@@ -247,10 +253,11 @@ impl Agent {
                 () = self.reports.wait_stored() => {}
             }
 
-            // Whoever has told the worker to stop may kill it before it gives up on the
-            // coordinator.
+            // Whoever has told the worker to stop may kill the worker while it still waits for the
+            // coordinator, so the results go to disk now.
             let is_cut_off = drain_deadline.is_some() && !self.is_connected;
-            // Once the file is kept, it must have each event before that is sent.
+            // Once the file of unsent results is in use, each event must be in the file before the
+            // event is sent.
             if (is_cut_off || self.written_at.is_some()) && self.written_at != Some(self.position())
             {
                 let is_complete = self.write_unsent().await && self.supervisors.running() == 0;
@@ -262,6 +269,7 @@ impl Agent {
             }
 
             self.flush();
+
             // If nothing runs and everything was reported, the worker can exit without a
             // coordinator.
             self.must_exit |=
@@ -273,13 +281,13 @@ impl Agent {
         }
     }
 
-    /// See [`Agent::written_at`].
+    /// The current value to compare with [`Agent::written_at`].
     fn position(&self) -> (u64, usize) {
         (self.session.next_sequence(), self.supervisors.running())
     }
 
-    /// Writes the file of unsent results, or removes it if all attempts are reported. Returns
-    /// whether it exists.
+    /// Writes the file of unsent results, or removes the file if all attempts are reported. Returns
+    /// whether the file exists.
     async fn write_unsent(&mut self) -> bool {
         let unsent = (!self.session.status().attempts.is_empty()).then(|| Unsent {
             info: self.info.clone(),
@@ -287,7 +295,9 @@ impl Agent {
             reports: self.reports.with(|reports| reports.clone()),
             attempts: self.supervisors.unsent(),
         });
-        // That may take long, and a connected worker must send its heartbeats.
+
+        // Syncing everything to disk may take long, and a connected worker must send its
+        // heartbeats.
         let file = self.unsent_file.clone();
         let syncs_all = !self.is_connected;
         self.written_at = Some(self.position());
@@ -295,7 +305,7 @@ impl Agent {
         tokio::task::spawn_blocking(replace).await.unwrap_or(false)
     }
 
-    /// Sends a heartbeat at once if they have changed.
+    /// Sends a heartbeat at once if the health conditions have changed.
     fn report_health_conditions(&mut self) {
         let health_conditions = self.health.health_conditions();
         if health_conditions != self.health_conditions {
@@ -363,8 +373,8 @@ impl Agent {
         }
     }
 
-    /// Passes an input to the state machine and carries out its actions. These may cause further
-    /// inputs, which are handled in the same way.
+    /// Passes an input to the state machine and carries out the resulting actions. Inputs that
+    /// these actions cause are handled recursively.
     fn step(&mut self, input: SessionInput) {
         if !matches!(input, SessionInput::Tick) {
             tracing::trace!(?input, "input of the session");
@@ -423,7 +433,8 @@ impl Agent {
         }
     }
 
-    /// Queues events for the coordinator. Attempts whose end is among them report nothing more.
+    /// Queues events for the coordinator. An attempt whose end is among the events reports nothing
+    /// more.
     fn queue_events(&mut self, events: Vec<(u64, WorkerEvent)>) {
         let is_end = |event: &WorkerEvent| matches!(event, WorkerEvent::Ended { .. });
         let ended: Vec<_> = events
@@ -431,23 +442,26 @@ impl Agent {
             .filter(|(_, event)| is_end(event))
             .filter_map(|(_, event)| event.attempt())
             .collect();
+
         self.reports.with(|reports| {
             self.event_queue.push(events, reports);
             ended.into_iter().for_each(|id| reports.end(id));
         });
     }
 
-    /// Sends metrics and log lines, and the events that do not have to wait for them.
+    /// Sends metrics and log lines, and the events that need not wait for a metric or a log line.
     fn flush(&mut self) {
         self.supervisors.lend_cores();
         self.reports.flush();
         self.supervisors.note_acknowledged(&self.session);
+
         let job_time = self.lifetime.job_time(self.clock.now());
         self.link.set_status(WorkerStatus {
             job_time,
             health_conditions: self.health_conditions.clone(),
             ..self.session.status()
         });
+
         let checkpoints = self.session.unacknowledged_checkpoints();
         let blobs = checkpoints.flat_map(|(_, checkpoint)| checkpoint.blobs());
         let digests: Vec<_> = blobs.map(|blob| blob.digest).collect();
@@ -457,6 +471,7 @@ impl Agent {
             .all()
             .map(|loader| loader.fetcher.cache.pin(digests.iter().copied()))
             .collect();
+
         while self.link.has_room() {
             let events = self
                 .reports
@@ -464,6 +479,7 @@ impl Agent {
             if events.is_empty() {
                 return;
             }
+
             tracing::trace!(?events, "events sent");
             self.link.send_events(events);
         }

@@ -1,9 +1,11 @@
-//! The files that programs have written. An output is deleted only if the fleet has stored it, a
-//! person has said so, or a search has beaten its trial. Everything else stays on this worker.
+//! Manages outputs: the files that programs have written. An output is deleted only if the fleet
+//! has stored it, a person has asked for its deletion, or its trial has lost in a search. All other
+//! outputs stay on this worker.
 //!
-//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps
-//! give the proofs in `permission` that `AttemptFolders::delete` demands. `keeper` repeats the
-//! steps for files that have stayed, and for files that `recover` finds after a crash.
+//! `list` finds the outputs, `selection` decides what happens to each file, and `store` uploads the
+//! selected files. These steps produce the proofs (see `permission`) that `AttemptFolders::delete`
+//! requires. `retained_folders` repeats the steps for files that have stayed on the worker, and for
+//! files that `recovery` finds after a crash.
 
 mod calls;
 mod folder;
@@ -44,11 +46,13 @@ use self::store::FolderStoreTask;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::config::WorkerConfig;
 
-/// Other members that work in a folder are ended within this time, unless their worker hangs.
+/// How long to wait for the attempt's other members that work in the same folder. They are stopped
+/// within this time, unless their worker hangs.
 const OTHER_MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
 const OTHER_MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A delivery is refused if the coordinator is deleting an equal blob. An upload is refused if
-/// another member still writes the file.
+/// Storing is retried because it can fail temporarily: the coordinator refuses a delivery while it
+/// is deleting an identical blob, and refuses an upload if another member is still writing the
+/// file.
 const STORE_TRIES_MAX: u32 = 3;
 
 /// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data
@@ -83,7 +87,7 @@ pub struct LockedTrialFolder {
 pub struct OutputReport {
     /// Lines for the trial's log.
     pub messages: Vec<String>,
-    /// Notes that no delivery could bring to the coordinator.
+    /// Notes about the outputs that could not be delivered to the coordinator.
     pub undelivered: Vec<String>,
     /// Set if the program has failed on a full disk.
     pub full_disk_cause: Option<FullDiskCause>,
@@ -110,7 +114,7 @@ impl OutputStorage {
         }
     }
 
-    /// A copy that manages the data folder of an account.
+    /// Returns a copy of this storage that manages the data folder of a user account.
     pub fn of_account(&self, data_folder: PathBuf, fetcher: BlobFetcher) -> OutputStorage {
         OutputStorage {
             data_folder,
@@ -128,7 +132,7 @@ impl OutputStorage {
             .then(|| blake3::keyed_hash(&self.seal_key.0, text.as_bytes()).to_string())
     }
 
-    /// The record of an attempt that has not ended. `spool`: the attempt's folder.
+    /// Creates the record of an attempt that has not ended yet. `spool` is the attempt's folder.
     pub fn record(
         &self,
         writer: Writer,
@@ -152,8 +156,8 @@ impl OutputStorage {
     /// Stores the outputs of a program that has ended, and frees the path of its folder.
     ///
     /// - `error`: how the program has failed, if it has.
-    /// - `acknowledged`: fires when the coordinator has the attempt's events. The policy depends on
-    ///   their values and checkpoints.
+    /// - `acknowledged`: fires when the coordinator has received the attempt's events. The output
+    ///   policy depends on the values and checkpoints in those events.
     pub async fn end(
         self,
         trial_folder: LockedTrialFolder,
@@ -171,8 +175,8 @@ impl OutputStorage {
                 && scanned.list().is_empty()
                 && scanned.links().is_empty();
             if !is_empty {
-                // After a crash during the upload, the user is then told that the program had
-                // finished. The earlier record is safe, too.
+                // Update the record so that, after a crash during the upload, the user is told that
+                // the program had finished. If the write fails, the earlier record is safe too.
                 scanned.record.is_cut_short = true;
                 let _ = scanned.write_record();
             }
@@ -186,8 +190,8 @@ impl OutputStorage {
             self.store_folder(&mut folder).await
         };
 
-        // The other members may not be told to end until this attempt's end is reported, so the
-        // report cannot wait for them.
+        // The other members may be told to stop only after this attempt's end is reported, so the
+        // report must not wait for those members.
         let has_other_members = folder.has_other_members();
         let (moved, has_moved) = oneshot::channel::<()>();
         self.deletions.spawn_blocking(move || {
@@ -201,7 +205,7 @@ impl OutputStorage {
         });
 
         if !has_other_members && !is_empty {
-            // Afterwards, the files that stay are where the notes say.
+            // Wait for the move, so that the retained files are at the paths that the notes give.
             let _ = has_moved.await;
         }
 
@@ -288,8 +292,8 @@ impl OutputStorage {
 }
 
 impl LockedTrialFolder {
-    /// Moves away what an earlier attempt has left at the path, and writes the record. Must be
-    /// called before the program starts.
+    /// Moves aside any files that an earlier attempt has left in the trial's folder, and writes the
+    /// record. Must be called before the program starts.
     pub async fn prepare(self) -> io::Result<LockedTrialFolder> {
         blocking(move || {
             self.folder
@@ -313,8 +317,8 @@ fn delete(folder: &AttemptFolders, permits: &DeletionPermits) -> Vec<PathBuf> {
     })
 }
 
-/// Shows whether a later worker has the same secret values. The digest is too short to confirm a
-/// guess of a secret.
+/// A digest with which a later worker checks that it has the same secret values. The digest is too
+/// short to confirm a guess of a secret.
 fn digest_of_secrets(names: &[String]) -> String {
     Digest::of(secrets_of(names).join("\n").as_bytes()).hex()[..6].to_owned()
 }

@@ -1,14 +1,14 @@
 //! A proxy that lets programs call the coordinator without a token of the fleet, mostly with
 //! MLflow's client.
 //!
-//! Each program gets an address on this machine that contains a secret. Calls to it are forwarded
-//! to the coordinator, with the trial as the run, and have the permissions of the attempt. Metrics
+//! Each program gets a local URL that contains a secret. Calls to that URL are forwarded to the
+//! coordinator, with the trial as the MLflow run, and have the permissions of the attempt. Metrics
 //! are also written to the trial's metrics file, so that the search can use them.
 //!
-//! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All
-//! their calls are forwarded, also those of gRPC.
+//! Retraining jobs use the fleet's own client, which sends the secret as its token. All calls of
+//! these jobs are forwarded, including gRPC calls.
 //!
-//! With `data.stream`, a program has a second address, at which [`files`] answers.
+//! With `data.stream`, a program gets a second URL, which [`files`] serves.
 
 pub mod files;
 mod steps;
@@ -54,7 +54,7 @@ const GET_RUN: &str = "/api/2.0/mlflow/runs/get?";
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A program that may log.
+/// A program that is allowed to log through the proxy.
 struct Client {
     run: String,
     /// Tells the coordinator for which attempt a call is made.
@@ -69,9 +69,9 @@ struct Client {
 }
 
 impl Client {
-    /// MLflow's client refuses to start the run of the trial if the program has set another
-    /// experiment. So the run is first moved to that experiment. Returns the path of the call that
-    /// moves it.
+    /// MLflow's client refuses to start the trial's run if the program has set a different
+    /// experiment, so the proxy first moves the run to that experiment. Returns the path of the
+    /// call that moves the run.
     fn move_run(&mut self, path: &str) -> Option<String> {
         let experiment = self.experiment.as_mut()?;
         if let Some(query) = path.strip_prefix(GET_EXPERIMENT) {
@@ -91,7 +91,7 @@ impl Client {
 #[derive(Clone)]
 pub struct Proxy {
     port: u16,
-    /// By the secret in the address.
+    /// The clients, keyed by the secret in their URL.
     clients: Arc<Clients>,
     streams: Arc<Streams>,
     _task: Arc<AbortOnDropHandle<()>>,
@@ -110,6 +110,7 @@ impl Proxy {
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let listener = TcpListener::from_std(listener)?;
+
         let clients = Arc::default();
         let streams = Arc::default();
         let task = rights.spawn(serve(
@@ -130,7 +131,7 @@ impl Proxy {
     /// Creates an address for a trial, and returns the environment variables for MLflow's client.
     ///
     /// - `from`: the checkpoint from which the trial continues.
-    /// - `is_job`: whether it is the job of a retraining, or the hand-over job of a step.
+    /// - `is_job`: whether the trial is a retraining job, or the hand-over job of a step.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -152,8 +153,10 @@ impl Proxy {
             ),
             ("MLFLOW_RUN_ID", run.clone()),
         ];
+
         let mut clients = lock(&self.clients);
-        // The folder of an attempt exists from its start to its end.
+        // Forget the clients of ended attempts. An attempt's folder exists from its start to its
+        // end.
         clients.retain(|_, client| {
             client.created.elapsed() < START_TIMEOUT
                 || client.metrics_file.parent().is_some_and(Path::exists)
@@ -168,6 +171,7 @@ impl Proxy {
             experiment: Some(String::new()),
         };
         clients.insert(secret, client);
+
         Ok(variables
             .map(|(name, value)| (name.to_owned(), value))
             .into())
@@ -229,7 +233,7 @@ async fn serve(
             continue;
         }
 
-        // Otherwise the end of an answer may wait for an acknowledgement.
+        // Without `TCP_NODELAY`, the end of a response may wait for a TCP acknowledgement.
         let _ = stream.set_nodelay(true);
         let clients = Arc::clone(&clients);
         let streams = Arc::clone(&streams);
@@ -239,7 +243,8 @@ async fn serve(
             let upstream = upstream.clone();
             let for_files = call_for_files(request.uri().path(), &streams);
             async move {
-                // These calls wait for the next coordinator.
+                // Calls for files do not fail when the coordinator changes: they wait for the next
+                // coordinator.
                 if let Some((stream, call)) = for_files {
                     return Ok(files::respond(stream, &call, request).await);
                 }
@@ -261,16 +266,16 @@ async fn serve(
     }
 }
 
-/// For a path below an address of [`Proxy::add_stream`]: the stream, if its attempt still runs, and
-/// the rest of the path.
+/// Parses a path below a URL from [`Proxy::add_stream`]. Returns the stream, if its attempt is
+/// still running, and the rest of the path.
 fn call_for_files(path: &str, streams: &Streams) -> Option<(Option<Arc<FileStream>>, String)> {
     let (secret, rest) = path.strip_prefix('/')?.split_once('/')?;
     let call = rest.strip_prefix("files/")?.to_owned();
     Some((lock(streams).get(secret).and_then(Weak::upgrade), call))
 }
 
-/// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of
-/// them an attempt may make.
+/// Whether `path` is a call of MLflow's client or of `bonfire serve`. The coordinator decides which
+/// of these calls an attempt may make.
 fn is_allowed(path: &str) -> bool {
     let prefixes = ["/api/", "/v1/rollouts/", "/v1/monitoring/"];
     prefixes.iter().any(|prefix| path.starts_with(prefix))
@@ -278,8 +283,8 @@ fn is_allowed(path: &str) -> bool {
         || (path.starts_with("/v1/deployments/") && path.ends_with("/replicas"))
 }
 
-/// The secret of the job that has sent a request, if it is one. A token has twice the length, so it
-/// has the secret twice.
+/// The secret of the job that sent `request`; `None` if the sender is not a job. A token is twice
+/// as long as a secret, so a job's token is its secret written twice.
 fn job_secret(request: &Request<Incoming>, clients: &Clients) -> Option<String> {
     let bearer = request.headers().get(header::AUTHORIZATION)?;
     let token = bearer.to_str().ok()?.strip_prefix("Bearer ")?;
@@ -398,10 +403,12 @@ fn copy_metrics(body: &[u8], run: &str, clients: &Clients, secret: &str) {
     if call.get("run_id").and_then(Value::as_str) != Some(run) {
         return;
     }
+
     let mut clients = lock(clients);
     let Some(client) = clients.get_mut(secret) else {
         return;
     };
+
     let lines = client.steps.metrics_lines(&call);
     let file = File::options().append(true).open(&client.metrics_file);
     // This may fail after the end of the attempt, when the file is no longer needed.

@@ -1,8 +1,8 @@
-//! Runs tasks of the agent with the rights of a user.
+//! Runs tasks of the agent with the permissions of a user account.
 //!
-//! Each account has a runtime of its own, whose threads have that account's ids. Whatever a task
-//! does to files there, the kernel checks it as it would for the user. So no code that stores,
-//! restores or deletes has to beware of links.
+//! Each account has its own runtime, whose threads have that account's user and group ids. The
+//! kernel checks every file operation on those threads as it would for the user. So the code that
+//! stores, restores or deletes files need not guard against malicious links.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -17,13 +17,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 const THREADS_MAX: usize = 8;
 
-/// By default the worker's own. The threads end with the last clone.
+/// The permissions with which tasks run; by default, the worker's own. An account's threads end
+/// when the last clone is dropped.
 #[derive(Clone, Default)]
 pub struct Rights(Option<watch::Receiver<Option<Result<Handle, String>>>>);
 
 impl Rights {
-    /// Does not wait. `folder`: is made for the account. `prepare`: runs with the account's rights,
-    /// before any task.
+    /// Starts a runtime for the account `name`, without waiting for it. `folder` is created for the
+    /// account. `prepare` runs with the account's permissions, before any task.
     pub fn of(
         name: String,
         folder: PathBuf,
@@ -51,6 +52,7 @@ impl Rights {
                         .enable_all()
                         .build()
                 });
+
                 let handle = started.as_ref().map(|runtime| runtime.handle().clone());
                 ready.send_replace(Some(
                     handle.map_err(|error| format!("cannot use the account {name}: {error}")),
@@ -74,7 +76,7 @@ impl Rights {
     }
 
     /// # Errors
-    /// The account cannot be used. The work has not begun then.
+    /// The account cannot be used. In that case `work` has not started.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl Future<Output = T> + Send + 'static,
@@ -82,12 +84,14 @@ impl Rights {
         let Some(mut ready) = self.0 else {
             return Ok(work.await);
         };
+
         let handle = ready
             .wait_for(Option::is_some)
             .await
             .ok()
             .and_then(|ready| ready.clone())
             .ok_or("cannot start a thread")??;
+
         AbortOnDropHandle::new(handle.spawn(work))
             .await
             .map_err(|error| error.to_string())

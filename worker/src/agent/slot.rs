@@ -1,6 +1,6 @@
 //! Manages the executor process of a slot. The process is reused after an attempt that ended
-//! normally, and replaced otherwise. A model on a GPU or with fixed threads, and a program with an
-//! account, get a process of their own.
+//! normally, and replaced otherwise. A model that runs on a GPU or with a fixed number of threads
+//! gets a dedicated process, and so does a program that runs under an account.
 //!
 //! Each slot has its own task, which also checks the limits of the running attempt, and finds out
 //! why a process ended.
@@ -49,12 +49,12 @@ pub struct SlotConfig {
     pub nice: i32,
     /// Number of attempts after which a process is replaced.
     pub attempts_max: u32,
-    /// In bytes. A process that has more memory after an attempt is replaced.
+    /// A process that uses more memory than this after an attempt is replaced. In bytes.
     pub idle_memory_max: u64,
 }
 
 impl SlotConfig {
-    /// `threads`: of each executor.
+    /// `threads`: the number of threads of each executor.
     pub(crate) fn new(config: &ExecutorConfig, threads: usize) -> SlotConfig {
         let launch = match &config.launch {
             Some(launch) => Launch {
@@ -77,7 +77,7 @@ impl SlotConfig {
 pub struct Limits {
     pub time: Option<Duration>,
     pub no_progress: Option<Duration>,
-    /// In bytes, without mapped files.
+    /// The memory limit in bytes. Mapped files do not count.
     pub memory: Option<u64>,
 }
 
@@ -90,7 +90,7 @@ pub enum SlotOrder {
     },
     /// Replaces the limits of the attempt.
     Limits(Limits),
-    /// Ends the attempt by force, but lets its executor store what it has written.
+    /// Ends the attempt by force, but lets the executor store what the attempt has written.
     Kill,
     /// Kills the process of the attempt at once.
     Discard,
@@ -107,9 +107,10 @@ pub enum SlotEvent {
     /// A log line of the attempt.
     Log(LogLine),
     Usage(Usage),
-    /// The first event of a slot that only starts a process when it gets work. The slot is ready.
+    /// The slot is ready, but starts a process only when it gets work. This is the first event of
+    /// such a slot.
     Dormant,
-    /// The process has ended during the attempt. It is replaced.
+    /// The executor process has ended during the attempt, and will be replaced.
     Died(AttemptEnd),
 }
 
@@ -120,13 +121,14 @@ struct CurrentAttempt {
     id: AttemptId,
     limits: Limits,
     started: Instant,
-    /// Set while it waits for other members, which may still be downloading. That does not count
-    /// towards its time limit.
+    /// Set while the attempt waits for its other members, which may still be downloading. The wait
+    /// does not count towards the time limit.
     waits_since: Option<Instant>,
     last_progress: Instant,
-    /// Set if the attempt was told to end: whether it may write a checkpoint first.
+    /// Set if the attempt was told to end. The value says whether the attempt may write a
+    /// checkpoint first.
     requested_end: Option<bool>,
-    /// When a member that need not print anything last used the processor.
+    /// When the attempt last used the CPU. Only updated for a member that need not print anything.
     last_busy: Instant,
     /// Whether several workers run the attempt.
     has_others: bool,
@@ -148,14 +150,15 @@ struct SlotState {
     kill_reason: Option<KillReason>,
     /// Last measured memory use of the process in bytes.
     memory: u64,
-    /// Events that the agent has not taken yet. Nothing more is read from the process while there
-    /// are any.
+    /// Events that the agent has not taken yet. Nothing more is read from the process until the
+    /// agent takes these events.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
     must_replace: bool,
-    /// Environment variables for the process of the attempt or preparation, if that needs a process
-    /// of its own.
+    /// Environment variables for the process, if the attempt or preparation needs a dedicated
+    /// process.
     own_variables: Option<Vec<(String, String)>>,
-    /// Whether the process was started with such variables.
+    /// Whether the process was started with `own_variables`, and so serves only one attempt or
+    /// preparation.
     is_single_use: bool,
 }
 
@@ -181,13 +184,13 @@ impl SlotState {
         self.current.is_some() || self.preparing.is_some()
     }
 
-    /// The variables of the attempt or preparation that waits for a process of its own.
+    /// The environment variables of the attempt or preparation that waits for a dedicated process.
     fn own_variables(&self) -> Option<&[(String, String)]> {
         self.own_variables.as_deref().filter(|_| self.has_work())
     }
 
-    /// Must be called before an attempt or a preparation begins. Work with variables shares its
-    /// process with no other work.
+    /// Decides whether the next work needs a new process: work with `variables` shares its process
+    /// with no other work. Must be called before an attempt or a preparation begins.
     fn select_process(&mut self, variables: Option<Vec<(String, String)>>) {
         if variables.is_some() || self.own_variables().is_some() {
             self.must_replace = true;
@@ -201,7 +204,7 @@ impl SlotState {
         self.config.launch.with_variables(variables)
     }
 
-    /// Sends the events to the agent, if its queue is not full.
+    /// Sends the unsent events to the agent, unless the agent's queue is full.
     fn try_send_events(&mut self, events: &mpsc::Sender<SlotEvents>) {
         if let Ok(permit) = events.try_reserve() {
             permit.send((self.slot, std::mem::take(&mut self.unsent_events)));
@@ -218,8 +221,8 @@ impl SlotState {
         self.process = Some(process);
     }
 
-    /// Must be called if no process can be started. Ends the attempt that waits for the process;
-    /// the leader starts it again later.
+    /// Ends the attempt that waits for a process; the leader starts the trial again later. Must be
+    /// called if no process can be started.
     fn fail_start(&mut self, error: &std::io::Error) {
         if !self.has_work() {
             return;
@@ -253,6 +256,7 @@ impl SlotState {
                     program: RunningProgram::of(&begin),
                     ending: Ending::default(),
                 });
+
                 if let Some(process) = &mut self.process {
                     process.lines.clear();
                 }
@@ -289,12 +293,13 @@ impl SlotState {
         self.send_order(order);
     }
 
-    /// Kills the process. Only the first reason counts.
+    /// Kills the process. If this is called several times, only the first reason counts.
     fn kill(&mut self, reason: KillReason) {
         self.kill_reason.get_or_insert(reason);
         match &mut self.process {
             Some(process) => process.kill(),
-            // The process has not started yet. The attempt that waits for it ends in the same way.
+            // The process has not started yet. The waiting attempt ends as if its process had been
+            // killed.
             None => {
                 let end = self.decide_end(None, false, &[]);
                 self.end_attempt(end);
@@ -334,6 +339,7 @@ impl SlotState {
                 kill_leftovers(&program.spool);
                 program.remove_preloader(process.pid);
             }
+
             let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
             tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");
             self.log_end(&end);
@@ -341,7 +347,7 @@ impl SlotState {
         }
     }
 
-    /// Logs an end that the executor could not know.
+    /// Adds the attempt's end to its log, for an end that the executor could not know about.
     fn log_end(&mut self, end: &AttemptEnd) {
         if let Some(current) = &self.current {
             let text = match end {
@@ -356,7 +362,7 @@ impl SlotState {
     }
 
     fn handle_message(&mut self, mut message: ExecutorMessage) {
-        // A process that is about to be replaced has nothing to say about the next attempt.
+        // Messages from a process that is about to be replaced do not concern the next attempt.
         if self.must_replace && self.is_single_use {
             return;
         }
@@ -368,13 +374,15 @@ impl SlotState {
                 let Some(current) = self.current.take() else {
                     return;
                 };
+
                 let is_program = current.program.is_some();
                 let is_normal = matches!(
                     end,
                     AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped
                 );
+
                 // If the process was killed after it had sent this message, the next attempt needs
-                // a new one.
+                // a new process.
                 self.must_replace |= self.kill_reason.take().is_some();
                 if let Some(process) = &mut self.process {
                     process.attempts += 1;
@@ -385,15 +393,15 @@ impl SlotState {
                         (!is_normal && !is_program) || is_worn || self.is_single_use;
                 }
             }
-            // If an attempt ends before its data is prepared, the next one may already wait for
-            // other data.
+            // The key must match: if an attempt ends before its data is prepared, the next attempt
+            // may already wait for other data.
             ExecutorMessage::Prepared { key, .. } if self.preparing == Some(*key) => {
                 self.preparing = None;
                 self.must_replace |= self.is_single_use;
             }
             ExecutorMessage::Progress => return,
-            // The user of an account can control its executor, which must not supply the data of
-            // others.
+            // The user of an account can control that account's executor, so the executor must not
+            // be able to supply data for other users.
             ExecutorMessage::PreparedPiece { .. } if self.preparing.is_none() => return,
             _ => {}
         }
@@ -418,7 +426,8 @@ impl SlotState {
         })
     }
 
-    /// Reports the end of the attempt, and of the preparation, whose process has ended.
+    /// Reports the end of the current attempt and of the current preparation, after their process
+    /// has ended.
     fn end_attempt(&mut self, end: AttemptEnd) {
         self.waiting_orders.clear();
         if let Some(key) = self.preparing.take() {
@@ -434,7 +443,7 @@ impl SlotState {
     }
 }
 
-/// The environment variables of an attempt that needs a process of its own.
+/// The environment variables of an attempt that needs a dedicated process.
 fn own_variables(begin: &Begin) -> Option<Vec<(String, String)>> {
     if let Some(name) = begin
         .program
@@ -443,8 +452,10 @@ fn own_variables(begin: &Begin) -> Option<Vec<(String, String)>> {
     {
         return Some(vec![(account::VARIABLE.to_owned(), name)]);
     }
+
     if let Threads::Fixed(count) = begin.threads {
         return Some(vec![(THREADS_VARIABLE.to_owned(), count.to_string())]);
     }
+
     begin.gpu.as_ref().map(|gpu| gpu.variables.clone())
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 /// The start of the name of the file that `sitecustomize.py` opens. The id of the process follows.
 const FILE_PREFIX: &str = "bonfire-stacks-";
-/// Maximum time for each of the two ways.
+/// Timeout for each of the two methods, `py-spy` and `faulthandler`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The stacks are complete if nothing was added to them for this long.
 const QUIET: Duration = Duration::from_millis(50);
@@ -44,8 +44,8 @@ struct Frame {
     line: i64,
 }
 
-/// The stacks of those processes that run Python. `work`: their working directory, which differs
-/// between the members of an attempt.
+/// Collects the stacks of the Python processes among `pids`. `work` is their working directory,
+/// which differs between the members of an attempt.
 pub async fn collect_stacks(
     pids: Vec<u32>,
     work: &Path,
@@ -58,8 +58,10 @@ pub async fn collect_stacks(
     for (pid, file) in python.take(PROCESSES_MAX) {
         tasks.spawn(async move { (pid, threads_of(pid, file, may_spy).await) });
     }
+
     let mut found = tasks.join_all().await;
     found.sort_by_key(|(pid, _)| *pid);
+
     let describe = |(pid, threads): (u32, Option<Vec<Thread>>)| {
         let stack = threads.map_or_else(|| NO_STACK.to_owned(), |threads| text(&threads, work));
         let command = redact(&words_of(pid, "cmdline").join(" "), secrets);
@@ -76,6 +78,7 @@ pub async fn collect_stacks(
             stack: redact(&stack, secrets),
         }
     };
+
     found.into_iter().map(describe).collect()
 }
 
@@ -90,7 +93,7 @@ fn stack_file(pid: u32) -> Option<PathBuf> {
 async fn threads_of(pid: u32, file: Option<PathBuf>, may_spy: bool) -> Option<Vec<Thread>> {
     match timeout(TIMEOUT, async { may_spy.then(|| ask_py_spy(pid))?.await }).await {
         Ok(Some(threads)) => Some(threads),
-        // It is not installed, or may not read other processes.
+        // `py-spy` is not installed, or is not allowed to read other processes.
         _ => timeout(TIMEOUT, ask_process(pid, &file?)).await.ok()?,
     }
 }
@@ -105,8 +108,8 @@ async fn ask_py_spy(pid: u32) -> Option<Vec<Thread>> {
 }
 
 async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
-    // The process may have put something else behind its descriptor, which only the worker could
-    // read.
+    // Check the file before reading it: the process may have pointed its descriptor at a file that
+    // only the worker is allowed to read.
     let found = File::options()
         .read(true)
         .custom_flags(libc::O_PATH)
@@ -117,9 +120,11 @@ async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
         .metadata()
         .ok()
         .filter(|file| file.is_file() && file.nlink() == 0 && file.uid() == owner)?;
+
     let mut file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
     file.seek(SeekFrom::End(0)).ok()?;
     tree::send(pid, Signal::SIGURG);
+
     let mut file = file.take(STACK_BYTES_MAX);
     let mut bytes = Vec::new();
     loop {

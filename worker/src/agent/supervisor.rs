@@ -1,5 +1,5 @@
-//! Supervises the attempt of each slot while it loads, runs, and uploads its checkpoints. Turns
-//! events of slots into inputs of the worker's state machine.
+//! Supervises the attempt of each slot while the attempt loads, runs, and uploads its checkpoints.
+//! Turns the events of slots into inputs for the worker's state machine.
 
 mod attach;
 mod attempt;
@@ -64,11 +64,11 @@ pub(super) enum TaskResult {
         id: AttemptId,
         kept: OutputReport,
     },
-    /// The machine was looked at after this attempt had failed.
+    /// The health check of the machine after this attempt's failure has finished.
     Diagnosed { slot: Slot, id: AttemptId },
 }
 
-/// All slots of this worker.
+/// The supervisors of all slots of this worker.
 pub(super) struct SlotSupervisors {
     supervisors: Vec<SlotSupervisor>,
     pub(super) loaders: Loaders,
@@ -77,20 +77,21 @@ pub(super) struct SlotSupervisors {
     specs: SpecCache,
     health: Arc<Health>,
     worker_name: String,
-    /// The bytes that were uploaded at the last check for progress.
+    /// The total of uploaded bytes at the last check for progress.
     sent_bytes: u64,
 }
 
 struct SlotSupervisor {
     orders: mpsc::Sender<SlotOrder>,
-    /// All but the last one have released the slot, and only upload.
+    /// The attempts on this slot. All but the last attempt have released the slot, and only upload.
     attempts: Vec<ActiveAttempt>,
     preparing: Option<Preparing>,
-    /// How many attempts in a row it has handed back.
+    /// How many attempts in a row this slot has handed back unstarted because of a health
+    /// condition.
     hand_backs: u32,
 }
 
-/// Data that an executor prepares, and who waits for it.
+/// Data that an executor is preparing, with the channel to the loader that waits for the data.
 struct Preparing {
     key: Digest,
     stage: Stage,
@@ -124,7 +125,7 @@ impl SlotSupervisors {
         }
     }
 
-    /// Starts an attempt, once its data and checkpoint are downloaded.
+    /// Starts an attempt, once the attempt's data and checkpoint are downloaded.
     pub(super) fn begin(&mut self, slot: Slot, order: Box<StartOrder>) -> Vec<SessionInput> {
         let id = order.id;
         let from = order.from.as_ref();
@@ -142,6 +143,7 @@ impl SlotSupervisors {
         } else {
             format!("[{}] ", id.attempt.member())
         };
+
         let index = supervisor.attempts.len();
         supervisor
             .attempts
@@ -165,6 +167,7 @@ impl SlotSupervisors {
                 return self.advance(slot, id);
             }
         };
+
         attempt.limits = limits(&spec);
         attempt.program = losses::ProgramAtRisk::of(&spec, &order);
         attempt.uploads.retention = QueueRetention::new(&spec, &order);
@@ -190,12 +193,13 @@ impl SlotSupervisors {
 
         let task = tokio::spawn(async move {
             let load = async {
-                // First, because the image may be a large download.
+                // The container engine is checked first, because the image may be a large download.
                 let engine = if spec.has_image() {
                     Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?)
                 } else {
                     None
                 };
+
                 let load = loader
                     .rights
                     .clone()
@@ -206,28 +210,33 @@ impl SlotSupervisors {
                 if let Some(program) = &mut loaded.begin.program {
                     program.engine = engine;
                 }
+
                 let look = || async { health.before_start(&devices).await.map_or(Ok(()), Err) };
                 allow_start(look, &reports, id, hand_backs).await?;
                 Ok::<_, AttemptEnd>(loaded)
             };
+
             let result = load.await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Loaded { slot, id, result }).await;
         });
+
         attempt.loading = Some(AbortOnDropHandle::new(task));
         vec![]
     }
 
-    /// Sends the order to begin to the slot's executor.
+    /// Tells the slot's executor to begin the attempt.
     fn send_begin(&mut self, slot: Slot, begin: Box<Begin>, pins: Vec<Pin>) -> Vec<SessionInput> {
         let id = begin.order.id;
         let Some((orders, attempt)) = self.orders_and_attempt(slot, id) else {
             return vec![];
         };
+
         attempt.loading = None;
         attempt.pins = pins;
         attempt.has_begun = true;
         attempt.lent_cores = matches!(begin.threads, Threads::Elastic { .. }).then_some(0);
+
         let limits = attempt.limits;
         if orders.try_send(SlotOrder::Begin { begin, limits }).is_err() {
             attempt.end = Some(failed(Failure::Io, "the slot accepts no orders"));
@@ -235,7 +244,7 @@ impl SlotSupervisors {
         self.advance(slot, id)
     }
 
-    /// Tells the executor to end an attempt. If the attempt is still loading, it ends at once.
+    /// Tells the executor to end an attempt. An attempt that is still loading ends at once.
     pub(super) fn end(&mut self, slot: Slot, id: AttemptId, save: bool) -> Vec<SessionInput> {
         if let Some((orders, attempt)) = self.orders_and_attempt(slot, id) {
             attempt.progress.is_ordered_to_end = true;
@@ -253,7 +262,8 @@ impl SlotSupervisors {
         self.advance(slot, id)
     }
 
-    /// Passes the member list of an attempt to its executor, unless the executor already has it.
+    /// Passes the member list of an attempt to its executor, unless the executor already has that
+    /// list.
     pub(super) fn meet(&mut self, slot: Slot, id: AttemptId, peers: Vec<Peer>) {
         let Some((orders, attempt)) = self.orders_and_attempt(slot, id) else {
             return;
@@ -261,6 +271,7 @@ impl SlotSupervisors {
         let Some((_, known_ids)) = &mut attempt.listening else {
             return;
         };
+
         let ids: Vec<u16> = peers.iter().map(|peer| peer.number).collect();
         let order = SlotOrder::Executor(ExecutorOrder::Meet(peers));
         // If the queue is full, the coordinator repeats the order later.
@@ -298,7 +309,7 @@ impl SlotSupervisors {
             } => {
                 if let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) {
                     let key = job.key;
-                    // If `result` is dropped, the loader knows that it failed.
+                    // If `result` is dropped, the loader knows that the preparation has failed.
                     let order = SlotOrder::Executor(ExecutorOrder::Prepare(job));
                     if supervisor.orders.try_send(order).is_ok() {
                         supervisor.preparing = Some(Preparing { key, stage, result });
@@ -336,6 +347,7 @@ impl SlotSupervisors {
                 let Some(attempt) = attempt.filter(|attempt| attempt.loading.is_some()) else {
                     return vec![];
                 };
+
                 match result {
                     Ok(loaded) => {
                         attempt.blob_server = loaded.blob_server;
@@ -385,7 +397,8 @@ impl SlotSupervisors {
         }
     }
 
-    /// `is_full`: whether the disk is known to be full.
+    /// Frees disk space in the cache of each loader. `is_full`: whether the disk is known to be
+    /// full.
     fn make_room(&self, is_full: bool) {
         for loader in self.loaders.all() {
             let fetcher = loader.fetcher.clone();
@@ -395,13 +408,13 @@ impl SlotSupervisors {
         }
     }
 
-    /// An attempt, if it is still on this slot.
+    /// The attempt `id`, if it is still on this slot.
     fn attempt(&mut self, slot: Slot, id: AttemptId) -> Option<&mut ActiveAttempt> {
         self.orders_and_attempt(slot, id)
             .map(|(_, attempt)| attempt)
     }
 
-    /// An attempt, if it is still on this slot, with the channel for orders to the slot.
+    /// The attempt `id`, if it is still on this slot, with the channel for orders to the slot.
     fn orders_and_attempt(
         &mut self,
         slot: Slot,

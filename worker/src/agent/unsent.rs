@@ -1,9 +1,9 @@
-//! Results that a worker could not send before it ended. The next worker in its folder sends them
-//! under the same id, leaves, and then joins as a new one. To the coordinator, that is a worker
-//! that has reconnected.
+//! Results that a worker could not send before it ended. The next worker in the same data folder
+//! sends the results under the old worker's id, leaves, and then joins as a new worker. To the
+//! coordinator, it looks as if the old worker has reconnected.
 //!
-//! They are described in a file, which must have every event that was sent: the next worker would
-//! give other events the same numbers.
+//! The results are saved in a file. That file must cover every event that was sent, or the next
+//! worker would reuse their sequence numbers for other events.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::link::reports::Reports;
 use super::supervisor::UnsentAttempt;
 
-/// Raise it when a type in [`Unsent`] changes.
+/// The version of the file format. Increase it when a type in [`Unsent`] changes.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -33,8 +33,8 @@ pub(super) struct Unsent {
 #[derive(Clone)]
 pub(super) struct UnsentFile {
     path: PathBuf,
-    /// Its first bytes. They differ with the token, since trials of another fleet have the same
-    /// ids, and with the folder, since it has absolute paths.
+    /// The first bytes of the file. They depend on the token, because trials of another fleet have
+    /// the same ids, and on the folder, because the file contains absolute paths.
     header: Digest,
 }
 
@@ -47,7 +47,7 @@ impl UnsentFile {
         }
     }
 
-    /// `None` if there is no file, or after a warning that it cannot be used.
+    /// Reads the file. `None` if it is missing or unusable; an unusable file logs a warning.
     pub fn read(&self) -> Option<Unsent> {
         let bytes = fs::read(&self.path).ok()?;
         let body = bytes.strip_prefix(self.header.0.as_slice());
@@ -61,8 +61,8 @@ impl UnsentFile {
         unsent
     }
 
-    /// Writes or removes the file, and returns whether it exists. `syncs_all`: the files that it
-    /// names must outlast a loss of power, too.
+    /// Writes or removes the file, and returns whether it exists afterwards. With `syncs_all`, the
+    /// files that it refers to are also made to survive a power loss.
     pub fn replace(&self, unsent: Option<&Unsent>, syncs_all: bool) -> bool {
         match unsent.map(|unsent| self.write(unsent, syncs_all)) {
             Some(Ok(())) => return true,

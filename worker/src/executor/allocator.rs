@@ -1,12 +1,13 @@
 //! The system's allocator, with two differences.
 //!
-//! An executor that gets no memory ends with a special exit status. By default, Rust aborts the
-//! process, which looks like a crash. A worker on which several executors crash is quarantined, but
-//! here the trial is the cause.
+//! An executor whose allocation fails exits with a special status. By default, Rust aborts the
+//! process, which looks like a crash. Several crashes get a worker quarantined, although here the
+//! trial is at fault.
 //!
-//! Blocks with a large alignment are cut out of ordinary ones. glibc's `posix_memalign` needs a
-//! free block that is larger than the one it returns, so it cannot use that one again. The packed
-//! matrices of each training step would leave holes of up to a third of the memory.
+//! Blocks with a large alignment are carved out of ordinary blocks. glibc's `posix_memalign` needs
+//! a free block that is larger than the block it returns, so it cannot reuse a returned block after
+//! that is freed. The packed matrices of each training step would leave holes of up to a third of
+//! the memory.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -60,8 +61,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block is from `aligned`, so its padded layout exists, and the address of the
-        // whole stands before it.
+        // SAFETY: the block comes from `aligned`, so its padded layout is valid, and the address of
+        // the enclosing block is stored just before the block.
         unsafe {
             if layout.align() <= SYSTEM_ALIGN {
                 return System.dealloc(block, layout);
@@ -72,8 +73,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// The layout of an ordinary block that holds one with a large alignment. `None` if it is too
-/// large.
+/// The layout of an ordinary block that can enclose a block with a large alignment. `None` if the
+/// size overflows.
 fn padded(layout: Layout) -> Option<Layout> {
     Layout::from_size_align(layout.size().checked_add(layout.align())?, SYSTEM_ALIGN).ok()
 }

@@ -1,8 +1,8 @@
-//! Writes checkpoints of built-in models to files: the manifest and its chunks, named by their
-//! digests, which reading checks.
+//! Writes and reads the checkpoint files of built-in models: a manifest and its chunks. Each file
+//! is named by its digest, which is verified on reading.
 //!
-//! The files are not synced to disk, because the coordinator does that before it acknowledges an
-//! upload. If this machine fails before, the attempt is lost anyway.
+//! The files are not synced to disk, because the coordinator syncs its copy before it acknowledges
+//! an upload. If this machine fails before the upload, the attempt is lost anyway.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -20,7 +20,7 @@ use bonfire_runtime::executor::full_disk::retry_if_full;
 use bonfire_runtime::protocol::draft::chunks_of;
 use bonfire_runtime::protocol::frames::LocalCheckpoint;
 
-/// Names of the parts. With several models, those of the second have names such as `weights.2`.
+/// The names of a checkpoint's parts. The parts of a second model have names such as `weights.2`.
 const WEIGHTS: &str = "weights";
 const OPTIMIZER: &str = "optimizer";
 /// Name of the file of a chunk whose digest is not known yet.
@@ -53,7 +53,8 @@ pub(super) enum LoadError {
 ///
 /// Returns the blob of the manifest and those of all chunks, without duplicates.
 ///
-/// `on_full_disk`: called if the disk is full. It waits, and returns whether to try again.
+/// `on_full_disk` is called when the disk is full. The callback waits, and returns whether to
+/// retry.
 ///
 /// # Errors
 /// Errors of the disk or the device. All files are deleted then.
@@ -73,11 +74,13 @@ pub(super) fn write(
             parts: Vec::new(),
             model: 0,
         };
+
         for (model, snapshot) in snapshots.into_iter().enumerate() {
             chunks.model = model;
             snapshot(&mut chunks)?;
         }
         chunks.end_chunk()?;
+
         let ChunkWriter {
             parts,
             on_full_disk,
@@ -103,7 +106,7 @@ struct ChunkWriter<'a> {
     on_full_disk: &'a mut dyn FnMut(&io::Error) -> bool,
     /// Data of the current chunk that is not in its file yet.
     buffer: Vec<u8>,
-    /// Of the data that is in that file.
+    /// The hash of the data already written to the current chunk's file.
     hash: blake3::Hasher,
     /// The last part is still being written.
     parts: Vec<CheckpointPart>,
@@ -124,7 +127,7 @@ impl ChunkWriter<'_> {
                 .truncate(offset == 0)
                 .open(&path)?;
             file.write_all_at(&self.buffer, offset).inspect_err(|_| {
-                // What was written of it takes up space.
+                // Free the disk space that the partial write took.
                 let _ = file.set_len(offset);
             })
         })?;
@@ -138,6 +141,7 @@ impl ChunkWriter<'_> {
         if !self.buffer.is_empty() {
             self.flush()?;
         }
+
         let blob = BlobRef {
             digest: Digest(*self.hash.finalize().as_bytes()),
             bytes: self.hash.count(),
@@ -145,10 +149,12 @@ impl ChunkWriter<'_> {
         if blob.bytes == 0 {
             return Ok(());
         }
+
         let from = self.dir.join(INCOMPLETE);
         let to = self.dir.join(blob.digest.hex());
         retry_if_full(self.on_full_disk, || fs::rename(&from, &to))?;
         self.hash.reset();
+
         let part = self.parts.last_mut();
         let part = part.ok_or_else(|| io::Error::other("bytes before any part"))?;
         part.bytes += blob.bytes;
@@ -216,11 +222,12 @@ fn write_blob(
     })
 }
 
-/// Calls `load` with the weights of a model and a reader of its optimiser's state. Each chunk is
-/// checked before its bytes are passed on. `model`: its index.
+/// Calls `load` with the weights of the model at index `model`, and with a reader of that model's
+/// optimiser state. Each chunk is verified before its bytes are passed on.
 ///
 /// # Errors
-/// [`LoadError`]: the checkpoint is damaged. It replaces the result of `load`.
+/// [`LoadError`] if the checkpoint is damaged. This error takes precedence over the result of
+/// `load`.
 pub(super) fn read<T>(
     checkpoint: &LocalCheckpoint,
     model: usize,
@@ -230,12 +237,14 @@ pub(super) fn read<T>(
     if found != CHECKPOINT_FORMAT {
         return Err(LoadError::Format { found });
     }
+
     let part = find_part(checkpoint, part_name(WEIGHTS, model))?;
     let mut weights = Vec::with_capacity(part.bytes as usize);
     let mut reader = PartReader::new(checkpoint, part);
-    // Its error is in `damage`.
+    // A read error is recorded in `reader.damage`.
     let _ = reader.read_to_end(&mut weights);
     reader.damage.map_or(Ok(()), Err)?;
+
     let part = find_part(checkpoint, part_name(OPTIMIZER, model))?;
     let mut reader = PartReader::new(checkpoint, part);
     let loaded = load(weights, &mut reader);

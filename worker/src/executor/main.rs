@@ -30,7 +30,7 @@ use super::builtin::bin_cache::KeptBins;
 use super::builtin::{noop, prepare, train};
 use crate::gpus;
 
-/// Runs an executor until its agent ends it or is gone.
+/// Runs an executor until the agent kills it or the agent exits.
 pub fn executor_main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(2).collect();
     if let [word, task] = &arguments[..]
@@ -46,7 +46,8 @@ pub fn executor_main() -> ExitCode {
         return ExitCode::FAILURE;
     }
 
-    // Otherwise `top` and others would show "exe", the name of the file by which it was started.
+    // Without a name, tools such as `top` would show "exe", the file from which this process was
+    // started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
     // Ends this process if the thread that started it ends without closing the pipe. Old kernels do
     // not support it.
@@ -88,7 +89,8 @@ pub fn executor_main() -> ExitCode {
     .run()
 }
 
-/// Takes the pipe to the agent. Other output to stdout now goes to the log.
+/// Takes over stdout as the pipe to the agent. Anything printed to stdout afterwards goes to the
+/// log.
 fn take_stdout() -> std::io::Result<File> {
     // Child processes must not inherit the pipe.
     let pipe = std::io::stdout().as_fd().try_clone_to_owned()?;
@@ -216,7 +218,8 @@ impl Executor {
     }
 }
 
-/// Runs an attempt. If it panics, only the attempt ends here; the agent then replaces the process.
+/// Runs an attempt, and turns a panic into a failure of the attempt. The agent then replaces this
+/// process.
 fn catch_panic(attempt: impl FnOnce() -> AttemptEnd) -> AttemptEnd {
     catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|panic| from_panic(panic.as_ref()))
 }

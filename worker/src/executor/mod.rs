@@ -1,5 +1,5 @@
-//! The executor: the child process of a slot. It runs one attempt at a time, and knows the fleet
-//! only through its agent.
+//! The executor: the child process of a slot. An executor runs one attempt at a time, and reaches
+//! the fleet only through its worker's agent.
 
 mod allocator;
 mod builtin;

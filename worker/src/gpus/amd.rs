@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::Gpu;
 
-/// The GPUs that this process may open, numbered as by ROCr. `root`: that of the file system.
+/// The GPUs that this process may open, numbered as by ROCr. `root`: the root of the file system.
 pub(super) fn all(root: &Path) -> Vec<Gpu> {
     if File::open(root.join("dev/kfd")).is_err() {
         return Vec::new();
@@ -21,8 +21,8 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
             let value = lines.find(|(name, _)| *name == key);
             value.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
         };
-        // Processors are nodes, too. A container lists all GPUs, but has only the device files of
-        // its own.
+        // CPUs are listed as nodes, too. A container lists all GPUs, but only has the device files
+        // of its own GPUs.
         let device_file = root.join(format!("dev/dri/renderD{}", value("drm_render_minor")));
         if value("simd_count") == 0 || File::open(device_file).is_err() {
             continue;

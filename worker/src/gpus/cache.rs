@@ -1,6 +1,6 @@
-//! Where CUDA's compiled kernels are kept. The tensor library stores them in a database that does
-//! not open on a network file system, and then compiles them again in each attempt, without an
-//! error.
+//! Chooses the folder for CUDA's compiled kernels. The tensor library stores kernels in a database
+//! that does not open on a network file system. The library then silently recompiles the kernels in
+//! each attempt.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -29,8 +29,8 @@ const REFUSED: [u32; 11] = [
 /// Only the owner may enter.
 const PRIVATE: u32 = 0o700;
 
-/// The worker's own folder for kernels, or else one on this machine, which the workers of one user
-/// share.
+/// The worker's own folder for kernels or, if the database refuses its file system, a local folder
+/// that the workers of one user share.
 pub(super) fn folder_for_database(own: &Path) -> PathBuf {
     if !is_on(own, &REFUSED) {
         return own.to_owned();
@@ -51,8 +51,8 @@ fn user() -> Option<u32> {
     Some(fs::metadata("/proc/self").ok()?.uid())
 }
 
-/// Creates or finds the folder of a user. `None` if something else has its name: trials would run
-/// the kernels that are there.
+/// Creates or finds a user's private folder. `None` if the name is taken by anything else, because
+/// trials would run whatever kernels are stored there.
 fn private_folder(place: &Path, user: u32) -> Option<PathBuf> {
     let folder = std::path::absolute(place.join(format!("bonfire-kernels-{user}"))).ok()?;
     let _ = DirBuilder::new().mode(PRIVATE).create(&folder); // it may exist
@@ -60,8 +60,8 @@ fn private_folder(place: &Path, user: u32) -> Option<PathBuf> {
     if !found.is_dir() || found.uid() != user {
         return None;
     }
-    // If it was cleaned away under a running worker, the tensor library has created it again, with
-    // the usual mode.
+    // If the folder was deleted while a worker ran, the tensor library has recreated the folder
+    // with the default mode.
     fs::set_permissions(&folder, Permissions::from_mode(PRIVATE)).ok()?;
     Some(folder)
 }

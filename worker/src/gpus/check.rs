@@ -22,11 +22,12 @@ pub use report::{CheckReport, GpuReport, ModelReport, SpeedReport};
 use speed::{Speed, SpeedTest};
 use training::{CheckTraining, Trained, TrainingPart};
 
-/// The share of the tolerances that is left for a GPU without TF32. A single ReLU that rounding
-/// flips must still pass.
+/// The fraction of the tolerances that applies to a GPU without TF32. A single ReLU that is flipped
+/// by rounding must still pass.
 const TRUE_F32_SHARE: f64 = 0.1;
 
-/// By the name of the network. Each takes long, and serves all GPUs and precisions.
+/// The CPU's reference steps, by network name. Each step is slow to compute, and is reused for all
+/// GPUs and precisions.
 type StepsOnCpu = BTreeMap<&'static str, Trained>;
 
 /// Checks the GPUs that a worker would offer.
@@ -96,7 +97,7 @@ async fn check_models(
     reports
 }
 
-/// Fills `report` as far as it gets. Each training has a new process, as a trial has.
+/// Fills `report` as far as the check gets. Each training runs in a new process, as a trial does.
 async fn check_model(
     model: CheckModel,
     precision: Precision,
@@ -147,7 +148,7 @@ async fn check_model(
     Ok(())
 }
 
-/// An error is a failure, also if memory has run out.
+/// Runs a task on the CPU. Any error is a failure, even running out of memory.
 async fn run_on_cpu(task: GpuTask) -> Result<Trained, GpuTaskError> {
     let result = task.run::<Trained>(&[]).await;
     result.map_err(|error| GpuTaskError {
@@ -201,7 +202,7 @@ async fn check_networks(
     reports
 }
 
-/// Fills `report` as far as it gets.
+/// Fills `report` as far as the check gets.
 async fn check_network(
     test: SpeedTest,
     gpu: &LocalGpu,
@@ -213,6 +214,7 @@ async fn check_network(
     let speed = task.run::<Speed>(&gpu.variables).await?;
     report.parameters = Some(speed.parameters);
     report.samples_per_second = Some(speed.samples_per_second);
+
     let task = GpuTask::Step(Box::new(test.clone()));
     let on_gpu = task.run::<Trained>(&gpu.variables).await?;
     let on_cpu = match on_cpu.entry(report.model) {
@@ -226,6 +228,7 @@ async fn check_network(
             place.insert(run_on_cpu(task).await?)
         }
     };
+
     let differences = Differences::between(&on_gpu, on_cpu);
     report.loss_difference = Some(differences.loss);
     report.gradient_difference = Some(differences.gradient);

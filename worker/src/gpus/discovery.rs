@@ -1,5 +1,5 @@
-//! What a worker has found at its start, and what may have changed since: a driver that starts
-//! later, a lost GPU that returns, and the numbers that CUDA gives to GPUs.
+//! The GPUs that a worker found at startup, and what may have changed since: a driver that starts
+//! late, a lost GPU that returns, and CUDA's numbering of the GPUs.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ pub struct Found {
 }
 
 impl Found {
-    /// Waits until the driver describes a GPU that it could not describe at the start. Tells
-    /// `on_error` its error after each try.
+    /// Waits until the driver describes a GPU that it could not describe at startup. Calls
+    /// `on_error` with the driver's error after each try.
     pub async fn wait_for_more(&self, on_error: impl Fn(Option<String>)) {
         let lost: Vec<&Gpu> = self.gpus.iter().filter(|gpu| gpu.was_lost).collect();
         let had_error = self.driver_error.is_some();
@@ -38,9 +38,9 @@ impl Found {
     }
 }
 
-/// Like [`variables`], but asks the driver again if the answer from the start may not do. Also
-/// returns whether the wish for numbers, if there is one, is fulfilled. A number that might name
-/// another GPU is never given.
+/// Like [`variables`], but queries the driver again if the listing from startup may not suffice.
+/// Also returns whether a request for numeric ids, if any, was met. A number that might name
+/// another GPU is never returned.
 pub async fn current_variables(
     devices: &[&str],
     all: &[Gpu],
@@ -58,8 +58,8 @@ pub async fn current_variables(
     (variables(devices, &all), is_fulfilled)
 }
 
-/// Gives GPUs the ids that select them now. Returns `false` if they were to be numbers, and are
-/// not.
+/// Gives GPUs the ids that currently select them. Returns `false` if numeric ids were wanted but
+/// could not be given.
 fn rename(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool {
     let mut numbers: Vec<Option<usize>> = Vec::new();
     for gpu in chosen.iter_mut() {
@@ -68,7 +68,7 @@ fn rename(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool 
                 gpu.id.clone_from(&now.id);
                 numbers.push(now.cuda_number);
             }
-            // Without a driver that can tell, the numbers of the configuration count.
+            // If no driver can tell, use the numbers from the configuration.
             None => numbers.push(gpu.id.parse().ok()),
         }
     }
@@ -84,8 +84,8 @@ fn rename(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool 
     }
 }
 
-/// Whether a GPU from the start is one that the driver now describes. Only one that had no UUID
-/// goes by its number.
+/// Whether a GPU from startup is the GPU that the driver now describes. Only a GPU that had no UUID
+/// is matched by number.
 fn is_same(gpu: &Gpu, now: &Gpu) -> bool {
     let had_uuid = gpu.card.is_some() && !gpu.was_lost;
     !now.was_lost && (now.id == gpu.id || (!had_uuid && now.has_name(&gpu.id)))

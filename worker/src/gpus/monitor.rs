@@ -1,4 +1,4 @@
-//! Measures load, memory and power of this worker's GPUs, and notices those that are lost. Each has
+//! Measures the load, memory and power of this worker's GPUs, and detects lost GPUs. Each GPU has
 //! its own thread, because a call to a driver may hang.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,11 +13,11 @@ use bonfire_domain::messages::order::GpuLoad;
 use super::nvidia::GpuProcess;
 use super::{Gpu, nvidia};
 
-/// Drivers report the load of at most the last second, so it is read several times for each point
-/// of a metric.
+/// Drivers report the load of at most the last second, so the load is read several times for each
+/// point of a metric.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 3;
-/// Time between two looks whether an answer has come.
+/// The interval at which to poll for the driver's answer.
 const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What a driver reports about a GPU. For a MIG slice, that is only the memory.
@@ -25,7 +25,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 pub struct Reading {
     pub load_percent: Option<f64>,
     pub memory_used_bytes: Option<u64>,
-    /// The part of that which processes of this worker use, as far as the driver tells.
+    /// The part of the used memory that belongs to this worker's processes, as far as the driver
+    /// tells.
     pub memory_own_bytes: u64,
     pub memory_bytes: Option<u64>,
     pub power_watts: Option<f64>,
@@ -35,7 +36,7 @@ pub struct Reading {
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub asked: Instant,
-    /// Or why the GPU cannot be used.
+    /// The reading, or why the GPU cannot be used.
     pub reading: Result<Reading, String>,
 }
 
@@ -61,7 +62,7 @@ impl MonitorState {
 struct Watched {
     gpu: Gpu,
     state: Arc<Mutex<MonitorState>>,
-    /// Makes the thread read at once. It ends after this was dropped.
+    /// Makes the GPU's thread take a reading at once. The thread ends when this sender is dropped.
     wake: SyncSender<()>,
 }
 
@@ -105,11 +106,12 @@ impl GpuMonitor {
         })
     }
 
-    /// One of these processes that was last seen on a GPU besides `own`, and the name of that GPU.
+    /// Finds a process among `pids` that was last seen on a GPU outside `own`. Returns the process
+    /// id and the name of that GPU.
     pub fn on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
         let is_own = |(number, uuid): &(usize, String)| {
             let mut gpus = own.iter().filter_map(|device| self.gpus.get(device));
-            // A GPU that was lost at the start has no known UUID, or only the one in the
+            // A GPU that was lost at startup has no known UUID, except for a UUID given in the
             // configuration.
             gpus.any(|Watched { gpu, .. }| {
                 gpu.has_name(uuid) || gpu.id == number.to_string() || uuid.starts_with(&gpu.id)
@@ -142,20 +144,20 @@ impl GpuMonitor {
         loads.collect()
     }
 
-    /// `None` before the first one.
+    /// The driver's latest answer about a GPU. `None` before the first answer.
     pub fn answer(&self, device: &str) -> Option<Answer> {
         lock(&self.gpus.get(device)?.state).answer(Instant::now())
     }
 
-    /// Has a GPU read soon.
+    /// Requests a prompt new reading of a GPU.
     pub fn ask(&self, device: &str) {
         if let Some(gpu) = self.gpus.get(device) {
             let _ = gpu.wake.try_send(()); // if the channel is full, somebody has already asked
         }
     }
 
-    /// Waits until the answers about these GPUs are from after this call, or the driver counts as
-    /// hanging.
+    /// Waits until each of these GPUs has an answer newer than this call, or the driver counts as
+    /// hung.
     pub async fn read_again(&self, devices: &[String]) {
         let now = Instant::now();
         devices.iter().for_each(|device| self.ask(device));

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use self::library::open;
 use super::{Gpu, Reading};
 
-/// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need
+/// After this time, a driver counts as hung. A driver that must first wake eight GPUs may need
 /// several seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(20);
 
@@ -44,7 +44,7 @@ pub(super) async fn list_in_time() -> Result<Vec<Gpu>, String> {
 /// The driver is installed, but does not start.
 pub(super) async fn list() -> Result<Vec<Gpu>, String> {
     let (sender, listed) = oneshot::channel();
-    // Not one of tokio's threads, for which the process would wait at its end.
+    // A plain thread, because the process would wait for a hung tokio thread on exit.
     let thread = std::thread::Builder::new().name("gpus".into());
     let started = thread.spawn(move || sender.send(all()).is_ok());
     started.map_err(|error| format!("cannot start a thread that asks the driver: {error}"))?;
@@ -61,7 +61,7 @@ fn not_started(error: &NvmlError) -> String {
     format!("NVIDIA's driver does not start: {why}")
 }
 
-/// Whether an error is about the GPU, and not about the question.
+/// Whether an error means that the GPU is broken, rather than that the query is at fault.
 fn is_broken(error: &NvmlError) -> bool {
     matches!(
         error,
@@ -69,7 +69,7 @@ fn is_broken(error: &NvmlError) -> bool {
             | NvmlError::ResetRequired
             | NvmlError::IrqIssue
             | NvmlError::InsufficientPower
-            // Many drivers say this of a GPU that has fallen off the bus.
+            // Many drivers return this error for a GPU that has fallen off the bus.
             | NvmlError::Unknown
     )
 }
@@ -81,8 +81,8 @@ fn all() -> Result<Vec<Gpu>, String> {
 
     let driver = nvml.sys_driver_version().ok();
     let mut found = Vec::new();
-    // CUDA counts the GPUs that it can open. Whether it counts a lost one or one in MIG mode is not
-    // known.
+    // CUDA numbers the GPUs that it can open. Whether CUDA counts a lost GPU or a GPU in MIG mode
+    // is not known.
     let mut next_number = Some(0);
 
     for index in 0..nvml.device_count().map_err(|error| not_started(&error))? {
@@ -111,7 +111,7 @@ fn all() -> Result<Vec<Gpu>, String> {
             card: Some((index as usize, uuid.clone())),
             name: device.name().ok(),
             memory: match device.memory_info() {
-                // A GPU with unified memory, such as GB10, has none of its own.
+                // A GPU with unified memory, such as GB10, has no memory of its own.
                 Err(NvmlError::NotSupported) if !is_mig_slice(name) => Some(machine::memory()),
                 memory => memory.ok().map(|memory| memory.total),
             },
@@ -144,7 +144,7 @@ fn all() -> Result<Vec<Gpu>, String> {
     Ok(found)
 }
 
-/// The number stands in for a UUID that the driver does not tell.
+/// The GPU's UUID, or its number if the driver does not report a UUID.
 fn uuid_of(card: &Device<'_>, index: u32) -> Result<String, NvmlError> {
     match card.uuid() {
         Err(error) if !is_broken(&error) => Ok(index.to_string()),
@@ -157,7 +157,7 @@ fn uuid_of(card: &Device<'_>, index: u32) -> Result<String, NvmlError> {
 /// # Errors
 /// Why the GPU cannot be used.
 pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
-    // No driver has confirmed the others, which the configuration names.
+    // A GPU that was not listed comes only from the configuration, and no driver has confirmed it.
     let was_listed = gpu.card.is_some() || gpu.was_lost;
     library::reload_if_replaced();
     let Some(nvml) = open()? else {
@@ -167,6 +167,7 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
             Ok(Reading::default())
         };
     };
+
     let read =
         locate(&nvml, gpu).and_then(|device| Ok((measure(&device)?, damage(&nvml, gpu, &device))));
     let reading = match read {
@@ -179,14 +180,15 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
         }
         Err(_) => Ok(Reading::default()),
     };
+
     library::keep(nvml, &gpu.device, reading.is_err());
     reading
 }
 
 /// What is wrong with the memory of a GPU, and what to do. The A100 and later GPUs remap rows;
-/// earlier ones retire pages.
+/// earlier GPUs retire pages.
 fn damage(nvml: &Nvml, gpu: &Gpu, device: &Device<'_>) -> Option<&'static str> {
-    // The driver tells this only about whole GPUs.
+    // The driver reports memory damage only for whole GPUs.
     let card = gpu
         .card
         .as_ref()
@@ -255,7 +257,7 @@ fn locate<'a>(nvml: &'a Nvml, gpu: &Gpu) -> Result<Device<'a>, NvmlError> {
         is_it.then_some(device).ok_or(NvmlError::NotFound)
     };
     match gpu.card.as_ref().map(|(index, _)| at(*index as u32)) {
-        // If a GPU is removed, the later ones move up.
+        // If a GPU is removed, the indices of the later GPUs shift down.
         None | Some(Err(NvmlError::NotFound | NvmlError::InvalidArg)) => {
             let found = (0..nvml.device_count()?).find_map(|index| at(index).ok());
             found.ok_or(NvmlError::NotFound)
@@ -273,6 +275,7 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
         Err(error @ (NvmlError::GpuLost | NvmlError::ResetRequired)) => return Err(error),
         rates => rates.ok(),
     };
+
     let processes = device.running_compute_processes().unwrap_or_default();
     let own = processes
         .iter()
@@ -281,6 +284,7 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
             UsedGpuMemory::Used(bytes) => bytes,
             UsedGpuMemory::Unavailable => 0,
         });
+
     let milliwatts = device.power_usage().ok();
     Ok(Reading {
         load_percent: rates.map(|rates| f64::from(rates.gpu)),

@@ -1,5 +1,5 @@
-//! Tests GPUs before a worker offers them for built-in models: NVIDIA's with CUDA, and with Vulkan
-//! if that fails; others with Vulkan.
+//! Tests GPUs before a worker offers them for built-in models. NVIDIA's GPUs are tested with CUDA,
+//! and with Vulkan if CUDA fails. Other GPUs are tested with Vulkan.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -88,6 +88,7 @@ impl Probe {
         } else {
             (self.with_vulkan(&gpu).await, None)
         };
+
         let failure = cuda_problem.or_else(|| tested.as_ref().err().cloned());
         gpu.support = GpuSupport {
             numerics: tested.as_ref().ok().map(|(gpu, _)| gpu.numerics.clone()),
@@ -99,8 +100,8 @@ impl Probe {
         gpu
     }
 
-    /// Tries the toolkits that fit the driver, until one works. The next one may know an older or
-    /// newer GPU.
+    /// Tries the toolkits that fit the driver, until one works. Another toolkit may support an
+    /// older or newer GPU.
     async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
         let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
         let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
@@ -168,15 +169,15 @@ impl Probe {
 }
 
 /// Makes the tensor library and the drivers keep compiled kernels in a folder. Each compiler needs
-/// its own.
+/// its own folder.
 fn cache_variables(folder: &Path) -> Vec<(String, String)> {
     let _ = std::fs::create_dir_all(folder); // without it, each trial compiles its kernels
     let variable = |name: &str| (name.to_owned(), folder.display().to_string());
     ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
 }
 
-/// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory
-/// may be free later.
+/// `has_bf16`: the value to assume if the GPU has too little free memory for the test. The GPU is
+/// still offered, since its memory may be free later.
 async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
     match GpuTask::Test(gpu.device.clone()).run(&gpu.variables).await {
         Ok(has_bf16) => Ok((gpu, has_bf16)),

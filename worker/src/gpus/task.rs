@@ -19,9 +19,9 @@ use crate::launch::Launch;
 
 /// With this argument and a [`GpuTask`] as JSON, an executor runs the task and prints its result.
 pub const TASK_ARGUMENT: &str = "gpu";
-/// Maximum length of an error. That of a compiler quotes the whole kernel.
+/// Maximum length of an error. A compiler's error quotes the whole kernel.
 const ERROR_CHARS_MAX: usize = 200;
-/// A report has this many of the first and of the last lines of a long error or log.
+/// A report keeps this many lines from the start, and from the end, of a long error or log.
 const EXCERPT_LINES: usize = 15;
 const EXCERPT_LINE_CHARS_MAX: usize = 1_000;
 
@@ -65,7 +65,8 @@ impl GpuTaskError {
     }
 }
 
-/// The first lines usually have the cause, and the last lines what has ended the process.
+/// The first and last lines of a text. The first lines usually show the cause, and the last lines
+/// show what ended the process.
 fn excerpt(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = text
         .lines()

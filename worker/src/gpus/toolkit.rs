@@ -36,8 +36,9 @@ pub(super) struct Toolkit {
     nvvm: Option<PathBuf>,
 }
 
-/// The complete toolkits of this machine, in the order in which they are tried: the one that a
-/// variable names, the wheels in the Python environment, and those in the usual places.
+/// The complete toolkits of this machine, in the order in which they are tried: the toolkit that an
+/// environment variable names, the wheels in the Python environment, and the toolkits in the usual
+/// places.
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let named: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
@@ -54,8 +55,8 @@ fn find_in(named: &[PathBuf], packages: &[PathBuf], usual: &[PathBuf]) -> Vec<To
     let mut found: Vec<Toolkit> = named.iter().flat_map(|root| in_folder(root)).collect();
     found.extend(packages.iter().flat_map(|folder| in_wheels(folder)));
     found.extend(usual.iter().flat_map(|root| in_folder(root)));
-    // Wheels may lack `nvvm`. By hand, a burn project would find the machine's folder, but with our
-    // `CUDA_PATH` burn looks nowhere else.
+    // Wheels may lack `nvvm`. A burn project run by hand would find the machine's `nvvm` folder,
+    // but with our `CUDA_PATH` burn looks nowhere else.
     let of_machine = named.iter().chain(usual).find_map(|root| nvvm_in(root));
     for toolkit in found.iter_mut().filter(|toolkit| toolkit.nvvm.is_none()) {
         toolkit.nvvm.clone_from(&of_machine);
@@ -63,7 +64,7 @@ fn find_in(named: &[PathBuf], packages: &[PathBuf], usual: &[PathBuf]) -> Vec<To
     found
 }
 
-/// The second layout is Debian's.
+/// Finds the `nvvm` folder under `root`. The second layout is Debian's.
 fn nvvm_in(root: &Path) -> Option<PathBuf> {
     let folders = ["nvvm", "lib/cuda/nvvm"].map(|name| root.join(name));
     folders
@@ -71,8 +72,8 @@ fn nvvm_in(root: &Path) -> Option<PathBuf> {
         .find(|nvvm| nvvm.join(LIBDEVICE).exists())
 }
 
-/// The folders with Python's packages: those of the environment in which this binary is installed,
-/// and those of `python3`.
+/// The Python package folders of the environment in which this binary is installed, and of
+/// `python3`.
 fn python_folders() -> Vec<PathBuf> {
     let binary = std::env::current_exe().unwrap_or_default();
     let libraries = binary.ancestors().nth(2).map(|prefix| prefix.join("lib"));
@@ -94,7 +95,7 @@ fn in_folder(root: &Path) -> Option<Toolkit> {
     LAYOUTS.into_iter().find_map(complete)
 }
 
-/// The wheels of CUDA 13 and later share a folder. Those of CUDA 12 have one each.
+/// The wheels of CUDA 13 and later share a folder. The wheels of CUDA 12 have one folder each.
 fn in_wheels(packages: &Path) -> Vec<Toolkit> {
     let nvidia = packages.join("nvidia");
     let shared = children(&nvidia, "cu1").into_iter();
@@ -148,7 +149,7 @@ impl Toolkit {
     }
 
     /// Fills `folder` with links in the layout that the tensor library expects: all headers in
-    /// `include`, in `lib` NVRTC with the name that is tried first, and `nvvm`.
+    /// `include`, NVRTC in `lib` under the name that is tried first, and `nvvm`.
     ///
     /// # Errors
     /// Errors of the file system.

@@ -1,5 +1,5 @@
-//! The fleet's certificate authority, which signs the certificates of coordinators. It never
-//! changes, because tokens contain its fingerprint.
+//! The fleet's certificate authority, which signs the certificates of coordinators. The authority
+//! never changes, because tokens contain its fingerprint.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -45,7 +45,8 @@ pub(super) struct Issued {
 }
 
 impl Issued {
-    /// Whether a new certificate is needed. That is also so if the clock was set back by much.
+    /// Whether a new certificate is needed, which includes the case that the clock was set far
+    /// back.
     pub(super) fn is_outdated(&self, names: &BTreeSet<String>, now: SystemTime) -> bool {
         let age = now.duration_since(self.time);
         self.names != *names || age.unwrap_or_else(|e| e.duration()) >= AGE_MAX
@@ -65,8 +66,8 @@ impl Authority {
         } else {
             let key = KeyPair::generate().map_err(failed)?;
             let certificate = parameters.self_signed(&key).map_err(failed)?;
-            // The certificate is written last. If it is missing after a crash, the next start
-            // creates both again.
+            // The certificate is written last. If the certificate is missing after a crash, the
+            // next start creates the key and the certificate again.
             write_private(&key_path, key.serialize_pem().as_bytes())?;
             write_private(&path, certificate.pem().as_bytes())?;
             key
@@ -117,8 +118,8 @@ impl Authority {
     }
 }
 
-/// Parameters of the authority's certificate. They must not change: new certificates refer to them,
-/// and have to match the stored certificate of an older authority.
+/// Parameters of the authority's certificate. The parameters must not change: new certificates
+/// refer to them, and have to match the stored certificate of an older authority.
 fn parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters

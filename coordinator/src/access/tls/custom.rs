@@ -18,7 +18,7 @@ pub(super) struct CustomCertificate {
     /// The files with the chain and the key.
     files: (PathBuf, PathBuf),
     current: Arc<CertifiedKey>,
-    /// Why the files could not be used at the last attempt. Empty if they could.
+    /// Why the files could not be used at the last reload. Empty if the files were usable.
     problem: String,
 }
 
@@ -35,8 +35,8 @@ impl CustomCertificate {
         Arc::clone(&self.current)
     }
 
-    /// Reads the files again. Keeps the current certificate if they cannot be used, for example
-    /// because only one of them is replaced yet.
+    /// Reads the files again. Keeps the current certificate if the files cannot be used, for
+    /// example because only one of the two has been replaced so far.
     pub(super) fn reload(&mut self) {
         match read(&self.files.0, &self.files.1) {
             Ok(found) => {

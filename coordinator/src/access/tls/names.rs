@@ -13,7 +13,7 @@ pub(super) struct Names {
     /// `certificate_names`, and the hosts in `join`.
     configured: Vec<String>,
     listen: IpAddr,
-    /// Those that the other coordinators report.
+    /// The names that the other coordinators report.
     pub(super) others: BTreeSet<String>,
 }
 
@@ -41,8 +41,8 @@ impl Names {
         names.chain([host.trim().to_owned()]).collect()
     }
 
-    /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the others are
-    /// for browsers and other programs.
+    /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the other names
+    /// are for browsers and other programs.
     pub(super) fn all(&self) -> BTreeSet<String> {
         let mut names = self.own();
         names.extend([SERVER_NAME, "localhost", "127.0.0.1"].map(str::to_owned));
@@ -52,7 +52,7 @@ impl Names {
     }
 }
 
-/// The addresses of this machine. Link-local ones of IPv6 are left out: they come and go with
+/// The addresses of this machine. Link-local IPv6 addresses are left out: they come and go with
 /// containers, and browsers cannot use them.
 fn interface_addresses() -> Vec<IpAddr> {
     let ip = |interface: InterfaceAddress| {

@@ -1,5 +1,5 @@
-//! The tokens that a running coordinator accepts. `bonfire token` changes their files without
-//! telling the coordinator, so it watches them.
+//! The tokens that a running coordinator accepts. `bonfire token` changes the token files without
+//! telling the coordinator, so the coordinator watches the files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +24,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// To whom a token belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// It is the fleet's own token.
+    /// The fleet's own token.
     Fleet,
     Named(String, Role),
 }
@@ -42,19 +42,21 @@ struct TokensInner {
 /// What was last read from the files.
 #[derive(Default)]
 struct Files {
-    /// Inode, size and modification time of the file with `named`. `None` if there was no file.
+    /// Inode, size and modification time of the file from which `named` was read. `None` if there
+    /// was no file.
     version: Option<(u64, u64, Option<SystemTime>)>,
     named: Vec<NamedToken>,
-    /// Why a file could not be read. Empty if both could.
+    /// Why a file could not be read. Empty if both files were readable.
     problem: String,
 }
 
 #[derive(PartialEq, Eq)]
 struct Valid {
     fleet: Token,
-    /// By the digest of the secret.
+    /// The holders of named tokens, by the digest of the secret.
     named: BTreeMap<Digest, Holder>,
-    /// By name. Also those whose tokens have ended, because their sweeps go on.
+    /// The limits of submitters, by name. Includes submitters whose tokens are revoked or expired,
+    /// because their sweeps keep running.
     submitters: BTreeMap<String, UserLimits>,
     accounts: BTreeMap<String, String>,
 }
@@ -64,7 +66,8 @@ impl Valid {
         if secret.ct_eq(self.fleet.expose().as_bytes()).into() {
             return Some(Holder::Fleet);
         }
-        // The time for comparing digests says nothing about the secrets.
+        // This lookup needs no constant time: the time for comparing digests reveals nothing about
+        // the secrets.
         self.named.get(&Digest::of(secret)).cloned()
     }
 }
@@ -73,7 +76,8 @@ impl Tokens {
     /// Reads the tokens of a data directory, and follows their changes in a task until all clones
     /// are dropped.
     ///
-    /// - `fleet`: the fleet's token. Its fingerprint stays, whatever the file says.
+    /// - `fleet`: the fleet's token. Its fingerprint is kept, even if the file has another
+    ///   fingerprint.
     pub(crate) fn watch(data: &Path, fleet: Token) -> Tokens {
         let tokens = Tokens::read(data, fleet);
         let weak = Arc::downgrade(&tokens.0);
@@ -113,17 +117,17 @@ impl Tokens {
         self.0.valid.borrow().fleet.clone()
     }
 
-    /// The holder of the token with this secret; `None` if it is not valid.
+    /// The holder of the token with this secret; `None` if the token is not valid.
     pub(crate) fn find(&self, secret: &[u8]) -> Option<Holder> {
         let find = || self.0.valid.borrow().find(secret);
         find().or_else(|| {
-            // It may have been created since the last check.
+            // The token may have been created since the last check.
             self.update(system_time());
             find()
         })
     }
 
-    /// `None` if the token with this name has another role.
+    /// The submitter with this name. `None` if the token with this name has another role.
     pub(crate) fn submitter(&self, name: &str) -> Option<Submitter> {
         let limits = *self.0.valid.borrow().submitters.get(name)?;
         let name = name.to_owned();
@@ -134,7 +138,7 @@ impl Tokens {
         self.0.valid.borrow().accounts.get(name).cloned()
     }
 
-    /// The limit of GPUs of each user who has one.
+    /// The GPU limit of each user who has a limit.
     pub(crate) fn gpu_limits(&self) -> BTreeMap<String, u32> {
         let valid = self.0.valid.borrow();
         let all = valid.submitters.iter();
@@ -149,13 +153,13 @@ impl Tokens {
         let _ = valid.wait_for(|valid| valid.find(&secret).is_none()).await;
     }
 
-    /// Waits until the fleet's own token is another than this one.
+    /// Waits until the fleet's own token differs from `token`.
     pub(crate) async fn wait_replaced(self, token: Token) {
         self.wait_invalid(token.expose().into()).await;
     }
 
-    /// Reads what has changed in the files. If one of them cannot be read, its earlier tokens stay
-    /// valid.
+    /// Reads what has changed in the files. If a file cannot be read, the tokens that were last
+    /// read from that file stay valid.
     pub(crate) fn update(&self, now: WallMs) {
         let TokensInner { data, files, valid } = &*self.0;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
@@ -212,7 +216,7 @@ impl Tokens {
             submitters,
         };
 
-        // Each open stream waits for changes, so they are only sent if there are any.
+        // Each open stream wakes up on a send, so the tokens are only sent if they have changed.
         if *valid.borrow() != found {
             valid.send_replace(found);
         }

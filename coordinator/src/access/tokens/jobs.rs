@@ -1,5 +1,6 @@
-//! The tokens of the jobs of pools. A token is stored before its job is asked for, and revoked when
-//! the job is gone. So the valid ones are also the list of jobs that a new leader has to look for.
+//! The tokens of the jobs of pools. A token is stored before its job is requested, and revoked when
+//! the job is gone. So the valid tokens are also the list of jobs that a new leader has to look
+//! for.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +13,8 @@ use crate::config::data_dir::{DataDir, random_token, write_private};
 
 /// Users cannot give a token a name that begins like this.
 const PREFIX: &str = "job:";
-/// How long a revoked token stays in the file, so that other coordinators learn about it.
+/// How long a revoked token stays in the file, so that other coordinators learn about the
+/// revocation.
 const REVOKED_KEPT_MS: u64 = 3_600_000;
 
 /// The file with the [`DataDir::identity`] of the directory in which the jobs were started.
@@ -40,7 +42,8 @@ pub(crate) fn stored(data: &Path) -> Result<Vec<(String, bool)>, TokensError> {
     Ok(valid.filter_map(job).collect())
 }
 
-/// The jobs that may belong to the fleet of which this one is a copy. They must not be stopped.
+/// The jobs that may belong to the original fleet, if this fleet is a copy. These jobs must not be
+/// stopped.
 pub(crate) fn inherited(data: &Path) -> Result<BTreeSet<String>, TokensError> {
     let tokens = all(data)?
         .into_iter()
@@ -50,8 +53,8 @@ pub(crate) fn inherited(data: &Path) -> Result<BTreeSet<String>, TokensError> {
         .collect())
 }
 
-/// Marks all jobs of a copied or restored data directory, so that it only stops those whose workers
-/// connect to it. Returns their names.
+/// Marks all jobs of a copied or restored data directory as inherited, so that the new fleet only
+/// stops jobs whose workers connect to it. Returns the names of the jobs.
 ///
 /// # Errors
 /// The file of tokens cannot be changed.
@@ -78,8 +81,8 @@ pub(crate) fn inherit_if_copied(data: &DataDir) -> Result<(), TokensError> {
     Ok(write_private(&path, identity.as_bytes())?)
 }
 
-/// Returns the new tokens without a fingerprint, each with what is stored of it, in the order of
-/// `changes.created`.
+/// Stores the changes. Returns the new tokens without a fingerprint, each with its stored record,
+/// in the order of `changes.created`.
 pub(crate) fn store(
     data: &Path,
     changes: &JobChanges,
@@ -119,6 +122,7 @@ pub(crate) fn store(
                 _ => {}
             }
         }
+
         remove_old(tokens, now);
         tokens.extend(created.iter().map(|(_, named)| named.clone()));
         Ok(created)

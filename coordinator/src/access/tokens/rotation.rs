@@ -1,8 +1,8 @@
 //! Replaces the fleet's own token.
 //!
-//! A coordinator that has the new token sends it to the others, and authenticates with the replaced
-//! one, which they still accept. They cannot fetch it instead: everybody with the replaced token
-//! could then do so, too.
+//! A coordinator that has the new token pushes it to the other coordinators, and authenticates with
+//! the replaced token, which they still accept. The other coordinators must not pull the new token
+//! instead: anybody with the replaced token could then pull it, too.
 
 use std::path::Path;
 use std::{fs, io};
@@ -21,7 +21,7 @@ const FILE: &str = "replaced-tokens.json";
 /// A coordinator may miss this many replacements, and still gets the newest token.
 const REPLACED_MAX: usize = 16;
 
-/// The secret of the fleet's token, and those that it has replaced.
+/// The secret of the fleet's token, and the earlier secrets that it has replaced.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Rotation {
     current: String,
@@ -38,12 +38,12 @@ impl Rotation {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(io_error(&path, error)),
         };
-        // After a crash between the writes of the two files.
+        // A crash between the writes of the two files leaves the current secret in the list.
         replaced.retain(|secret| *secret != current);
         Ok(Rotation { current, replaced })
     }
 
-    /// Whether it was made after `other`, and from it.
+    /// Whether this token is a later rotation of the token in `other`.
     fn follows(&self, other: &Rotation) -> bool {
         self.replaced.contains(&other.current) && !other.replaced.contains(&self.current)
     }
@@ -61,8 +61,8 @@ pub fn rotate_token(data: &Path) -> Result<(), TokensError> {
     Ok(store(data, random_token(&data.join(TOKEN))?, replaced)?)
 }
 
-/// Stores the token that another coordinator has sent, if it replaces the one of this data
-/// directory.
+/// Stores the token that another coordinator has sent, if that token replaces the token of this
+/// data directory.
 pub(crate) fn adopt(data: &Path, received: Rotation) -> Result<(), StartError> {
     let _lock = lock(data)?;
     match Token::parse(&received.current) {
@@ -82,7 +82,7 @@ fn store(data: &Path, token: Token, mut replaced: Vec<String>) -> Result<(), Sta
     // This file is written first, because the new token cannot be sent without it.
     write_private(&path, &text)?;
     write_token(&token_file, &token.with_authority(authority))?;
-    // Otherwise, a power failure could bring the replaced token back.
+    // Without this sync, a power failure could bring the replaced token back.
     let synced = fs::File::open(data).and_then(|folder| folder.sync_all());
     synced.map_err(|e| io_error(data, e))
 }

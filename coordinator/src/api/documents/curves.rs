@@ -1,4 +1,4 @@
-//! Data for the charts of the web interface: a metric of all trials with fewer points, and the
+//! Data for the charts of the web interface: one metric of all trials, downsampled, and the
 //! importance of parameters.
 
 use std::collections::BTreeSet;
@@ -29,14 +29,14 @@ const TRIALS_MAX: usize = 1_000;
 #[derive(Serialize)]
 struct Curves {
     key: String,
-    /// All metrics of the trials.
+    /// The names of all metrics that the trials have.
     keys: BTreeSet<String>,
-    /// Whether there are more points than the document contains.
+    /// Whether the curves were downsampled, so that the document lacks some points.
     thinned: bool,
     trials: Vec<Curve>,
 }
 
-/// Lists of equal length, with one number for each point.
+/// The curve of one trial. The lists have equal length, with one entry for each point.
 #[derive(Default, Serialize)]
 struct Curve {
     number: u32,
@@ -50,7 +50,7 @@ struct Curve {
 /// The document with the curves of all trials.
 ///
 /// - `key`: the metric; `None` for the objective.
-/// - `is_sample`: whether it has only the trials of [`view::keep_sample`].
+/// - `is_sample`: whether to include only the trials that [`view::keep_sample`] keeps.
 pub(super) async fn curves(
     context: &Context,
     name: String,
@@ -105,7 +105,7 @@ pub(super) async fn curves(
     Ok(Document { json, revision })
 }
 
-/// Adds the curves of some trials.
+/// Reads the curves of the trials in `chains`, and adds the curves to `result`.
 async fn read(
     context: &Context,
     chains: Vec<Chain>,
@@ -122,6 +122,7 @@ async fn read(
             let (keys, found) = all_points(parts.into_iter(), &result.key)?;
             result.keys.extend(keys);
             result.thinned |= found.len() > points_max;
+
             let first = found.first().map_or(0, |point| point.time.0);
             let mut curve = Curve {
                 number,
@@ -226,8 +227,8 @@ pub(super) async fn importances(
     .await
 }
 
-/// `/v1/datasets/NAME/sweeps`: the sweeps that used any of its versions, newest first. If a sweep
-/// used it through `data.join`, `dataset` and `version` are those of the joined rows.
+/// `/v1/datasets/NAME/sweeps`: the sweeps that used any version of the dataset, newest first. If a
+/// sweep used the dataset through `data.join`, `dataset` and `version` describe the joined rows.
 pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Value {
     let versions = cluster
         .library()
@@ -235,6 +236,7 @@ pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Va
         .get(name)
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let mut sweeps: Vec<_> = cluster.sweeps().collect();
     sweeps.reverse();
     let used = sweeps.into_iter().filter_map(|sweep| {

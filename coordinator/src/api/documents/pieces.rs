@@ -1,7 +1,7 @@
-//! Creates documents in pieces, so that long lists need little memory.
+//! Creates documents in chunks, so that long lists need little memory.
 //!
-//! Each piece of a long list is a list with its next entries. Other documents consist of a single
-//! piece.
+//! Each chunk of a long list is itself a list that holds the next entries. Any other document is a
+//! single chunk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,16 +21,16 @@ use crate::api::context::Context;
 use crate::app::AppError;
 use crate::tracking::tracker::{Points, Series};
 
-/// Number of trials whose metrics are in one piece.
+/// The number of trials whose metrics are in one chunk.
 const PIECE_TRIALS: u32 = 1_000;
 /// Maximum length of a [`Chain`]: a trial and its ancestors.
 const CHAIN_MAX: usize = 64;
 
-/// A trial and its ancestors, from which it was forked. The trial itself comes first. Of each
-/// ancestor, only the steps up to the given one are valid.
+/// A trial, followed by the ancestors from which it was forked. Each ancestor comes with the last
+/// of its steps that counts for the trial.
 pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
 
-/// The next piece of a list; `None` at its end.
+/// The next chunk of a list; `None` at the end of the list.
 type Piece = Result<Option<Bytes>, DocumentError>;
 
 /// A document that is created while it is read.
@@ -41,17 +41,17 @@ pub(crate) struct StreamedDocument {
     rest: Rest,
 }
 
-/// The part of a document that was not returned yet.
+/// The part of a document that has not been returned yet.
 enum Rest {
     /// A document that is not a long list.
     SinglePiece(Bytes),
-    /// The metrics of a trial, before the first piece.
+    /// The metrics of a trial, before the first chunk has been read.
     Trial {
         name: String,
         chain: Chain,
         keys: Vec<String>,
     },
-    /// The metrics of a trial, after the first piece.
+    /// The metrics of a trial, after the first chunk has been read.
     Points(mpsc::Receiver<Piece>),
     /// The last values of the metrics of these trials.
     Sweep {
@@ -77,7 +77,7 @@ impl StreamedDocument {
     ///
     /// # Errors
     /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some
-    /// errors only appear with the first piece.
+    /// errors only appear when the first chunk is read.
     pub(crate) async fn open(
         context: &Context,
         path: &str,
@@ -104,6 +104,7 @@ impl StreamedDocument {
                 (Rest::SinglePiece(document.json), document.revision)
             }
         };
+
         let context = context.clone();
         Ok(StreamedDocument {
             context,
@@ -112,7 +113,7 @@ impl StreamedDocument {
         })
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the document.
     ///
     /// # Errors
     /// [`DocumentError::InvalidRequest`] for an unknown metric; [`DocumentError::Failed`] if the
@@ -147,7 +148,7 @@ impl StreamedDocument {
         }
     }
 
-    /// The next piece of a trial's metrics.
+    /// Returns the next chunk of a trial's metrics.
     async fn next_points(&mut self, mut pieces: mpsc::Receiver<Piece>) -> Piece {
         let piece = pieces.recv().await;
         let json = piece.ok_or_else(|| failed("the metrics were not read to their end"))??;
@@ -157,8 +158,8 @@ impl StreamedDocument {
         Ok(json)
     }
 
-    /// Joins pieces until the document is complete or larger than `bytes_max`. Returns whether it
-    /// is complete.
+    /// Joins chunks until the document is complete or larger than `bytes_max`. Returns the joined
+    /// bytes, and whether the document is complete.
     ///
     /// # Errors
     /// As [`StreamedDocument::next`].
@@ -166,6 +167,7 @@ impl StreamedDocument {
         if let Rest::SinglePiece(_) = self.rest {
             return Ok((self.next().await?.unwrap_or_default(), true));
         }
+
         let mut joined = BytesMut::from("[");
         while let Some(piece) = self.next().await? {
             let entries = &piece[1..piece.len() - 1];
@@ -177,11 +179,12 @@ impl StreamedDocument {
                 return Ok((joined.freeze(), false));
             }
         }
+
         joined.extend_from_slice(b"]");
         Ok((joined.freeze(), true))
     }
 
-    /// The pieces as a stream, which ends after an error.
+    /// Returns the chunks as a stream, which ends after an error.
     pub(crate) fn stream(mut self) -> ReceiverStream<Result<Bytes, DocumentError>> {
         let (pieces, stream) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -204,11 +207,11 @@ impl StreamedDocument {
     }
 }
 
-/// Reads the metrics of a trial, slightly ahead of the receiver, until they end or the receiver is
-/// dropped.
+/// Reads the metrics of a trial, slightly ahead of the receiver, until all metrics are read or the
+/// receiver is dropped.
 ///
-/// One thread reads all pieces. With a pool, the allocator would keep the memory of a segment for
-/// each of its threads.
+/// A single thread reads all chunks. With a thread pool, the allocator would keep a segment's worth
+/// of memory for each thread of the pool.
 fn read_points(
     open: impl FnOnce() -> Result<Points, DocumentError> + Send + 'static,
 ) -> Result<mpsc::Receiver<Piece>, DocumentError> {
@@ -225,9 +228,10 @@ fn read_points(
             }
         };
         let end: Piece = send_all();
-        // Fails only if nobody reads any more.
+        // Sending fails only if the receiver has been dropped.
         let _ = sender.blocking_send(end);
     };
+
     let thread = std::thread::Builder::new().name("metrics".into());
     thread.spawn(read).map_err(failed)?;
     Ok(receiver)
@@ -250,8 +254,9 @@ pub(super) async fn find(
     context.tracker.find(trials).await.map_err(failed)
 }
 
-/// Prepares to read the metrics of a trial. External trials have their metrics in the replicated
-/// state, all others in the tracker. The metrics of a fork begin with those of its parent.
+/// Prepares to read the metrics of a trial. The metrics of external trials are in the replicated
+/// state, and the metrics of all other trials are in the tracker. A fork's metrics begin with its
+/// parent's metrics.
 async fn trial_metrics(
     context: &Context,
     name: String,
@@ -292,7 +297,7 @@ pub(super) fn chain(cluster: &Cluster, trial: TrialId) -> Chain {
     chain
 }
 
-/// Opens the metrics of a trial. If `keys` is not empty, only the metrics with these names.
+/// Opens the metrics of a trial. If `keys` is not empty, selects only the metrics with these names.
 fn open_points(
     chain: impl Iterator<Item = (Series, Option<u64>)>,
     name: &str,
@@ -308,13 +313,14 @@ fn open_points(
         );
         return Err(DocumentError::InvalidRequest(text));
     }
+
     if !keys.is_empty() {
         points.select(keys);
     }
     Ok(points)
 }
 
-/// A list with the last value of each metric, for each trial.
+/// Builds a list that has, for each trial, the last value of each metric.
 async fn last_values(
     context: &Context,
     cluster: Box<Cluster>,
@@ -327,6 +333,7 @@ async fn last_values(
     } else {
         ids.map(|id| chain(&cluster, id)).collect()
     };
+
     // Forks can have the same ancestors, so each trial is only looked up once.
     let trials: BTreeSet<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
     let found = if is_external(&cluster, sweep) {
@@ -362,6 +369,7 @@ async fn last_values(
             };
             entries.push(json!({ "trial": format!("{name}/{}", id.number), "metrics": metrics }));
         }
+
         let json = encode(&entries)?;
         Ok((cluster, json))
     })

@@ -10,7 +10,8 @@ use crate::api::context::Context;
 use crate::app::{AppError, View};
 
 pub(super) async fn queue(context: &Context) -> Result<Document, DocumentError> {
-    // These also say what the pools do, and what is wrong with the coordinator.
+    // The waiting reasons also say what the pools are doing, and what is wrong with the
+    // coordinator.
     let reasons = waiting_reasons(context, None).await?.reasons;
     of_leader(context, |view, leader| {
         view::queue(view.cluster, leader, reasons, view.time.wall)

@@ -60,7 +60,8 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// The selector of the only sweep that a document from the state needs.
+    /// The selector of the sweep, if the document is built from the replicated state of just one
+    /// sweep.
     pub(super) fn sweep(&self) -> Option<&str> {
         match self {
             Request::Sweep(name)
@@ -77,7 +78,7 @@ impl Request {
     }
 }
 
-/// The selector of the sweep in that of a trial or checkpoint.
+/// Extracts the sweep's selector from the selector of a trial or checkpoint.
 pub(super) fn sweep_of_trial(text: &str) -> &str {
     text.rsplit_once('/').map_or("last", |(name, _)| name)
 }
@@ -156,7 +157,7 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
     })
 }
 
-/// The number of suggestions in a query.
+/// Parses the number of suggestions from a query string.
 fn parse_count(query: &str) -> Result<u32, DocumentError> {
     let count = match query {
         "" => Some(1),
@@ -175,6 +176,7 @@ fn parse_lines(query: &str) -> Result<LogRange, DocumentError> {
             line.parse().ok()?,
         ))
     };
+
     let range = match query.split_once('=') {
         Some(("from", count)) => count.parse().ok().map(LogRange::From),
         Some(("tail", count)) => count.parse().ok().map(LogRange::Tail),

@@ -1,5 +1,4 @@
-//! `/v1/curves`: the metrics of one run or trial in one document, with few enough points for
-//! charts.
+//! `/v1/curves`: the metrics of one run or trial in one document, downsampled for charts.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +15,24 @@ use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
 
-/// The curves of a document share about this many points.
+/// The approximate number of points in all curves of a document together.
 const DOCUMENT_POINTS: usize = 100_000;
-/// Limits of the share of one curve.
+/// The lower and upper bounds on the number of points that one curve gets.
 const CURVE_POINTS_MIN: usize = 20;
 const CURVE_POINTS_MAX: usize = 10_000;
 
 /// What a request asks for.
 pub(crate) struct Wanted {
-    /// Empty for all metrics. Those that the run does not have are left out.
+    /// The names of the requested metrics, or empty for all metrics. Metrics that the run does not
+    /// have are left out.
     pub keys: Vec<String>,
-    /// A lower limit for the points of each curve than the usual one.
+    /// A limit on the points of each curve, if the client wants fewer points than usual.
     pub points: Option<usize>,
 }
 
 impl Wanted {
-    /// The wanted ones of the `available` keys, and the number of points for each.
+    /// Returns the `available` keys that the request asks for, and the number of points for each
+    /// curve.
     fn choose<'a>(&self, available: impl Iterator<Item = &'a str>) -> (Vec<String>, usize) {
         let keys: Vec<String> = available
             .map(str::to_owned)
@@ -52,7 +53,8 @@ struct RunPoint {
     value: f64,
 }
 
-/// A metric. The lists have an entry for each point, or none if that is unknown.
+/// The curve of one metric. Each list has one entry for each point, or is empty if its values are
+/// unknown.
 #[derive(Debug, Serialize)]
 pub(crate) struct RunCurve {
     steps: Vec<i64>,
@@ -60,15 +62,16 @@ pub(crate) struct RunCurve {
     times: Vec<i64>,
     /// Numbers, or the texts `NaN`, `Infinity` and `-Infinity`.
     values: Vec<Value>,
-    /// Number of points before the curve was thinned out.
+    /// The number of points before the curve was downsampled.
     count: usize,
 }
 
 pub(crate) type RunCurves = BTreeMap<String, RunCurve>;
 
 impl RunCurve {
-    /// Of a step that was logged several times, the latest value counts. If all values have the
-    /// same step, the program has given no steps, and they are numbered instead.
+    /// Builds a curve from the logged values. If a step was logged several times, the latest value
+    /// counts. If all values have the same step, the program gave no steps, so the values are
+    /// numbered instead.
     fn of(mut samples: Vec<RunPoint>, points_max: usize) -> RunCurve {
         samples.sort_by_key(|sample| (sample.step, sample.time));
         if let [first, .., last] = samples[..]
@@ -78,9 +81,11 @@ impl RunCurve {
                 sample.step = step;
             }
         }
+
         let steps = samples.chunk_by(|one, next| one.step == next.step);
         let samples: Vec<RunPoint> = steps.filter_map(<[RunPoint]>::last).copied().collect();
         let count = samples.len();
+
         let kept = thin_out(&samples, points_max, |s| (s.step, s.value));
         let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
         RunCurve {
@@ -120,7 +125,7 @@ pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<RunC
     Ok(curves)
 }
 
-/// The curves of a trial, including its use of the machine.
+/// The curves of a trial, including the trial's resource usage.
 pub(crate) async fn of_trial(
     context: &Context,
     trial: String,
@@ -132,6 +137,7 @@ pub(crate) async fn of_trial(
     if is_external(&cluster, id.sweep) {
         return Ok(of_reports(&reported_values(&cluster, id), &wanted));
     }
+
     let (trials, last_steps): (Vec<_>, Vec<_>) = chain(&cluster, id).into_iter().unzip();
     let series = find(context, trials).await?;
     on_blocking_thread(move || {
@@ -179,6 +185,7 @@ fn of_reports(reports: &[Value], wanted: &Wanted) -> RunCurves {
             value: report["value"].as_f64().unwrap_or(f64::NAN),
         });
     }
+
     let (keys, points_max) = wanted.choose(all.keys().copied());
     let curve = |key: String| {
         let samples = all.remove(key.as_str()).unwrap_or_default();

@@ -7,9 +7,9 @@ use super::{DocumentError, Request};
 use crate::access::caller::user;
 use crate::api::context::Context;
 
-/// Replaces `last` and `best` by what they mean for the caller.
+/// Replaces `last` and `best` by the sweep or trial that these words select for the caller.
 ///
-/// - `only_reads`: false if the caller is about to change what it finds.
+/// - `only_reads`: false if the caller is about to change the selected sweep or trial.
 pub(super) async fn resolve(
     context: &Context,
     request: &mut Request,
@@ -77,8 +77,8 @@ fn asker(only_reads: bool) -> Asker {
     Asker { user, only_reads }
 }
 
-/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version
-/// select an older version.
+/// Finds a dataset by its name, a unique prefix or `last`. A suffix of `@` and the first digits of
+/// a version selects an older version.
 pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
     let (name, version) = text
         .split_once('@')
@@ -90,6 +90,7 @@ pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest),
         .get(name)
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let found = match version {
         None => versions.last().copied(),
         Some(wanted) => {
@@ -99,6 +100,7 @@ pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest),
             Digest::parse(hex)
         }
     };
+
     let found =
         found.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
     Ok((name.to_owned(), found))

@@ -1,4 +1,4 @@
-//! What trials have used: mean and peak of their `system.` metrics.
+//! The resource usage of trials: the mean and the peak of their `system.` metrics.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
 
-/// Of a larger sweep, only the newest trials count.
+/// If a sweep has more trials than this, only the newest trials count.
 const TRIALS_MAX: u32 = 256;
 
 /// `/v1/trials/NAME/NUMBER/system`

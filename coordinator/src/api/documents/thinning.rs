@@ -1,7 +1,7 @@
-//! Reduces the points of a curve for a chart, without losing its ends and peaks.
+//! Downsamples a curve for a chart, without losing the curve's endpoints and peaks.
 
-/// Reduces a curve to about `points_max` points: its ends, and the lowest and the highest point of
-/// each section. The first value of a section that is NaN or infinite is kept in addition.
+/// Downsamples a curve to about `points_max` points. Keeps the endpoints, and the lowest and the
+/// highest point of each section. Also keeps the first NaN or infinite value of each section.
 pub(super) fn thin_out<P, S: Ord>(
     points: &[P],
     points_max: usize,
@@ -10,9 +10,11 @@ pub(super) fn thin_out<P, S: Ord>(
     if points.len() <= points_max {
         return points.iter().collect();
     }
+
     let value = |point: &P| step_and_value(point).1;
     let may_be_peak = |point: &&P| value(point).is_finite();
     let order = |a: &&P, b: &&P| value(a).total_cmp(&value(b));
+
     let sections = (points_max / 2).max(1);
     let mut kept: Vec<&P> = Vec::new();
     for section in points.chunks(points.len().div_ceil(sections)) {
@@ -20,6 +22,7 @@ pub(super) fn thin_out<P, S: Ord>(
         kept.extend(section.iter().filter(may_be_peak).max_by(order));
         kept.extend(section.iter().find(|point| !may_be_peak(point)));
     }
+
     kept.extend(points.first().into_iter().chain(points.last()));
     kept.sort_by_key(|point| step_and_value(point).0);
     kept.dedup_by_key(|point| step_and_value(point).0);

@@ -12,14 +12,15 @@ use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
 use crate::access::caller::submitter;
 use crate::api::context::Context;
 
-/// Creates the document of a trial. Its artifacts include the files that the trial has logged
-/// through MLflow's client.
+/// Creates the document of a trial. The artifacts in the document include the files that the trial
+/// has logged through MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let revision = cluster.applied().0;
     let submitter = submitter();
     let find = move || Ok((selector::trial(&cluster, &text)?, cluster, text));
     let (id, cluster, text) = on_blocking_thread(find).await?;
+
     let mut manifests = BTreeMap::new();
     let mut unlisted = Vec::new();
     let sets = cluster
@@ -53,6 +54,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         Ok(document)
     });
     let mut document = document.await?;
+
     let run = view::run_id(&document.row.trial);
     let logged = match context.runs.read(move |db| files_of_run(db, &run)).await {
         Ok(files) => files,
@@ -69,10 +71,11 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         added: view::time_text(WallMs(file.time)),
     }));
 
-    // If an attached file and a logged file have the same name, the attached one comes first and is
-    // kept.
+    // If an attached file and a logged file have the same name, the attached file comes first and
+    // is kept.
     artifacts.sort_by(|a, b| a.name.cmp(&b.name));
     artifacts.dedup_by(|a, b| a.name == b.name);
+
     Ok(Document {
         json: encode(&document)?,
         revision,

@@ -1,5 +1,5 @@
-//! Why sweeps and trials wait: the reasons of the leader, and the conditions of the coordinator
-//! itself.
+//! Explains why sweeps and trials wait: the leader's scheduling reasons, and the health conditions
+//! of the coordinator itself.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use super::{DocumentError, encode, system};
 use crate::api::context::Context;
 use crate::app::View;
 
-/// What only the leader knows about sweeps.
+/// The information about sweeps that only the leader has.
 #[derive(Default)]
 pub(super) struct WaitingReasons {
     pub(super) reasons: BTreeMap<SweepId, String>,
@@ -28,7 +28,7 @@ pub(super) struct WaitingReasons {
 }
 
 impl WaitingReasons {
-    /// Says in the rows of running trials how far their current epoch is.
+    /// Adds to the row of each running trial how far its current epoch has progressed.
     pub(super) fn add_epochs(&self, sweep: SweepId, rows: &mut [TrialRow]) {
         for row in rows
             .iter_mut()
@@ -42,7 +42,7 @@ impl WaitingReasons {
         }
     }
 
-    /// Sets these fields of a sweep's document.
+    /// Fills in the `reason`, `loading` and `step` fields of a sweep's document.
     pub(super) fn add(
         &self,
         id: SweepId,
@@ -56,7 +56,7 @@ impl WaitingReasons {
     }
 }
 
-/// What the main loop does not know about the coordinator.
+/// The facts about the coordinator that the main loop does not know.
 pub(super) struct Conditions {
     problem: Option<String>,
     notices: Vec<String>,
@@ -74,7 +74,7 @@ impl Conditions {
         }
     }
 
-    /// What may keep workers from joining, each with its remedy.
+    /// The conditions that may prevent workers from joining, each with its remedy.
     pub(super) fn notices(&self, view: &View<'_>) -> Vec<String> {
         let mut notices = self.notices.clone();
         let address = self.address;
@@ -87,14 +87,14 @@ impl Conditions {
         notices
     }
 
-    /// What the pools do for a sweep that waits for slots.
+    /// Describes what the pools are doing for a sweep that waits for slots.
     fn of_pools(&self, sweep: &Sweep) -> impl Iterator<Item = String> {
         let pools = self.pools.iter();
         pools.filter_map(move |pool| pool.explain(&sweep.name, &sweep.spec))
     }
 }
 
-/// Why the sweep with this name waits; without a name, why each one does.
+/// Explains why the named sweep waits. Without a name, covers all sweeps.
 pub(super) async fn waiting_reasons(
     context: &Context,
     name: Option<String>,
@@ -110,12 +110,14 @@ pub(super) async fn waiting_reasons(
                 .collect::<Vec<_>>(),
             None => cluster.sweeps().collect(),
         };
+
         let steps = view::steps(cluster, &sweeps);
         sweeps.retain(|sweep| sweep.state == SweepState::Running);
         let of_steps: Vec<_> = sweeps
             .iter()
             .filter_map(|sweep| Some((sweep.id, steps.get(&sweep.id)?.reason()?)))
             .collect();
+
         let loading = view
             .leader
             .map(|leader| leader.loading_of_sweeps(cluster))
@@ -124,6 +126,7 @@ pub(super) async fn waiting_reasons(
             .leader
             .map(|leader| leader.epochs_trained(cluster))
             .unwrap_or_default();
+
         if let Some(problem) = &conditions.problem {
             let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
             return WaitingReasons {
@@ -133,10 +136,12 @@ pub(super) async fn waiting_reasons(
                 epochs_trained,
             };
         }
+
         let mut reasons = view
             .leader
             .map(|leader| leader.why_sweeps(cluster, sweeps))
             .unwrap_or_default();
+
         let notices = conditions.notices(view);
         for (id, reason) in &mut reasons {
             let waiting = cluster
@@ -149,11 +154,13 @@ pub(super) async fn waiting_reasons(
                 *reason = format!("{reason}; {notice}");
             }
         }
+
         reasons.extend(of_steps);
         let uploads = view.leader.map(|leader| leader.describe_uploads(cluster));
         for (id, upload) in uploads.unwrap_or_default() {
             reasons.entry(id).or_insert(upload);
         }
+
         WaitingReasons {
             reasons,
             loading,
@@ -171,10 +178,12 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         let id = selector::trial(view.cluster, &text)?;
         let document = view::trial(view.cluster, id)
             .ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
+
         let mut reasons = match view.leader {
             Some(leader) => leader.why_trial(view.time, view.cluster, id),
             None => vec!["no coordinator leads".to_owned()],
         };
+
         let sweep = view.cluster.sweep(id.sweep).filter(|s| s.runs_on_workers());
         let trial = sweep.and_then(|sweep| sweep.live_trial(id.number));
         let waiting = sweep.filter(|sweep| sweep.waiting().contains(&id.number));
@@ -187,6 +196,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             reasons.extend(conditions.notices(view));
             reasons.extend(conditions.problem);
         }
+
         let is_built_in = view
             .cluster
             .sweep(id.sweep)

@@ -1,5 +1,5 @@
-//! Joins the stream of a client to one that the worker of its trial opens. The bytes are neither
-//! read nor stored.
+//! Connects a client's stream to a stream that the trial's worker opens. The coordinator relays the
+//! bytes without reading or storing them.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,8 @@ pub(super) type Outgoing = ReceiverStream<Result<Passage, Status>>;
 type PassageSender = mpsc::Sender<Result<Passage, Status>>;
 type PendingAttachments = HashMap<u64, oneshot::Sender<(Streaming<Passage>, PassageSender)>>;
 
-/// The clients that wait, by a random number that only their worker is told.
+/// The clients that wait for a worker's stream, each under a random number that only that worker is
+/// told.
 #[derive(Clone, Default)]
 pub(super) struct Attachments(Arc<Mutex<PendingAttachments>>);
 
@@ -35,6 +36,7 @@ impl Attachments {
     ) -> Result<Response<Outgoing>, Status> {
         let trial = owners::find_trial(context, first(&mut from_client).await?.trial).await?;
         personal_sweeps::check_owner(context, trial.sweep, "attach to it").await?;
+
         let found = context.app.read(move |view| {
             let (sweep, trial) = view
                 .cluster
@@ -78,6 +80,7 @@ impl Attachments {
                 order: Order::Attach { id, request },
             })
             .await?;
+
         let answer = timeout(ANSWER_TIMEOUT, answer)
             .await
             .ok()
@@ -97,7 +100,7 @@ impl Attachments {
             tokio::select! {
                 () = input => {}
                 () = relay(from_worker, to_client.clone()) => {}
-                // The client has gone, or its token was revoked.
+                // The client has disconnected, or its token was revoked.
                 () = to_client.closed() => {}
                 () = stop.cancelled() => {}
             }

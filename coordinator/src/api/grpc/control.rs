@@ -20,10 +20,11 @@ use crate::api::{asks, changes, commands, cordons};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// A watched document is also read after this time, because the reasons why sweeps wait change
-/// without a log entry.
+/// A watched document is read again after this time even if the log has not changed, because the
+/// reasons why sweeps wait can change without a log entry.
 const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause is at least this many times as long as it takes to create the document.
+/// The pause between two versions is at least this factor times the time that it took to create the
+/// document.
 const WATCH_PAUSE_FACTOR: u32 = 10;
 
 pub(super) struct ControlService {
@@ -44,7 +45,8 @@ fn name_response(name: String) -> Response<pb::Named> {
     Response::new(pb::Named { name })
 }
 
-/// A JSON response without a revision, because it does not show the replicated state.
+/// Builds a JSON response. The response has no revision, because it does not show the replicated
+/// state.
 fn json_response(answer: &impl serde::Serialize) -> Result<Response<pb::Document>, Status> {
     let json = serde_json::to_vec(answer).map_err(|e| Status::internal(e.to_string()))?;
     Ok(Response::new(pb::Document {
@@ -211,14 +213,15 @@ impl Control for ControlService {
         let first = documents::get(&self.context, &path).await?;
         let (documents, stream) = mpsc::channel(1);
         let changes = send_changes(self.context.clone(), path, first, documents);
-        // What a document shows depends on who reads it.
+        // The task keeps the caller's identity, because the content of a document depends on who
+        // reads it.
         tokio::spawn(CALLER.scope(current(), changes));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
-/// Sends a document whenever it has changed. Ends when the client disconnects, the document no
-/// longer exists, or the coordinator stops.
+/// Sends a document whenever the document has changed. Returns when the client disconnects, the
+/// document no longer exists, or the coordinator stops.
 async fn send_changes(
     context: Context,
     path: String,
@@ -233,7 +236,8 @@ async fn send_changes(
     loop {
         if let Some(message) = next.take() {
             let failed = message.is_err();
-            // Waits for slow clients. They skip versions that have been replaced meanwhile.
+            // The send waits for a slow client. Such a client skips the versions that were replaced
+            // in the meantime.
             if documents.send(message).await.is_err() || failed {
                 return;
             }

@@ -44,7 +44,7 @@ impl Readiness {
     }
 }
 
-/// All gRPC services: those of bonfire, health and reflection.
+/// Builds the routes of all gRPC services: bonfire's own services, health and reflection.
 pub(crate) async fn routes(context: &Context) -> (Routes, Readiness) {
     let attachments = attach::Attachments::default();
     let control = ControlServer::new(control::ControlService::new(
@@ -56,16 +56,19 @@ pub(crate) async fn routes(context: &Context) -> (Routes, Readiness) {
     let worker = WorkerServer::new(worker::WorkerService::new(context.clone(), attachments))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let mut readiness = Readiness {
         reporter,
         is_ready: false,
     };
     readiness.report(true).await;
+
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
         .build_v1()
         .expect("the build has encoded the descriptors");
+
     let routes = Routes::new(control)
         .add_service(worker)
         .add_service(health_service)

@@ -7,8 +7,8 @@ use crate::api::commands::CommandError;
 use crate::api::documents::DocumentError;
 use crate::app::AppError;
 
-/// Maximum length of the problems of a spec. A status travels in a header, where each of these
-/// bytes may take three.
+/// The maximum length of the text that lists a spec's problems. A status is sent in a header, where
+/// encoding may turn each byte into three.
 const PROBLEMS_BYTES_MAX: usize = 2_500;
 
 impl From<AppError> for Status {
@@ -38,7 +38,7 @@ impl From<AppError> for Status {
             AppError::Busy | AppError::DiskFull | AppError::SamplerBusy => {
                 Status::resource_exhausted(text)
             }
-            // Not a status that clients repeat, because the command may still be applied.
+            // Use a status that clients do not retry, because the command may still be applied.
             AppError::Queued => Status::internal(text),
             AppError::TooLarge(_) => Status::invalid_argument(text),
             AppError::NotLeader | AppError::Stopping => Status::unavailable(text),

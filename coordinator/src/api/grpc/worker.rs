@@ -34,7 +34,7 @@ use crate::app::{AppError, Input, Stream, View};
 
 /// Timeout for the first message of a control stream.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of batches of a report stream that wait for their acknowledgement.
+/// The maximum number of unacknowledged batches on a report stream.
 const UNACKNOWLEDGED_MAX: usize = 16;
 
 pub(super) struct WorkerService {
@@ -95,9 +95,10 @@ impl Worker for WorkerService {
             return Err(Status::permission_denied(text));
         }
 
-        // A leader that was stopped for a while may not know yet that it is replaced. It would stop
-        // the attempts of its successor.
+        // Confirm leadership first. A leader that was suspended for a while may not know yet that
+        // it has been replaced, and would stop the attempts that the new leader has started.
         self.context.app.read(|_| ()).await?;
+
         let mark = self.context.restore_mark;
         mark.status(&mut status);
         let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
@@ -112,7 +113,7 @@ impl Worker for WorkerService {
             replaced: replaced.clone(),
         };
 
-        // Always the first message on the stream, because the queue is empty.
+        // The welcome is always the first message on the stream, because the queue is still empty.
         let _ = orders.try_send(ToWorker::Welcome(Welcome {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             report_points_max: REPORT_POINTS_MAX as u32,
@@ -212,8 +213,8 @@ impl Worker for WorkerService {
         request: Request<pb::Digests>,
     ) -> Result<Response<pb::Digests>, Status> {
         let blobs = Vec::<Digest>::try_from(request.into_inner())?;
-        // Nothing refers to these blobs yet, but they may be about to be used. So workers only ask
-        // about blobs that they have not used for a while.
+        // An unreferenced blob may be about to be used, so workers only ask about blobs that they
+        // have not used for a while.
         let read = self.context.app.read(move |view| {
             let references = view.cluster.library().blobs();
             let is_unused = |blob: &Digest| !references.is_referenced(blob);
@@ -238,12 +239,12 @@ fn digest(request: &pb::DigestRequest) -> Result<Digest, Status> {
         .map_err(|_| WireError::new("digest", "must have 32 bytes").into())
 }
 
-/// The stream of messages to a worker. Ends with a farewell when the coordinator stops or no longer
-/// leads.
+/// The stream of messages to a worker. The stream ends with a `Farewell` message when the
+/// coordinator stops or loses leadership.
 pub(super) struct Orders {
     queue: mpsc::Receiver<ToWorker>,
     mark: RestoreMark,
-    /// Completes when the stream must end. `None` after the farewell.
+    /// Completes when the stream must end. `None` once `Farewell` has been sent.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -258,12 +259,14 @@ impl tokio_stream::Stream for Orders {
         let Some(stopped) = stop else {
             return Poll::Ready(None);
         };
+
         if let Poll::Ready(mut order) = queue.poll_recv(cx) {
             if let Some(ToWorker::Order(order)) = &mut order {
                 mark.order(order);
             }
             return Poll::Ready(order.map(|order| Ok(order.into())));
         }
+
         ready!(stopped.as_mut().poll(cx));
         *stop = None;
         let reason = AppError::Stopping.to_string();
@@ -284,16 +287,16 @@ struct Session {
 }
 
 impl Session {
-    /// Receives messages until the stream ends. Must not stop reading before, because an unread
-    /// stream blocks other streams of the connection.
+    /// Receives messages until the stream ends. This function must not stop reading earlier,
+    /// because an unread stream blocks the other streams of the connection.
     async fn receive(self, mut inbound: Streaming<pb::FromWorker>) {
         let worker = self.worker;
         let mut checks = EventChecks::default();
         loop {
             let next = tokio::select! {
                 next = inbound.message() => next,
-                // The worker has closed its receiving side. Its client does not end the sending
-                // side by itself.
+                // The worker has closed its receiving side. The worker's gRPC client does not close
+                // the sending side by itself.
                 () = self.orders.closed() => break,
                 () = self.replaced.cancelled() => return,
                 () = self.context.stop.cancelled() => return,
@@ -327,7 +330,7 @@ impl Session {
         }
 
         let closed = self.input(leader::Input::Disconnected { worker });
-        // Fails only while the coordinator stops.
+        // Sending fails only while the coordinator shuts down.
         let _ = self.context.app.send(closed).await;
     }
 
@@ -339,8 +342,9 @@ impl Session {
         }
     }
 
-    /// Passes a message to the main loop, or drops it if the loop is too busy. That is safe:
-    /// heartbeats are regular, and workers repeat events until they are acknowledged.
+    /// Forwards a message to the main loop, or drops the message if the loop is too busy. Dropping
+    /// is safe: heartbeats are periodic, and workers resend events until the events are
+    /// acknowledged.
     fn pass_on(&self, message: leader::Input) {
         if let Err(error) = self.context.app.try_send(self.input(message)) {
             tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
@@ -348,23 +352,24 @@ impl Session {
     }
 }
 
-/// Gives the attempts in a message the ids that they have in the state.
+/// Translates the attempt ids in a worker's message to the ids in the replicated state.
 fn unmark(mark: RestoreMark, mut message: FromWorker) -> FromWorker {
     match &mut message {
         FromWorker::Heartbeat(status) => mark.status(status),
         FromWorker::Events(events) => events.iter_mut().for_each(|(_, event)| mark.event(event)),
-        // Stacks are matched by the random number of their request.
+        // A stacks reply needs no translation, because it is matched by the random number of its
+        // request.
         FromWorker::Stacks(_) | FromWorker::Hello { .. } | FromWorker::Goodbye => {}
     }
     message
 }
 
-/// The acknowledgement of a batch, and a signal that the batch is stored. `None` for batches that
-/// are ignored.
+/// The acknowledgement for a batch, and a signal that fires when the batch is stored. The signal is
+/// `None` for a batch that is ignored.
 type Pending = (Ack, Option<oneshot::Receiver<()>>);
 
-/// Passes batches to the tracker. Stops reading while too many of them wait, which only affects
-/// this connection.
+/// Forwards report batches to the tracker. Stops reading while too many batches are unacknowledged,
+/// which only affects this connection.
 async fn receive_reports(
     context: Context,
     mut inbound: Streaming<pb::ReportBatch>,
@@ -378,6 +383,7 @@ async fn receive_reports(
             () = context.stop.cancelled() => break Status::from(AppError::Stopping),
         };
         let Ok(Some(message)) = next else { return };
+
         let sent = WallMs(message.sent_ms);
         let mut batch = match ReportBatch::try_from(message) {
             Ok(batch) => batch,
@@ -387,12 +393,14 @@ async fn receive_reports(
         if sent != WallMs(0) {
             batch.correct_times(sent, context.clock.wall());
         }
+
         let ack = Ack {
             trial: batch.trial,
             attempt: batch.attempt,
             sequence: batch.sequence,
         };
         batch.trial = context.restore_mark.trial(batch.trial);
+
         let durable = match is_current(&context, &batch).await {
             Ok(true) => {
                 tell_progress(&context, &batch).await;
@@ -401,18 +409,20 @@ async fn receive_reports(
                     Err(error) => break Status::unavailable(error.to_string()),
                 }
             }
-            // A batch of an outdated attempt is ignored. It is acknowledged, so that the worker
-            // does not repeat it.
+            // A batch from an outdated attempt is ignored, but still acknowledged, so that the
+            // worker does not resend it.
             Ok(false) => {
                 context.metrics.report_batches_fenced.inc();
                 None
             }
             Err(status) => break status,
         };
+
         if pending.send((ack, durable)).await.is_err() {
             return;
         }
     };
+
     let _ = responses.send(Err(end)).await;
 }
 
@@ -427,7 +437,8 @@ async fn tell_progress(context: &Context, batch: &ReportBatch) {
             .iter()
             .map(|point| point.epoch)
             .fold(0.0, f64::max);
-        // If the main loop is busy, the next batch makes up for this one.
+
+        // If the main loop is busy, the progress in the next batch makes up for this update.
         let _ = context
             .app
             .send(Input::Leader(leader::Input::Progress {
@@ -477,6 +488,7 @@ async fn acknowledge(
                 "the coordinator's disk is full: send the metrics again",
             ))
         };
+
         if responses.send(message).await.is_err() || !is_durable {
             return;
         }

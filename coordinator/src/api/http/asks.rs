@@ -26,8 +26,8 @@ pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct AskBody {
-    /// A random number of the client. Repeating the request with the same number returns the same
-    /// trial.
+    /// An idempotency key, which the client chooses at random. Repeating the request with the same
+    /// key returns the same trial.
     request: Option<u64>,
 }
 
@@ -137,7 +137,7 @@ fn invalid_request(error: impl std::fmt::Display) -> CommandError {
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
-    // Checked here, because serde also accepts a list of the fields.
+    // Checked here, because serde would also accept a JSON array of the field values.
     if body.trim_ascii_start().first() != Some(&b'{') {
         return Err(invalid_request("the request body must be a JSON object"));
     }

@@ -1,5 +1,5 @@
-//! `PUT`, `GET` and `HEAD /v1/blobs/DIGEST`. Interrupted uploads can be continued, and `GET`
-//! supports a range.
+//! `PUT`, `GET` and `HEAD /v1/blobs/DIGEST`. Interrupted uploads can be resumed, and `GET` supports
+//! a byte range.
 
 use std::fs::File;
 use std::io::SeekFrom;
@@ -47,14 +47,15 @@ const OFFSET_HEADER: &str = "upload-offset";
 #[derive(Clone)]
 pub(crate) struct BlobState {
     pub(crate) blobs: LocalBlobs,
-    /// Files of runs. They can be downloaded like blobs. `None` on the port for other coordinators.
+    /// Files of runs, which can be downloaded like blobs. `None` on the port for other
+    /// coordinators.
     pub(crate) files: Option<LocalBlobs>,
     /// Shows which blobs are being deleted. `None` on the port for other coordinators.
     pub(crate) app: Option<App>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) is_full: Arc<AtomicBool>,
-    /// Copies blobs to the other coordinators before they are acknowledged.
+    /// Copies a blob to the other coordinators before its upload is acknowledged.
     pub(crate) replicator: Option<Replicator>,
 }
 
@@ -214,8 +215,8 @@ async fn receive(
         Ok(Ok((Upload::TooLarge, _))) => too_large(bytes_max),
         Ok(Err(error)) => {
             if matches!(error, StoreError::Busy { .. }) {
-                // Not logged: another client uploads the same blob, so this client finds it when it
-                // tries again.
+                // Not logged: another client is uploading the same blob, and this client will find
+                // the blob when it retries.
             } else if !error.is_full() {
                 tracing::warn!(%error, "cannot store a blob");
             } else if !state.is_full.swap(true, Ordering::Relaxed) {
@@ -253,7 +254,8 @@ pub(super) enum Upload {
     TooLarge,
 }
 
-/// Stores a blob, whose content `fill` writes. Returns the number of bytes that are now stored.
+/// Stores a blob, whose content `fill` writes. Returns how the upload ended, and the number of
+/// bytes that are now stored.
 fn write_blob(
     blobs: &LocalBlobs,
     digest: Digest,
@@ -272,8 +274,8 @@ fn write_blob(
     Ok((end, bytes))
 }
 
-/// The size of a blob that a client is about to use, if it is stored and intact. A damaged one is
-/// set aside and counts as missing.
+/// The size of a blob that a client is about to use, if the blob is stored and intact. A damaged
+/// blob is set aside and counts as missing.
 async fn intact_size(state: &BlobState, digest: Digest) -> Option<u64> {
     let blobs = state.blobs.clone();
     let size = spawn_blocking(move || intact_size_blocking(&blobs, digest)).await;
@@ -286,7 +288,7 @@ fn intact_size_blocking(blobs: &LocalBlobs, digest: Digest) -> Option<u64> {
         None
     });
     let bytes = verified?;
-    // Its age is set to 0, so that it is not deleted as unused.
+    // Resets the blob's modification time, so that the blob is not deleted as unused.
     let file = File::options().append(true).open(blobs.path(digest));
     let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     Some(bytes)
@@ -301,7 +303,7 @@ pub(super) async fn next_chunk(body: &mut Body) -> Result<Bytes, Upload> {
     }
 }
 
-/// Reads a small body into memory. It cannot be longer than its `content-length`.
+/// Reads a small body into memory. A body cannot be longer than its `content-length`.
 async fn read_small_body(mut body: Body) -> (BytesMut, Upload) {
     let mut bytes = BytesMut::new();
     loop {
@@ -351,8 +353,8 @@ pub(super) async fn download_blob(
         return no_majority();
     }
 
-    // `HEAD` must not find files of runs, because clients do not upload blobs that it finds. Files
-    // of runs may be deleted at any time.
+    // `HEAD` must not find files of runs: a client skips the upload of a blob that `HEAD` finds,
+    // and files of runs may be deleted at any time.
     let blobs = match &state.files {
         Some(files) if method == Method::GET && state.blobs.size(digest).is_none() => files,
         _ => &state.blobs,
@@ -408,7 +410,8 @@ pub(super) fn range_outside(length: u64) -> Response {
     (StatusCode::RANGE_NOT_SATISFIABLE, all).into_response()
 }
 
-/// The response with a blob of `length` bytes, or with a part of it as [`parse_range`] returns it.
+/// The response with a blob of `length` bytes, or with the byte range `part` that [`parse_range`]
+/// has returned.
 pub(super) fn content_response(
     digest: Digest,
     length: u64,
@@ -430,8 +433,8 @@ pub(super) fn content_response(
     (StatusCode::PARTIAL_CONTENT, range, headers, body).into_response()
 }
 
-/// Verifies the digest of a blob while it is sent. The client does that, too, but here a damaged
-/// blob is set aside and not sent again.
+/// Verifies the digest of a blob while the blob is sent. The client verifies the digest too, but
+/// this check sets a damaged blob aside, so that it is not sent again.
 struct VerifyingStream {
     stream: ReaderStream<Take<tokio::fs::File>>,
     check: Option<Check>,
@@ -457,8 +460,8 @@ impl Stream for VerifyingStream {
     }
 }
 
-/// Parses `bytes=a-b`, `bytes=a-` or `bytes=-n`. Returns the first byte and the number of bytes;
-/// `None` for anything else, which means all.
+/// Parses `bytes=a-b`, `bytes=a-` or `bytes=-n`. Returns the offset of the first byte and the
+/// number of bytes. Any other header gives `None`, which means the whole blob.
 ///
 /// # Errors
 /// The range is outside the blob.
@@ -469,6 +472,7 @@ pub(super) fn parse_range(
     let Some((a, b)) = range_header.and_then(|v| v.strip_prefix("bytes=")?.split_once('-')) else {
         return Ok(None);
     };
+
     let end = length.saturating_sub(1);
     let (first, last) = match (a.parse::<u64>(), b.parse::<u64>()) {
         (Ok(a), Ok(b)) => (a, b.min(end)),

@@ -1,5 +1,5 @@
-//! Passes the claims of uploads to the leader, which then keeps their blobs
-//! (`crates/domain/src/leader/garbage_collection.rs`).
+//! Tells the leader which attempt claims an uploaded blob, so that garbage collection keeps the
+//! blob (`crates/domain/src/leader/garbage_collection.rs`).
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -12,7 +12,7 @@ use super::blobs::being_deleted;
 use crate::api::context::Context;
 use crate::app::Input;
 
-/// Claims the blob of a request before its handler says that the blob is stored.
+/// Middleware that claims the blob of a request before the handler reports the blob as stored.
 pub(crate) async fn claim_blob(
     State(context): State<Context>,
     request: Request,
@@ -24,7 +24,7 @@ pub(crate) async fn claim_blob(
         && let Some(digest) = rest.split('/').next().and_then(Digest::parse)
     {
         let id = context.restore_mark.attempt(id);
-        // Fails only while the coordinator stops.
+        // Sending fails only while the coordinator shuts down.
         let _ = context
             .app
             .send(Input::Leader(leader::Input::BlobClaimed { id, digest }))
@@ -33,6 +33,7 @@ pub(crate) async fn claim_blob(
             return being_deleted();
         }
     }
+
     next.run(request).await
 }
 

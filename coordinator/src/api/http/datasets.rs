@@ -1,5 +1,5 @@
-//! `DELETE /v1/datasets/NAME[@VERSION]` and `DELETE /v1/features/NAME`: deletes what nothing uses,
-//! or names the users.
+//! `DELETE /v1/datasets/NAME[@VERSION]` and `DELETE /v1/features/NAME`: deletes a dataset or
+//! feature view if nothing depends on it. Otherwise, the response lists the dependents.
 
 mod users;
 
@@ -24,7 +24,7 @@ use crate::app::AppError;
 use crate::config::store::{FaultKind, StoreFault};
 use users::{DatasetDependent, Deletion};
 
-/// Maximum number of users in the text of a refusal.
+/// Maximum number of dependents that the error message names.
 const NAMED_MAX: usize = 20;
 
 pub(super) fn routes() -> Router<Context> {
@@ -99,7 +99,8 @@ async fn delete_view(
     delete_dataset(State(context), Path(name)).await
 }
 
-/// The name must be complete, so that a typing error deletes nothing.
+/// Deletes a dataset, or one of its versions. The name must be complete, so that a typo deletes
+/// nothing.
 async fn delete_dataset(
     State(context): State<Context>,
     Path(selector): Path<String>,
@@ -112,8 +113,8 @@ async fn delete_dataset(
     let sources = context.runs.read(runs::sources).await?;
     let all = cluster.library().datasets().get(name);
 
-    // An interrupted import or deletion may have left only the source.
-    // Such a source has no owner, so a submitter does not get to see it.
+    // An interrupted import or deletion may have left a source without a dataset. Such a source has
+    // no owner, so it is hidden from a submitter.
     let claim = Claim::of(&context, name).await?;
     if let Claim::Taken(refusal) = claim {
         return Err(DeleteError::Forbidden(refusal));
@@ -192,8 +193,8 @@ async fn models_joining(
         .collect())
 }
 
-/// The rows that a deployment's versions have trained on. Without them, a retraining cannot tell
-/// which rows are new.
+/// The rows that a deployment's model versions were trained and validated on. Without these rows, a
+/// retraining cannot tell which rows are new.
 async fn rows_for_comparison(
     context: &Context,
     deployment: Deployment,
@@ -210,7 +211,8 @@ async fn rows_for_comparison(
     Ok(rows.collect())
 }
 
-/// The descriptions of the wanted versions of registered models, each with `NAME@VERSION`.
+/// The descriptions of the registered model versions that `is_wanted` selects, each with the
+/// version's `NAME@VERSION`.
 pub(super) async fn descriptions(
     context: &Context,
     is_wanted: impl Fn(&String) -> bool,

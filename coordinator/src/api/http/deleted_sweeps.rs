@@ -22,9 +22,9 @@ use crate::replication::replicator::BlobStore;
 /// Maximum number of keys in a command.
 const KEYS_MAX: usize = 1_000;
 
-/// The name of a connected worker that would not notice the deletion of prepared rows. It would
-/// train the next sweep on the copy in its cache, and the fleet would lack the preprocessing for
-/// the models of that sweep.
+/// The name of a connected worker that is too old to notice the deletion of prepared rows. Such a
+/// worker would train the next sweep on the copy in its cache, and the fleet would lack the
+/// preprocessing for the models of that sweep.
 pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, DocumentError> {
     let found = context.app.read(|view| {
         let leader = view.leader?;
@@ -39,8 +39,8 @@ pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, Do
 
 /// Deletes the prepared rows that no sweep or registered model needs. Returns their size.
 pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u64, Response> {
-    // The sweeps come first: a model is registered before its sweep is deleted, so one of the two
-    // is seen.
+    // The sweeps are read before the models. A model is registered before its sweep is deleted, so
+    // this order sees at least one of the two.
     let cluster = context
         .app
         .snapshot()
@@ -76,7 +76,7 @@ pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u6
 }
 
 /// The dataset version and the spec in the description of a built-in model. `explain` and
-/// thresholds read its validation rows.
+/// thresholds read the model's validation rows.
 fn trained_on(description: &Value) -> Option<(Digest, Option<Spec>)> {
     description["prepared"].as_str()?;
     let version = Digest::parse(description["dataset_version"].as_str()?)?;
@@ -84,11 +84,11 @@ fn trained_on(description: &Value) -> Option<(Digest, Option<Spec>)> {
     Some((version, spec.ok()))
 }
 
-/// Writes the journals and segments again that have reports of deleted sweeps. Returns the size of
-/// these reports.
+/// Rewrites the journals and segments that contain reports of deleted sweeps, without those
+/// reports. Returns the size of the removed reports.
 pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64, DocumentError> {
-    // A sweep is in the log before its reports are. So one that a segment of this state names is
-    // deleted if the state lacks it.
+    // A sweep is in the log before its reports are. So if a segment in this snapshot names a sweep
+    // that the snapshot lacks, that sweep has been deleted.
     let cluster = Arc::new(context.app.snapshot().await?);
     let mut bytes = 0;
     for (&journal, before) in cluster.library().segments() {
@@ -98,18 +98,20 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
         let written = spawn_blocking(move || without_deleted(&cluster, &blobs, before, dry_run));
         let (deleted_bytes, blob) = match written.await.map_err(failed)? {
             Ok(written) => written,
-            // The disk may be full, or another `gc` has replaced it. The other segments can still
-            // be freed.
+            // The disk may be full, or another `gc` has replaced the segment. The other segments
+            // can still be freed.
             Err(error) => {
                 tracing::warn!(%error, "a segment of metrics stays as it is");
                 continue;
             }
         };
+
         if let Some(blob) = blob {
             replace(context, journal, before, blob).await?;
         }
         bytes += deleted_bytes;
     }
+
     Ok(bytes
         + context
             .tracker
@@ -118,8 +120,8 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
             .map_err(failed)?)
 }
 
-/// The bytes that deleted sweeps have in a segment, and a new segment without them if there are
-/// any.
+/// Returns how many bytes of a segment belong to deleted sweeps. Also returns a new segment without
+/// those bytes, unless there are none or this is a dry run.
 fn without_deleted(
     cluster: &Cluster,
     blobs: &LocalBlobs,
@@ -134,6 +136,7 @@ fn without_deleted(
     if deleted.is_empty() || dry_run {
         return Ok((bytes, None));
     }
+
     let mut reports = BTreeMap::new();
     for entry in kept {
         reports.extend(reader.trial(entry.trial)?.map(|found| (entry.trial, found)));
@@ -156,7 +159,9 @@ async fn replace(
             return Err(failed("too few of the coordinators respond: try again"));
         }
     }
-    // An equal blob that an interrupted `gc` has left may just have been deleted as an orphan.
+
+    // An interrupted `gc` may have left an identical blob, which may just have been deleted as an
+    // orphan.
     let _check = context.blobs.checks.begin().await;
     if context.blobs.local.size(blob.digest).is_some() {
         let command = Command::ReplaceSegment {

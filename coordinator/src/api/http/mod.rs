@@ -42,7 +42,7 @@ use crate::api::documents::{DocumentError, StreamedDocument};
 use crate::app::AppError;
 use crate::blobs::store::Store;
 
-/// All routes except those of gRPC. Each needs a row in `permissions.rs`.
+/// All routes except those of gRPC. Each route needs a row in `permissions.rs`.
 pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
     let blob_routes = match store {
         Some(store) => stored_blobs::routes(store),
@@ -82,8 +82,8 @@ pub(crate) async fn not_found(headers: HeaderMap) -> Response {
     (StatusCode::NOT_FOUND, "no such page\n").into_response()
 }
 
-/// The response of a coordinator that knows no leader. `None` if it should close the connection, so
-/// that the client tries another one.
+/// The response of a coordinator that knows no leader. `None` if the coordinator should close the
+/// connection, so that the client tries another coordinator.
 pub(crate) fn without_leader(request: &Request) -> Option<Response> {
     let is_check = matches!(request.uri().path(), "/healthz" | "/readyz");
     (is_check || is_grpc(request.headers()))
@@ -106,7 +106,7 @@ fn error_response(code: StatusCode, text: impl ToString) -> Response {
     (code, Json(ErrorBody::new(text.to_string()))).into_response()
 }
 
-/// An error of the database of runs, as an HTTP response.
+/// An error from the runs database, as an HTTP response.
 struct HttpError(RunsError);
 
 impl From<RunsError> for HttpError {
@@ -142,7 +142,7 @@ async fn scrape(State(context): State<Context>) -> Response {
     }
 }
 
-/// Documents up to this size are sent at once, with their length. Longer ones are streamed.
+/// Documents up to this size are sent at once, with their length. Longer documents are streamed.
 const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
 async fn document(State(context): State<Context>, uri: Uri) -> Response {
@@ -168,8 +168,8 @@ fn document_error(error: DocumentError) -> Response {
     error_response(code, error)
 }
 
-/// The body of a document, and the log index of the state that it shows. Long lists are created
-/// while they are sent.
+/// The body of a document, and the log index of the state that the document shows. Long lists are
+/// generated while they are sent.
 async fn body(context: &Context, path: &str) -> Result<(u64, Body), DocumentError> {
     let mut pieces = StreamedDocument::open(context, path).await?;
     let revision = pieces.revision;
@@ -177,6 +177,7 @@ async fn body(context: &Context, path: &str) -> Result<(u64, Body), DocumentErro
     if is_complete {
         return Ok((revision, head.into()));
     }
+
     let next = pieces.stream().map(|piece| {
         let piece = piece?;
         Ok::<Bytes, DocumentError>([b",", &piece[1..piece.len() - 1]].concat().into())

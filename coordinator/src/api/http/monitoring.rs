@@ -1,5 +1,5 @@
 //! `GET` and `POST /v1/monitoring/MODEL`: statistics of the data that a model gets in production,
-//! and alerts if it changes too much.
+//! and alerts if that data drifts too much.
 
 use axum::extract::{Path, Query, State};
 use axum::routing::get;
@@ -19,7 +19,7 @@ use crate::controllers::retraining::Stored;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// There are no alerts if there were fewer rows in the last hour.
+/// No alert is sent if the last hour had fewer rows than this.
 const ALERT_ROWS_MIN: u64 = 200;
 /// Maximum number of columns that an alert lists.
 const ALERT_COLUMNS_MAX: usize = 20;
@@ -61,7 +61,8 @@ async fn report(
         time,
     };
     context.runs.write(Write::Serving(write)).await?;
-    // The report is already stored. The next report checks the thresholds again.
+    // The report is already stored, so an error is only logged. The next report checks the
+    // thresholds again.
     if let Err(error) = check_thresholds(&context, model, time).await {
         tracing::warn!(%error, "cannot check the thresholds of a deployment");
     }
@@ -82,7 +83,7 @@ fn find_alerts(
     alerts.collect()
 }
 
-/// One message for each threshold that was passed.
+/// Returns one message for each threshold that was crossed.
 fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> {
     let Some(monitor) = &deployment.spec.monitor else {
         return Vec::new();
@@ -133,8 +134,8 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
     messages
 }
 
-/// The input columns whose PSI is above a limit, with what has changed. Those that have changed
-/// most come first.
+/// The input columns whose population stability index (PSI) is above a limit, each with what has
+/// changed. The columns with the highest PSI come first.
 fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
     let columns = found
         .columns
@@ -156,8 +157,8 @@ fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
     described.collect()
 }
 
-/// Sends an alert for each threshold that was passed in the last hour. Also retrains the model if
-/// the deployment asks for that.
+/// Sends an alert for each threshold that was crossed in the last hour. Also retrains the model if
+/// the deployment is configured to retrain.
 async fn check_thresholds(context: &Context, model: String, time: i64) -> Result<(), RunsError> {
     let found = context.runs.read(move |db| {
         let mut watched = runs::deployments(db)?;
@@ -169,6 +170,7 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
         };
         Ok(find_alerts(watched, report))
     });
+
     for (deployment, messages) in found.await? {
         let cause = messages
             .last()
@@ -182,15 +184,17 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
                 send(&deployment, body);
             }
         }
+
         if deployment.retrain.is_some() && deployment.may_alert(RETRAIN_ALERT, time) {
             retrain(context, deployment, &cause, time).await?;
         }
     }
+
     Ok(())
 }
 
-/// Starts a retraining, except during another one or a rollout. If it is still needed afterwards, a
-/// later check starts it.
+/// Starts a retraining, unless another retraining or a rollout is in progress. If the retraining is
+/// still needed afterwards, a later check starts it.
 async fn retrain(
     context: &Context,
     deployment: Deployment,
@@ -207,7 +211,7 @@ async fn retrain(
     Ok(())
 }
 
-/// Records an alert. Returns false if the last one of this kind was too recent.
+/// Records an alert. Returns false if the previous alert of this kind was too recent.
 async fn record(
     context: &Context,
     deployment: &Deployment,
@@ -222,11 +226,12 @@ async fn record(
         kind: kind.to_owned(),
         time,
     };
-    // Checked again, because another server may have reported the same at the same time.
+    // The write checks the interval again, because another server's report may have caused the same
+    // alert concurrently.
     Ok(context.runs.write(Write::Serving(write)).await? != WriteResult::Nothing)
 }
 
-/// Sends an alert to the address in the file of the deployment, if there is one.
+/// Sends an alert to the URL in the deployment's file, if the file has a URL.
 fn send(deployment: &Deployment, body: Value) {
     let Some(to) = deployment.spec.notify() else {
         return;

@@ -24,19 +24,20 @@ use super::blobs::{
 use crate::api::commands::{CommandError, check_blobs_exist};
 use crate::api::context::Context;
 
-/// 2 TiB have 32,768 chunks, and each takes about 100 bytes.
+/// 2 TiB of outputs have 32,768 chunks, and each chunk takes about 100 bytes in a delivery.
 const DELIVERY_BYTES_MAX: usize = 8 << 20;
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const NOTE_BYTES_MAX: usize = 64 << 10;
 /// Number of bytes of a packed file that are read at a time.
 const READ_BYTES: u64 = 8 << 20;
 
-/// The routes of blobs for the clients of a fleet without a store.
+/// The blob routes for the clients of a fleet without a store.
 pub(super) fn blob_routes() -> Router<Context> {
     Router::new().route("/v1/blobs/{digest}", put(upload_blob).get(download))
 }
 
-/// `HEAD` must not find packed files, because clients do not upload blobs that it finds.
+/// Serves a blob, a file of a run or a packed file. `HEAD` must not find packed files, because a
+/// client skips the upload of a blob that `HEAD` finds.
 async fn download(
     State(context): State<Context>,
     path: Path<String>,
@@ -77,12 +78,14 @@ async fn terms(
         Ok(standing) => standing,
         Err(error) => return command_error(&error.into()),
     };
+
     let any_blob = blobs.local.path(Digest([0; 32]));
     let disk = any_blob
         .parent()
         .filter(|_| blobs.store.is_none())
         .and_then(bonfire_store::disk_bytes);
     let (free, total) = disk.unwrap_or((u64::MAX, u64::MAX));
+
     let terms = OutputPolicy {
         standing,
         bytes_max: limits.output_bytes_max,
@@ -95,7 +98,8 @@ async fn terms(
     Json(terms).into_response()
 }
 
-/// A success means that the log has the files, so the worker may delete them.
+/// Records the output files that a worker has uploaded. Success means that the log lists the files,
+/// so the worker may delete its copies.
 async fn delivery(State(context): State<Context>, Json(mut delivery): Json<Delivery>) -> Response {
     delivery.writer.id = context.restore_mark.attempt(delivery.writer.id);
     let id = delivery.writer.id;
@@ -140,8 +144,8 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
     Ok(())
 }
 
-/// The response with a file of a manifest, by the digest of that file. So clients fetch all
-/// artifacts as if each were a blob.
+/// Serves a file that is packed in a manifest, by the file's own digest. This lets clients fetch
+/// every artifact as if it were a blob.
 pub(super) async fn packed_file(
     context: &Context,
     digest: Digest,
@@ -156,6 +160,7 @@ pub(super) async fn packed_file(
         .blobs
         .find_packed(digest, manifests.await.ok()?)
         .await?;
+
     let range = headers
         .get(header::RANGE)
         .and_then(|text| text.to_str().ok());
@@ -175,7 +180,7 @@ pub(super) async fn packed_file(
                 let piece = blobs
                     .read_span((chunk, start..range.end.min(start + READ_BYTES)))
                     .await;
-                // The response breaks off at an error, and then takes nothing more.
+                // The response ends at the first error, so the next `send` fails.
                 if sender.send(piece).await.is_err() {
                     return;
                 }

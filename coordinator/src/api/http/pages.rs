@@ -60,8 +60,8 @@ const FILES: &[(&str, &str)] = &files![
 ];
 const INDEX_HTML: &str = include_str!("../pages/index.html");
 
-/// `index.html` names the files with this folder, which changes with their contents. So browsers
-/// can keep them, and still get new ones after an upgrade.
+/// A digest of the contents of `FILES`, which `index.html` uses as the folder in their URLs. So
+/// browsers can cache the files, and still get new files after an upgrade.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let contents: String = FILES.iter().map(|(_, content)| *content).collect();
     Digest::of(contents.as_bytes()).short()
@@ -136,7 +136,7 @@ async fn login(State(context): State<Context>, headers: HeaderMap) -> Response {
     ([(header::SET_COOKIE, cookie)], axum::Json(json!({}))).into_response()
 }
 
-/// What the token of the request may do, so that pages offer nothing else.
+/// What the request's token is allowed to do, so that the pages offer only those actions.
 async fn caller() -> Response {
     use crate::access::{caller, permissions::Group};
     let may_change = caller::current().is_some_and(|who| who.party.may(Group::Change));

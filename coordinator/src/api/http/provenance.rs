@@ -1,5 +1,5 @@
-//! What has made a trial: its provenance, its stored files, how they differ from those of another
-//! trial, and its repeat.
+//! Routes about how a trial was produced: show the trial's provenance, list its stored files,
+//! compare the files with another trial's files, and repeat the trial.
 
 mod archive;
 
@@ -29,7 +29,8 @@ use crate::api::context::Context;
 use crate::api::documents::{DocumentError, selectors};
 use crate::tracking::tracker::Points;
 
-/// An archive is read into memory, to list or compare its files.
+/// Maximum size of an archive whose files are listed or compared, because the archive is read into
+/// memory.
 const ARCHIVE_BYTES_MAX: u64 = 64 << 20;
 
 type TrialPath = Path<(String, String)>;
@@ -73,6 +74,7 @@ impl Found {
             .snapshot_of(text.rsplit_once('/').map_or("last", |(sweep, _)| sweep))
             .await?;
         let id = selector::trial(&cluster, &text)?;
+
         let found = cluster
             .sweep(id.sweep)
             .and_then(|sweep| Some((sweep, sweep.trial(id.number)?)));
@@ -107,7 +109,7 @@ impl Found {
             .map_err(|why| format!("the files of {} are {why}", self.label()))
     }
 
-    /// Empty if the trial had no files.
+    /// Reads the archive of the trial's files. The result is empty if the trial had no files.
     async fn read_archive(&self, context: &Context) -> Result<Vec<u8>, String> {
         let (Some(blob), label) = (self.archive()?, self.label()) else {
             return Ok(Vec::new());
@@ -135,12 +137,13 @@ async fn provenance(
     path: TrialPath,
 ) -> Result<Json<Provenance>, Response> {
     let found = Found::at(&context, path, true).await?;
-    // Without the metrics, the rest is still useful.
+    // An error is ignored, because the provenance is still useful without the metrics.
     let series = context
         .tracker
         .find(vec![found.id])
         .await
         .unwrap_or_default();
+
     let document = spawn_blocking(move || {
         let mut document = view::provenance(
             &found.sweep,
@@ -190,6 +193,7 @@ async fn diff(
     let new = Found::named(&context, query.to, true)
         .await
         .map_err(document_error)?;
+
     let mut diff = CodeDiff::default();
     if old.archive().is_err() || old.archive() != new.archive() {
         match (
@@ -208,7 +212,8 @@ async fn diff(
     Ok(Json(diff))
 }
 
-/// Submits like any client, so the new sweep has the caller's name, account and limits.
+/// Repeats a trial as a new sweep. The sweep is submitted as by any client, so it has the caller's
+/// name, account and limits.
 async fn repeat(
     State(context): State<Context>,
     path: TrialPath,

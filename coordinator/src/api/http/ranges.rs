@@ -1,4 +1,4 @@
-//! `/v1/ranges`: what workers need to read pieces of datasets straight from a bucket. See
+//! `/v1/ranges`: what workers need to read byte ranges of datasets straight from a bucket. See
 //! `bonfire_proto::blobs::ranges`.
 
 use std::time::Duration;
@@ -18,7 +18,8 @@ use tokio_stream::StreamExt;
 use crate::api::context::Context;
 use crate::blobs::store::Area;
 
-/// Ten minutes remain if the bucket's clock is ahead.
+/// How long a signed URL is valid. Ten minutes remain even if the bucket's clock is ahead by the
+/// maximum skew.
 const SIGNED_FOR: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
 
 type Refusal = (StatusCode, String);
@@ -36,7 +37,8 @@ async fn places(
 ) -> Result<Json<Option<Vec<String>>>, Refusal> {
     context.places.check(&source).map_err(invalid)?;
     if !source.starts_with('/') {
-        // The user's own credentials say nothing about those of the coordinator.
+        // Checks that the coordinator can read the source. The user's own credentials say nothing
+        // about the coordinator's credentials.
         let (bucket, key) = context.places.open(&source).await.map_err(invalid)?;
         if let Some(Err(error)) = bucket.store.list(Some(&key)).next().await
             && bucket.store.head(&key).await.is_err()
@@ -63,7 +65,8 @@ async fn addresses(
     Ok(Json(signed.into_iter().map(|(_, url)| url).collect()))
 }
 
-/// Without a URL, the worker asks for the bytes, and so learns the reason.
+/// Signs a URL for an object. On `None`, the worker asks the coordinator for the bytes, and learns
+/// the reason from that response.
 async fn sign(context: &Context, object: Object) -> Option<bonfire_web::Url> {
     match object {
         Object::Piece(digest, index) => {
@@ -90,6 +93,7 @@ async fn read(
     if range.is_empty() || range.end - range.start > PIECE_BYTES {
         return Err(invalid(format!("a range has 1 to {PIECE_BYTES} bytes")));
     }
+
     let (bucket, key) = context.places.open(&address).await.map_err(invalid)?;
     let options = GetOptions {
         range: Some(range.clone().into()),
@@ -109,6 +113,7 @@ async fn read(
             _ => return Err(failed(&address, &error)),
         },
     };
+
     context.metrics.blob_sent.inc_by(bytes.len() as u64);
     Ok(([(header::ETAG, bucket::version_of(&object))], bytes).into_response())
 }
@@ -119,7 +124,8 @@ fn invalid(text: String) -> Refusal {
 
 fn failed(address: &str, error: &object_store::Error) -> Refusal {
     let error = bucket::explain(error);
-    // The hint for a bucket that does not answer is about its address, which has worked before.
+    // Only a 4xx response counts as a refusal. If a bucket does not answer, the hint in the error
+    // blames the bucket's address, but that address has worked before.
     let is_refusal = error.problem.contains("answered 4") && !error.needs_only_retry;
     let code = if is_refusal {
         StatusCode::BAD_REQUEST

@@ -29,7 +29,8 @@ fn invalid(message: String) -> HttpError {
     RunsError::from(Refusal { code, message }).into()
 }
 
-/// Returns the new retraining, or the one that is already on its way to a new version.
+/// Starts a retraining and returns it. If a retraining is already producing a new version, returns
+/// that retraining instead.
 async fn start(
     State(context): State<Context>,
     Path(name): Path<String>,
@@ -44,6 +45,7 @@ async fn start(
                 "{name} has no spec for retraining: add monitor: {{ on_drift: {{ run: SPEC }} }} to its file, and apply it"
             )));
         }
+
         let is_open =
             |rollout: &&bonfire_domain::leader::retraining::Rollout| rollout.end.is_none();
         if let Some(rollout) = rollout
@@ -55,6 +57,7 @@ async fn start(
                 "version {version} of {model} is being rolled out: wait until the rollout has ended, or end it with bonfire rollout abort {model}"
             )));
         }
+
         let Some(wanted) = stored.wanted("command", context.milliseconds()) else {
             return Ok(Json(stored.retrainings.last().cloned().unwrap_or_default()));
         };
@@ -64,14 +67,15 @@ async fn start(
     }
 }
 
-/// Stores the result of a job, unless the retraining has it already or has ended.
+/// Stores the result of a job, unless the retraining already has that result or has ended.
 async fn report(
     State(context): State<Context>,
     Path((name, number)): Path<(String, u32)>,
     Json(result): Json<JobResult>,
 ) -> Result<Response, HttpError> {
-    // The store may be the reason, whatever the error says. The job then does its work again. A
-    // notice is not enough for that, because it also stays while deletions are refused, or one
+    // If the store is unreachable, that may be why the job failed, whatever the error says. The
+    // result is then refused, and the job does its work again. A notice about the store is not
+    // enough evidence, because a notice also stays while deletions are refused, or while a single
     // client has a problem.
     if matches!(result, JobResult::Failed(_))
         && let Some(store) = &context.blobs.store
@@ -80,6 +84,7 @@ async fn report(
         let text = "the retraining waits for the store";
         return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, text));
     }
+
     loop {
         let stored = read(&context, name.clone()).await?;
         let last = stored

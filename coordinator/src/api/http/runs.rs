@@ -19,7 +19,7 @@ use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::documents::run_curves::{self, Wanted};
 
-/// Number of runs in a page, unless the request names another.
+/// Number of runs in a page, unless the request sets `limit`.
 const PAGE_RUNS: usize = 100;
 
 pub(super) fn routes() -> Router<Context> {
@@ -79,6 +79,7 @@ async fn list(
         page: query.offset.to_string(),
         ..Search::default()
     };
+
     let found = context
         .runs
         .read(move |db| runs::run_list(db, experiment, is_grouped, &search));
@@ -103,7 +104,8 @@ async fn files_of_model(
     Ok(Json(found.await?))
 }
 
-/// The query has `run` or `trial`, any number of `key`, and perhaps `points`.
+/// Returns metric curves. The query has `run` or `trial`, any number of `key`, and optionally
+/// `points`.
 async fn curves(
     State(context): State<Context>,
     Query(query): Query<Vec<(String, String)>>,
@@ -113,10 +115,12 @@ async fn curves(
         found.map(|(_, value)| value.clone()).collect()
     };
     let invalid = |text: &str| error_response(StatusCode::BAD_REQUEST, text);
+
     let points = values("points").pop().map(|text| text.parse::<usize>());
     let Ok(points) = points.transpose() else {
         return invalid("points must be a whole number");
     };
+
     let keys = values("key");
     let wanted = Wanted { keys, points };
     match (values("run").pop(), values("trial").pop()) {
@@ -152,9 +156,10 @@ async fn remove_garbage(
     }
 
     let failed = |error| HttpError(error).into_response();
-    // This marks the trials of deleted sweeps as deleted.
+    // The update marks the trials of deleted sweeps as deleted.
     let updated = context.trial_runs.update(Duration::ZERO).await;
     updated.map_err(failed)?;
+
     let cluster = context
         .app
         .snapshot()
@@ -185,7 +190,8 @@ async fn remove_garbage(
             uploaded_before,
         };
         context.runs.write(write).await.map_err(failed)?;
-        // A newer file may belong to an upload that is not yet recorded. It is deleted later.
+        // A newer file may belong to an upload that is not yet recorded. If such a file stays
+        // unused, it is deleted later.
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
@@ -200,6 +206,7 @@ async fn remove_garbage(
     let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run)
         .await
         .map_err(document_error)?;
+
     let mut backups = None;
     if let Some(store) = &context.blobs.store {
         let give_up = query.backups.then(|| {

@@ -41,7 +41,8 @@ use crate::controllers::{deployments, retraining};
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// How long to look for a server that responds.
 const SERVER_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time before all servers are tried again, and between two looks at a server that has a request.
+/// The pause before all servers are tried again, and the polling interval while a server is
+/// handling a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response of a server. Longer than the server's own limit.
@@ -49,7 +50,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The headers of a server's response that are passed on, apart from the content type.
 const RESPONSE_HEADERS: [&str; 3] = ["allow", "retry-after", "inference-header-content-length"];
-/// The content types that are passed on. Browsers neither run them nor show them as pages.
+/// The content types that are passed on. Browsers neither run these types nor render them as pages.
 const RESPONSE_TYPES: [&str; 2] = ["application/json", "text/plain"];
 
 pub(crate) type Http = Client<HttpConnector, Full<Bytes>>;
@@ -150,8 +151,10 @@ async fn put(
         let message = error.to_string();
         return Err(RunsError::from(Refusal { code, message }).into());
     }
-    // Clients send back the sweep of a retraining that the leader has a record of. It must not be
-    // taken for one of an earlier version.
+
+    // Clients send back the name of a retraining's sweep in `retraining`. If the leader has a
+    // record of that retraining, the field is cleared, so that the sweep is not mistaken for a
+    // retraining started by an earlier version of bonfire.
     if let Ok(old) = find(&context, name.clone()).await {
         let records = Retraining::read_all(&old.retrainings);
         let is_sent = |one: &Retraining| one.sweep.as_ref() == Some(&new.retraining);
@@ -159,6 +162,7 @@ async fn put(
             new.retraining.clear();
         }
     }
+
     let checking = context.blobs.checks.begin().await;
     check_new_blobs(&context, &new).await?;
     let write = Write::Serving(ServingWrite::Put(Box::new(new)));
@@ -176,7 +180,8 @@ async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), Runs
         }
         let is_there = !context.app.is_marked_for_deletion(digest)
             && match &context.blobs.store {
-                // If the store is away, nothing is deleted there either.
+                // An unreachable store counts as having the blob, because nothing is deleted from
+                // the store meanwhile.
                 Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
                 None => context.blobs.local.size(digest).is_some(),
             };
@@ -189,6 +194,7 @@ async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), Runs
             return Err(Refusal { code, message }.into());
         }
     }
+
     Ok(())
 }
 
@@ -201,7 +207,7 @@ async fn delete(
     Ok(Json(json!({})))
 }
 
-/// Receives the regular report of a running server.
+/// Receives the heartbeat of a running server.
 async fn register(
     State(context): State<Context>,
     Path(name): Path<String>,
@@ -213,6 +219,7 @@ async fn register(
         let attempt = view.cluster.trial(trial)?.attempt;
         Some(AttemptId { trial, attempt })
     });
+
     let replica = Replica {
         address: server.address,
         token: server.token,
@@ -222,17 +229,18 @@ async fn register(
         attempt: attempt.await.ok().flatten(),
         is_steady: false,
     };
+
     let now = context.clock.now().now.0;
     context.replicas.update(&name, replica, now);
     Json(json!({}))
 }
 
-/// Forwards a request to one server after the other, until one responds. This is safe, because
-/// requests change nothing. A server that seems to hang keeps the request while the next one gets
-/// it too, so one that is only slow loses nothing.
+/// Forwards a request to one server after the other, until a server responds. Retrying is safe,
+/// because requests change nothing. If a server seems to hang, its request stays open while the
+/// next server gets the request too, so a server that is only slow can still answer.
 ///
-/// Labels belong to an earlier prediction, which only the server that made it knows. The others
-/// respond with 404, so they are skipped.
+/// A request with labels refers to an earlier prediction, which only the server that made the
+/// prediction knows. The other servers respond with 404, and are skipped.
 async fn forward(
     State(context): State<Context>,
     Path((name, _)): Path<(String, String)>,
@@ -249,20 +257,22 @@ async fn forward(
         return HttpError::from(error).into_response();
     }
 
-    // After `/serve/NAME/`, still encoded, because the name of a model may contain spaces.
+    // The path after `/serve/NAME/`. The path stays percent-encoded, because the name of a model
+    // may contain spaces.
     let path = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
     let is_for_labels = path == "v1/labels";
     let path = match uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
+
     let start = Instant::now();
     let replicas = &context.replicas;
     let now = || context.clock.now().now.0;
     let mut route = Route::new(&name, body.len());
     let mut open = JoinSet::new();
 
-    // `last_resort` is passed on if no other server does better.
+    // `last_resort` is the error response to return if no other server gives a better response.
     let mut last_resort = None;
     let mut has_failed = false;
     loop {
@@ -304,6 +314,7 @@ async fn forward(
                 error_response(StatusCode::GATEWAY_TIMEOUT, text)
             }
         };
+
         let status = response.status();
         let is_unknown = is_for_labels && status == StatusCode::NOT_FOUND;
         if is_unknown || (status.is_server_error() && !open.is_empty()) {
@@ -335,12 +346,14 @@ fn build_request(
         header::TRANSFER_ENCODING,
         header::AUTHORIZATION,
     ];
+
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{}/{path}", replica.address))
         .header(header::AUTHORIZATION, format!("Bearer {}", replica.token))
         .body(Full::new(body.clone()))
         .ok()?;
+
     let forwarded = headers
         .iter()
         .filter(|(name, _)| !NOT_FORWARDED.contains(name));
@@ -361,8 +374,8 @@ async fn send(
     Ok((parts.status, headers, Body::from(body)).into_response())
 }
 
-/// The headers for passing on the response of a server. Browsers take it for a response of the
-/// coordinator, so it must not be a page or a script, set a cookie, or redirect.
+/// The headers with which a server's response is passed on. To a browser, the response comes from
+/// the coordinator, so the response must not be a page or a script, set a cookie, or redirect.
 fn response_headers(from_server: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for name in RESPONSE_HEADERS {
@@ -370,6 +383,7 @@ fn response_headers(from_server: &HeaderMap) -> HeaderMap {
             headers.insert(name, value.clone());
         }
     }
+
     let sent = from_server
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok()?.split(';').next());

@@ -1,5 +1,5 @@
 //! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from.
-//! `GET /v1/sources/DATASET/consent`: what users need to accept it.
+//! `GET /v1/sources/DATASET/consent`: what users need to accept that source.
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
@@ -30,12 +30,13 @@ async fn show(State(context): State<Context>, Path(dataset): Path<String>) -> Re
         Ok(found) => found,
         Err(error) => return HttpError::from(error).into_response(),
     };
+
     if let Err(error) = require(Group::Change, "reading a source") {
         return error.response(false);
     }
     match Claim::of(&context, &dataset).await {
         Ok(Claim::Allowed) => Json(found).into_response(),
-        // An interrupted import of anybody may have left it.
+        // The source has no dataset. Any user's interrupted import may have left the source behind.
         Ok(Claim::Free) => error_response(
             StatusCode::NOT_FOUND,
             format!("no dataset is named {dataset}"),
@@ -57,6 +58,7 @@ async fn put(
             return Ok(command_error(&error));
         }
     }
+
     if let Err(error) = require(Group::Change, "changing a source") {
         let name = dataset.clone();
         let old = context.runs.read(move |db| runs::source(db, &name)).await?;
@@ -64,18 +66,19 @@ async fn put(
             return Ok(error.response(false));
         }
     }
+
     let write = Write::Data(DataWrite::Source(dataset, source.clone()));
     context.runs.write(write).await?;
     Ok(Json(source).into_response())
 }
 
-/// Whether both are the same feature view, which a retraining may have computed again.
+/// Whether `new` and `old` are the same feature view, which a retraining may have recomputed.
 fn is_result_of(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && runs::is_view(new) && new["view"] == old["view"]
 }
 
-/// Whether a feature view only gets one more entry in its list of joins. Everybody who trains with
-/// the view adds one.
+/// Whether the only change to a feature view is one more entry in its list of joins. Everybody who
+/// trains with the view adds an entry.
 fn only_records_join(new: &Value, old: &Value) -> bool {
     let split = |view: &Value| {
         let mut rest = view.as_object().cloned().unwrap_or_default();
@@ -86,6 +89,7 @@ fn only_records_join(new: &Value, old: &Value) -> bool {
     };
     let (new_rest, new_joins) = split(new);
     let (old_rest, old_joins) = split(old);
+
     // A full list loses its oldest entry.
     let keeps_joins = new_joins.split_last().is_some_and(|(_, earlier)| {
         new_joins.len() >= old_joins.len() && old_joins.ends_with(earlier)
@@ -93,8 +97,8 @@ fn only_records_join(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && new_rest == old_rest && keeps_joins
 }
 
-/// This is no field of the source, because an earlier coordinator returns any field that a user has
-/// stored.
+/// The data for consent has its own route. It cannot be a field of the source, because an older
+/// coordinator returns any field that a user has stored.
 async fn consent(
     State(context): State<Context>,
     Path(dataset): Path<String>,
@@ -109,13 +113,13 @@ async fn consent(
     Ok(Json(SourceConsent { fleet, unchanged }))
 }
 
-/// The id of the fleet. The first call chooses it.
+/// The id of the fleet. The first call generates the id.
 async fn fleet_id(context: &Context) -> Result<String, HttpError> {
     loop {
         if let Some(id) = context.runs.read(runs::fleet_id).await? {
             return Ok(id);
         }
-        // It is chosen before the write, so that all coordinators store the same.
+        // The id is generated before the write, so that all coordinators store the same id.
         let sql = "SELECT lower(hex(randomblob(16)))";
         let id = context
             .runs

@@ -26,7 +26,7 @@ use crate::app::AppError;
 use crate::config::store::StoreFault;
 use crate::controllers::admission::admit;
 
-/// All steps become one entry of the log.
+/// Maximum size of a body. All steps of a pipeline become one entry of the log.
 const BODY_BYTES_MAX: usize = 8 << 20;
 const NO_SUCH_SWEEP: AppError = AppError::Refused(Refusal::NoSuchSweep);
 
@@ -53,6 +53,7 @@ async fn submit(
             "a pipeline may have at most {STEPS_MAX} steps"
         )));
     }
+
     let mut requests = Vec::new();
     for body in bodies {
         let request = Submit {
@@ -68,6 +69,7 @@ async fn submit(
             .map_err(|error| steps::in_step(&request.name, error))?;
         requests.push(request);
     }
+
     steps::submit(&context, &requests).await.map(Json)
 }
 
@@ -85,7 +87,8 @@ async fn set_rows(
     let sent = Spec::from_canonical(&rows.spec)
         .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
 
-    // What the owner may ask for was checked at the submission, and stays.
+    // The resources and limits were checked against the owner's permissions at submission, so the
+    // stored values are kept.
     let spec = Spec {
         program: None,
         trials: stored.trials,
@@ -105,6 +108,7 @@ async fn set_rows(
     )
     .await?;
     let spec = admitted.map_err(CommandError::Problems)?.spec.canonical();
+
     context
         .app
         .propose(Command::SetStepRows {
@@ -117,7 +121,7 @@ async fn set_rows(
     Ok(Json(()))
 }
 
-/// The inner error says which input has no files.
+/// Returns the input folder of a trial. The inner error says which input has no files.
 async fn inputs(
     State(context): State<Context>,
     Json(trial): Json<TrialId>,
@@ -128,6 +132,7 @@ async fn inputs(
         .read(move |view| Some(view.cluster.sweep(id)?.inputs().clone()))
         .await?
         .ok_or(NO_SUCH_SWEEP)?;
+
     let sets = inputs
         .values()
         .flat_map(|input| &input.trials)
@@ -146,6 +151,7 @@ async fn inputs(
                 .map_err(StoreFault::unavailable)?,
         );
     }
+
     let folder = tokio::task::spawn_blocking(move || InputFolder::of(&inputs, &manifests));
     Ok(Json(folder.await.map_err(|_| AppError::Stopping)?))
 }

@@ -1,5 +1,5 @@
-//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses, if
-//! there are any. Otherwise, the bytes pass through.
+//! `/v1/blobs/DIGEST` if the fleet has a store. A client that asks for direct access gets signed
+//! URLs, if the coordinator can sign them. Otherwise, the bytes pass through the coordinator.
 
 use axum::Router;
 use axum::body::Body;
@@ -58,7 +58,7 @@ pub(super) fn fault_response(store: &Store, fault: &StoreFault) -> Response {
     } else {
         StatusCode::INTERNAL_SERVER_ERROR
     };
-    // The response to `HEAD` has no body.
+    // The problem also goes in a header, because the response to `HEAD` has no body.
     let problem = [(PROBLEM_HEADER, header_text(&text))];
     (problem, response(code, 0, text)).into_response()
 }
@@ -67,15 +67,15 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Notes the problem that a client had with a signed address.
+/// Records the problem that a client had with a signed URL.
 fn note_problem(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, PROBLEM_HEADER) {
         store.report(&header_text(problem));
     }
 }
 
-/// Notes why the bytes of a client pass through. Call it when they do, because otherwise the store
-/// may be away for everybody.
+/// Records why a client transfers its bytes through the coordinator. Call this only once the store
+/// has handled the transfer, because otherwise the store may be unreachable for everybody.
 fn note_detour(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, DETOUR_HEADER) {
         store.note_detour(&header_text(problem));
@@ -121,7 +121,7 @@ async fn sign_piece(
     let signed = store.sign_upload(copy, query.index, checksum).await;
     Ok(match signed.map_err(|f| fault_response(&store, &f))? {
         PieceUpload::NotNeeded => StatusCode::NO_CONTENT.into_response(),
-        // Earlier versions do not know the header. They wait, and show the text.
+        // Older clients do not know `DIRECT_HEADER`. Such a client waits, and shows the text.
         PieceUpload::Unsigned => {
             let text = "the coordinator cannot sign addresses of the store (its log says why), and this version of bonfire needs them: upgrade it";
             let refusal = response(StatusCode::SERVICE_UNAVAILABLE, 0, text);
@@ -171,7 +171,7 @@ pub(super) async fn upload(
 
     let found = store.find_for_use(Area::Blobs, digest).await;
     if !matches!(found, Ok(None)) && bytes <= SMALL_BLOB_BYTES_MAX {
-        // Otherwise the connection would be closed.
+        // Drains the body, because an unread body would close the connection.
         while next_chunk(&mut body).await.is_ok() {}
     }
 
@@ -210,12 +210,14 @@ async fn download(
     let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
     let failed = |fault: StoreFault| fault_response(&store, &fault);
     note_problem(&store, &headers);
+
     let found = if method != Method::HEAD {
         find_anywhere(&store, digest).await.map_err(failed)?
     } else if is_deleting(&context, digest).await {
         None
     } else {
-        // `HEAD` must not find files of runs, because clients do not upload blobs that it finds.
+        // `HEAD` must not find files of runs, because a client skips the upload of a blob that
+        // `HEAD` finds.
         let found = store.find_for_use(Area::Blobs, digest).await;
         found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
     };
@@ -258,7 +260,7 @@ async fn download(
     Ok(content_response(digest, copy.bytes, part, body))
 }
 
-/// The body of a response with a blob of the fleet or a file of a run, if there is one.
+/// The response body for the blob or run file with this digest. `None` if the store has neither.
 pub(super) async fn whole_body(store: &Store, digest: Digest) -> Result<Option<Body>, StoreFault> {
     match find_anywhere(store, digest).await? {
         Some((area, copy)) => body(store.reader(area, copy, 0..copy.bytes))
@@ -280,7 +282,8 @@ async fn find_anywhere(
     Ok(None)
 }
 
-/// The body of a response. It breaks off if the store fails after the first bytes.
+/// Streams from the store into a response body. The body is cut off if the store fails after the
+/// first bytes.
 pub(super) async fn body(mut reader: Reader) -> Result<Body, StoreFault> {
     let mut next = reader.next().await?.map(Ok);
     let (sender, chunks) = mpsc::channel(2);

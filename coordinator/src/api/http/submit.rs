@@ -41,17 +41,18 @@ use crate::controllers::admission::admit;
 pub(super) struct Options {
     /// The path of the spec in the body, if that is an archive.
     spec: Option<String>,
-    /// Any text. Repeating a request with the same text, spec and files returns the same sweep.
+    /// An idempotency key, which can be any text. Repeating a request with the same key, spec and
+    /// files returns the same sweep.
     request: Option<String>,
 }
 
-/// A spec that is valid in itself, and what has come with it.
+/// A spec that has passed the checks that need no fleet state, and the files sent with it.
 struct Received {
     text: Vec<u8>,
     spec: Spec,
-    /// The packed files of its program, which the spec already names.
+    /// The packed files of the spec's program. `spec` already refers to this blob.
     files: Option<(BlobRef, File)>,
-    /// What it needs and has not got.
+    /// What the spec needs but the request does not provide.
     problems: Vec<Problem>,
     notices: Notices,
 }
@@ -87,13 +88,15 @@ pub(super) async fn post(
     }
 }
 
-/// Nothing is stored before the spec is admitted.
+/// Creates the sweep, or finds it if the request is a repeat. Nothing is stored before the spec is
+/// admitted.
 async fn submit(
     context: &Context,
     options: Options,
     body: Body,
 ) -> Result<(StatusCode, Submitted), Refused> {
-    // A variable that is not set would make all such requests look like repeats.
+    // An empty key, such as an unset shell variable, would make all such requests look like
+    // repeats.
     if options.request.as_deref() == Some("") {
         return Err(invalid(
             "request is empty: give it a text that identifies this request, or leave it out",
@@ -132,13 +135,14 @@ async fn submit(
     Ok((StatusCode::CREATED, Submitted { sweep, notices }))
 }
 
-/// - `path`: of the spec, if the body is an archive.
+/// - `path`: the path of the spec within the body, if the body is an archive.
 async fn receive(context: &Context, path: Option<String>, body: Body) -> Result<Received, Refused> {
     let Some(path) = path else {
         let text = read_text(body).await?;
         let parsed = spawn_blocking(move || parse(text, None)).await;
         return parsed.map_err(|_| AppError::Stopping)?;
     };
+
     let data = context.data.clone();
     let parsed = spawn_blocking(move || {
         let mut archive = Archive::receive(body, &data).map_err(archive_error)?;
@@ -158,6 +162,7 @@ async fn read_text(mut body: Body) -> Result<Vec<u8>, Refused> {
             Err(_) => return Err(invalid("the request body is incomplete")),
         }
     }
+
     if text.contains(&0) {
         return Err(invalid(
             "the body is not text; if it is a tar archive, name the spec in it, as in /v1/sweeps?spec=sweep.yaml",
@@ -208,8 +213,8 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
     })
 }
 
-/// The number by which a repeated request is recognised. It depends on all that the sweep is made
-/// of, so a text that is used again for something else never returns the wrong sweep.
+/// The id by which a repeated request is recognised. The id also depends on the caller and the
+/// whole spec, so a key that is reused for something else never returns the wrong sweep.
 fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
     let Some(request) = request else {
         return getrandom::u64().map_err(no_random_bytes);
@@ -219,7 +224,8 @@ fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
     Ok(u64::from_le_bytes(std::array::from_fn(|i| digest.0[i])))
 }
 
-/// Admits a spec with the datasets that it names. Also returns the version of its training rows.
+/// Resolves the datasets that a spec names, and admits the spec. Also returns the dataset version
+/// of the training rows.
 async fn admit_received(
     context: &Context,
     received: &mut Received,
@@ -233,10 +239,12 @@ async fn admit_received(
         (spec, found)
     });
     let (spec, found) = read.await?;
+
     let mut problems = std::mem::take(&mut received.problems);
     match found {
         Err(missing) => problems.extend(missing),
-        // Without its networks or joined features, further problems of a model would not be real.
+        // The spec may lack its pretrained networks or joined features, so admission would report
+        // false problems about the model.
         Ok(_) if !problems.is_empty() => {}
         Ok(dataset) => {
             match admit(&context.app, &context.pools, spec, Stage::Written, dataset).await? {
@@ -248,11 +256,12 @@ async fn admit_received(
             }
         }
     }
+
     place(&mut problems, &received.text);
     Err(CommandError::Problems(problems))
 }
 
-/// The problem of a spec that none of the workers can run, as the command refuses it.
+/// The problem to report if no worker can run the spec. The CLI refuses such a spec too.
 async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Problem>, AppError> {
     if !fit::needs_special_worker(spec) {
         return Ok(None);
@@ -286,10 +295,12 @@ async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), Refus
             blobs::upload_blob(state, digest, query, headers, body).await
         }
     };
+
     let status = response.status();
     if status.is_success() {
         return Ok(());
     }
+
     let text = axum::body::to_bytes(response.into_body(), TEXT_BYTES_MAX).await;
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
     let text = format!("cannot store the files: {}", text.trim_end());
@@ -306,7 +317,7 @@ fn archive_error(error: io::Error) -> Refused {
             return AppError::DiskFull.into();
         }
         io::ErrorKind::FileTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        // The system only has a code for errors of this machine's files.
+        // Only errors from this machine's files have an OS error code.
         _ if error.raw_os_error().is_some() => StatusCode::INTERNAL_SERVER_ERROR,
         _ => StatusCode::BAD_REQUEST,
     };

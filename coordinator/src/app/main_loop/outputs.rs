@@ -28,8 +28,8 @@ impl MainLoop {
             return Err(RunError::MembershipChanged);
         }
 
-        // The state already includes all of these entries. The samplers must get all events before
-        // the leader acts on this state.
+        // The state already includes all entries that these outputs report as applied. The samplers
+        // must get all events before the leader acts on this state.
         for output in &outputs {
             if let Output::Applied { index, effects, .. } = output {
                 effects
@@ -42,6 +42,7 @@ impl MainLoop {
             wall: self.clock.wall(), // these entries may have shifted the clock
             ..time
         };
+
         for output in outputs {
             match output {
                 Output::Persist(batch) => self.log.persist(batch),
@@ -73,7 +74,7 @@ impl MainLoop {
     fn applied(&mut self, time: Time, tag: Option<u64>, effects: Vec<Effect>) {
         self.metrics.applied.inc();
         if let Some(reply) = tag.and_then(|t| self.replies.remove(&t)) {
-            // The client may have disconnected. The command is applied anyway.
+            // The client may have disconnected. Its command is applied anyway.
             let _ = reply.send(command_result(effects.clone()));
         }
         let tag = tag.filter(|t| t & CLIENT_TAG == 0);
@@ -87,6 +88,7 @@ impl MainLoop {
         if self.leader.is_some() {
             self.event_logger.log(cluster, effect);
         }
+
         match effect {
             Effect::Refused(_) => {
                 self.metrics.refused.inc();
@@ -118,14 +120,17 @@ impl MainLoop {
             self.is_clock_shift_proposed = false; // the next tick proposes it again
             return;
         }
+
         if tag & CLIENT_TAG == 0 {
             return self.step_leader(time, leader::Input::Dropped { tag });
         }
+
         // Reads are only refused if this coordinator no longer leads. The loop then ends, and the
         // caller gets an error.
         if self.pending_reads.remove(&tag).is_some() {
             return;
         }
+
         if let Some(reply) = self.replies.remove(&tag) {
             let error = match reason {
                 Refusal::LogFull => AppError::Busy,
@@ -146,19 +151,22 @@ impl MainLoop {
         let group = self.group.as_ref();
         let runs_progress =
             group.map(|group| (group.runs_entries.last(), group.runs_stored.clone()));
+
         let encode = move || {
             let bytes = (capture.0)();
-            // The snapshot replaces log entries. Some of them may be changes of the runs database,
-            // which must have them first.
+            // The snapshot replaces log entries. Some of these entries may be changes of the runs
+            // database, so wait until the database has stored them.
             if let Some((last, stored)) = runs_progress {
                 while *stored.borrow() < last && stored.has_changed().is_ok() {
                     std::thread::sleep(RUNS_STORED_PAUSE);
                 }
             }
+
             if let Some(inputs) = inputs.upgrade() {
                 let _ = inputs.blocking_send(Input::SnapshotEncoded { index, bytes });
             }
         };
+
         let builder = std::thread::Builder::new().name("snapshot".into());
         builder.spawn(encode).map(drop).map_err(RunError::Thread)
     }

@@ -1,4 +1,4 @@
-//! Reacts when this coordinator begins or ceases to lead, and when the system clock was changed.
+//! Reacts when this coordinator gains or loses leadership, and when the system clock was changed.
 
 use bonfire_consensus::{Input as HostInput, Role};
 use bonfire_domain::leader::{Leader, Time};
@@ -11,7 +11,7 @@ use crate::observe::health::Component;
 /// The tag of [`Command::ShiftTimes`]. Clients' tags have a number above 0 in the lower bits.
 pub(super) const CLOCK_TAG: u64 = CLIENT_TAG;
 
-/// The latest of the times from which the limits of running sweeps and attempts are measured.
+/// The latest start time from which a time limit of a running sweep or attempt is measured.
 fn last_start(cluster: &Cluster) -> Option<WallMs> {
     let starts = cluster.sweeps().flat_map(|sweep| {
         let running = sweep.running().iter();
@@ -30,19 +30,23 @@ impl MainLoop {
                 if let Some(group) = &self.group {
                     group.leader.send_replace(Some(group.id));
                 }
+
                 self.suggesters.clear();
                 let (leader, actions) = Leader::new(time, self.leader_config, cluster);
                 self.leader = Some(leader);
-                // Only true for workers from before the start.
+                // `workers_gone` holds only for workers from before this coordinator started.
                 self.leader_config.workers_gone = false;
+
                 // After a crash, the stored time may be older than the newest attempts.
                 if let Some(started) = last_start(cluster) {
                     self.clock.advance_to(started);
                 }
-                // These commands contain times from before the shift of the clock, so they must
-                // come before it in the log.
+
+                // The new leader's first commands contain times from before the clock shift, so
+                // they must come before the shift in the log.
                 self.start_actions(actions);
                 self.follow_system_clock();
+
                 self.publish_state();
                 self.health.clear_problem(Component::Leadership);
                 self.signal_ready();
@@ -51,11 +55,12 @@ impl MainLoop {
                 if let Some(group) = &self.group {
                     group.leader.send_replace(leader);
                     self.has_lost_lead |= self.leader.is_some();
-                    // The leader has logged for how long there was no leader.
+                    // The leader has already logged how long the fleet had no leader.
                     if let Some(by_ms) = self.clock.behind_ms().filter(|_| leader.is_some()) {
                         self.clock.shift(by_ms);
                     }
                 }
+
                 self.leader = None;
                 self.suggesters.clear();
                 self.waiting_clients.reject_all();
@@ -65,8 +70,8 @@ impl MainLoop {
         }
     }
 
-    /// Signals that the start is complete, unless the time without a coordinator must be logged
-    /// first.
+    /// Signals that startup is complete, unless a clock shift for the coordinator's downtime must
+    /// be logged first.
     fn signal_ready(&mut self) {
         if !self.is_clock_shift_proposed
             && let Some(ready) = self.became_ready.take()
@@ -75,18 +80,21 @@ impl MainLoop {
         }
     }
 
-    /// If this clock differs from the system clock, proposes to shift the times of all limits. The
-    /// system clock was changed then, or no coordinator ran for a while.
+    /// If the coordinator's clock differs from the system clock, proposes to shift the times of all
+    /// limits. The clocks differ if the system clock was changed, or if no coordinator ran for a
+    /// while.
     pub(super) fn follow_system_clock(&mut self) {
         if self.leader.is_none() || self.is_clock_shift_proposed {
             return;
         }
+
         if let Some(by_ms) = self.clock.behind_ms() {
             let mut sweeps = self.host.machine().cluster().sweeps();
             if sweeps.all(|sweep| sweep.running_since.is_none()) {
                 self.clock.shift(by_ms); // no sweep measures its time
                 return;
             }
+
             self.is_clock_shift_proposed = true;
             self.queued.push(HostInput::Propose {
                 tag: CLOCK_TAG,
@@ -95,7 +103,7 @@ impl MainLoop {
         }
     }
 
-    /// Shifts this clock together with the times of all limits.
+    /// Shifts the coordinator's clock together with the times of all limits.
     pub(super) fn times_shifted(&mut self, by_ms: i64) {
         // After a restart, old entries are applied again, which must not change the clock.
         if self.leader.is_some() {

@@ -16,8 +16,8 @@ use crate::blobs::janitor::age_of_orphans;
 use crate::blobs::references::{BlobUsers, References};
 
 impl Client {
-    /// All blobs of an area. 200 TB are 12 million objects, so only the names of one page are in
-    /// memory at a time.
+    /// Lists all blobs of an area. 200 TB are 12 million objects, so only the names of one page are
+    /// in memory at a time.
     pub(super) async fn list_copies(
         &self,
         area: Area,
@@ -38,8 +38,8 @@ impl Client {
 }
 
 impl Store {
-    /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and
-    /// become orphans.
+    /// Deletes all copies of the blobs that are marked for deletion. Blobs that a backup retains
+    /// stay, and become orphans.
     pub(crate) async fn delete_marked(
         &self,
         users: &BlobUsers,
@@ -51,6 +51,7 @@ impl Store {
         };
         let mut listed: Vec<(Digest, Copies)> = Vec::new();
         in_parallel(digests.to_vec(), LISTINGS_MAX, list, |l| listed.push(l)).await?;
+
         let marked_blobs = users
             .app
             .read(move |view| {
@@ -60,6 +61,7 @@ impl Store {
             })
             .await
             .map_err(StoreFault::unavailable)?;
+
         let mut names = Vec::new();
         let kept = self.kept(users).await?;
         for (digest, copies) in marked_blobs {
@@ -71,7 +73,7 @@ impl Store {
     }
 
     /// Deletes duplicates, abandoned uploads and unused files of runs that are older than `age`.
-    /// Returns the orphans among the blobs, which must be condemned before they are deleted.
+    /// Returns the orphaned blobs, which must be marked for deletion before they are deleted.
     pub(crate) async fn clean_up(
         &self,
         users: &BlobUsers,
@@ -104,6 +106,7 @@ impl Store {
             .map_err(StoreFault::unavailable)?;
         let kept = self.kept(users).await?;
         let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
+
         let mut digests = Vec::new();
         let mut names = Vec::new();
         for (digest, copies) in files {
@@ -136,6 +139,7 @@ impl Store {
         }
         names.extend(kept.expired);
         self.delete(Area::Blobs, &digests, names).await?;
+
         orphans.retain(|digest| !self.is_wanted(Area::Blobs, *digest, orphan_age));
         Ok(orphans)
     }
@@ -149,7 +153,7 @@ impl Store {
         wanted.flatten().is_some_and(|at| at.elapsed() < age)
     }
 
-    /// Deletes listed objects, which belong to these blobs.
+    /// Deletes the objects `names`, which come from a listing and belong to the blobs `digests`.
     pub(super) async fn delete(
         &self,
         area: Area,
@@ -157,7 +161,8 @@ impl Store {
         names: Vec<String>,
     ) -> Result<(), StoreFault> {
         let mut deleted = Ok(());
-        // A command that only reads leaves them to the owner, which finds them as orphans.
+        // A read-only command leaves the objects to the owner of the prefix, which finds them as
+        // orphans.
         let lease = self.lease().filter(|lease| !lease.only_reads());
         if let Some(lease) = lease.filter(|_| !names.is_empty()) {
             let client = lease.client().await?;

@@ -1,5 +1,5 @@
-//! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a
-//! [`StoreFault`].
+//! Requests for the objects below the prefix of a fleet. Each request has a timeout, and each error
+//! is a [`StoreFault`].
 
 mod conditions;
 mod sign;
@@ -23,19 +23,19 @@ use crate::config::store::{FaultKind, StoreFault};
 
 /// Timeout for a small request, including its retries. Clients wait longer for the coordinator.
 const TIMEOUT: Duration = Duration::from_secs(12);
-/// Timeout for writing a piece, and for deleting many objects.
+/// Timeout for writing a chunk, and for deleting many objects.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often the library repeats a request. After that, the error is shown, and clients repeat
-/// theirs.
+/// How often the library retries a request. After that, the error is reported, and clients retry
+/// their own requests.
 const RETRIES_MAX: usize = 4;
 /// Maximum number of objects that are deleted with one request.
 const DELETE_MAX: usize = 1_000;
-/// Name of the object with which the rights are tested.
+/// Name of the object with which the permissions are tested.
 pub(super) const PROBE: &str = "probe";
-/// How long its deletion is tried again, and the pause between two attempts.
+/// How long the deletion of the probe is retried, and the pause between two tries.
 const PROBE_RETRY_MAX: Duration = Duration::from_secs(5);
 const PROBE_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Parts of the errors that waiting does not solve.
+/// Substrings of the errors that waiting does not solve.
 const REFUSALS: [&str; 5] = [
     "400 Bad Request",
     "401 Unauthorized",
@@ -47,7 +47,7 @@ const REFUSALS: [&str; 5] = [
 /// The bytes of an object, as they arrive.
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>;
 
-/// Cheap to clone. Names of objects are relative to the prefix.
+/// A client for the prefix of a fleet. Cheap to clone. Names of objects are relative to the prefix.
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) address: String,
@@ -91,7 +91,7 @@ impl Client {
         self.check_conditions(content.clone()).await;
         self.check_signed(content).await;
         self.list(PROBE).await?;
-        // Ceph fails a deletion while another coordinator that starts writes the probe.
+        // Ceph fails a deletion while another starting coordinator writes the probe.
         let deadline = Instant::now() + PROBE_RETRY_MAX;
         loop {
             match self.delete(vec![PROBE.to_owned()]).await {
@@ -141,7 +141,7 @@ impl Client {
         Ok(page.page_token)
     }
 
-    /// Reads a small object. `None` if the bucket has none with this name.
+    /// Reads a small object. `None` if the bucket has no object with this name.
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreFault> {
         Ok(self.get_with_version(name).await?.map(|(bytes, _)| bytes))
     }
@@ -155,8 +155,8 @@ impl Client {
         let read = async {
             let found = match self.bucket.store.get(&path).await {
                 Err(error) if is_missing_object(&error) => return Ok(None),
-                // Older versions of Ceph answer this for a missing object, if the rights are
-                // limited to a prefix.
+                // Older versions of Ceph deny permission for a missing object, if the permissions
+                // are limited to a prefix.
                 Err(error @ Error::PermissionDenied { .. }) => {
                     return self.is_unlisted(name).await.then_some(None).ok_or(error);
                 }
@@ -249,7 +249,7 @@ impl Client {
             Ok(Err(error)) => {
                 let kind = kind_of(&error.to_string());
                 let explained = bucket::explain(&error);
-                // Clients do that by themselves.
+                // Clients retry by themselves.
                 if explained.needs_only_retry {
                     (kind, explained.problem)
                 } else {
@@ -266,8 +266,8 @@ impl Client {
     }
 }
 
-/// - `error`: the text of the library, which has the status and the code of a response nowhere
-///   else.
+/// - `error`: the library's error text, which is the only place where the library gives the status
+///   and the code of a response.
 fn kind_of(error: &str) -> FaultKind {
     // Deleting many objects reports errors with the status 200.
     let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");

@@ -1,5 +1,5 @@
-//! The leader's hold on the prefix: it checks the marker before it uses the store, and renews it
-//! while it leads.
+//! The leader's lease on the prefix. The leader checks the marker before it uses the store, and
+//! renews the marker while it leads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -18,18 +18,18 @@ use crate::observe::clock::Clock;
 use crate::observe::health::{Health, Notice};
 use crate::tracking::runs::Runs;
 
-/// Time between two renewals of the marker. They also show when the store is away.
+/// Time between two renewals of the marker. Renewals also detect that the store is unreachable.
 const RENEW_PAUSE: Duration = Duration::from_secs(10);
-/// The same while blobs are uploaded, so that a copy of the data directory which lacks them is soon
-/// outdated.
+/// Time between two renewals while blobs are uploaded. The time is short, so that a copy of the
+/// data directory which lacks these blobs is soon outdated.
 const BUSY_RENEW_PAUSE: Duration = Duration::from_secs(1);
-/// The two pauses in a bucket that keeps each version of the marker. In between, the leader only
-/// reads it.
+/// The idle and the busy renewal pause for a bucket that keeps each version of the marker. Between
+/// renewals, the leader only reads the marker.
 const QUIET_PAUSE: Duration = Duration::from_secs(3_600);
 const BUSY_QUIET_PAUSE: Duration = Duration::from_secs(300);
-/// A fleet has ended if its marker does not change for this long.
+/// A fleet counts as stopped if its marker does not change for this long.
 pub(super) const SILENCE: Duration = RENEW_PAUSE.saturating_mul(3);
-/// How often a renewal reads the marker again if it has changed before it was written.
+/// How often a renewal is tried if the marker changes between the read and the write.
 const RENEW_ATTEMPTS: usize = 3;
 /// Time for the last write of the marker at a shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,9 +52,9 @@ pub(crate) struct LeaseParts {
 
 pub(super) struct Lease {
     pub(super) parts: LeaseParts,
-    /// Set when the marker was first found to be that of this fleet.
+    /// Set once the marker has been found to belong to this fleet.
     client: OnceCell<Client>,
-    /// Set while it is not any more.
+    /// Set while the marker no longer belongs to this fleet.
     lost: Mutex<Option<StoreFault>>,
     /// Blobs were uploaded since the last renewal.
     has_uploads: AtomicBool,
@@ -62,7 +62,7 @@ pub(super) struct Lease {
     has_versions: AtomicBool,
     /// While this is set, the marker is only checked, and nothing is deleted.
     only_reads: AtomicBool,
-    /// The client during that time.
+    /// The client that is used while `only_reads` is set.
     reader: OnceCell<Client>,
 }
 
@@ -87,8 +87,8 @@ impl Lease {
         self.only_reads.load(Ordering::Relaxed)
     }
 
-    /// Takes the prefix at its next use. Other commands may write through the coordinator of one
-    /// that only reads, such as `serve`.
+    /// Ends read-only mode, so that the next use of the store claims the prefix. Other commands may
+    /// write through the coordinator of a read-only command, such as `serve`.
     pub(super) fn allow_writes(&self) {
         self.only_reads.store(false, Ordering::Relaxed);
     }
@@ -99,6 +99,7 @@ impl Lease {
         if let Some(lost) = lost {
             return Err(lost);
         }
+
         if self.only_reads() {
             let check = async {
                 let client = self.open().await?;
@@ -106,6 +107,7 @@ impl Lease {
             };
             return self.reader.get_or_try_init(|| check).await;
         }
+
         let acquire = async {
             let client = self.open().await?;
             self.renew(&client, true).await.map(|()| client)
@@ -120,8 +122,8 @@ impl Lease {
         }
     }
 
-    /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. `None`:
-    /// there is no marker yet.
+    /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. Returns
+    /// `None` if there is no marker yet.
     pub(super) async fn confirm(
         &self,
         client: &Client,
@@ -141,7 +143,8 @@ impl Lease {
     async fn read_marker(&self, client: &Client) -> Result<Option<(Marker, Position)>, StoreFault> {
         let record = self.parts.attachment.record();
         let app = &self.parts.app;
-        // The marker is read first, so that this fleet already has its stamp if it wrote it.
+        // The marker is read before the stamps, so that its stamp is already stored if this fleet
+        // wrote the marker.
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app
                 .read(|view| {
@@ -176,7 +179,8 @@ impl Lease {
             }
         } else if Some(position) < marker.position {
             let fault = superseded(&record.address);
-            // Each start adds to the log, so without this, repeated starts would catch up.
+            // Give up ownership for good. Each start adds to the log, so repeated starts would
+            // otherwise catch up with the marker's position.
             let owner = record.owner ^ 1;
             let disowned = self.parts.attachment.set_record(Record { owner, ..record });
             disowned.map_err(StoreFault::unavailable)?;
@@ -194,7 +198,8 @@ impl Lease {
         Ok(Some((marker, position)))
     }
 
-    /// Whether this data directory is about to take the prefix from one that may still be used.
+    /// Whether this data directory is about to take the prefix from a directory that may still be
+    /// in use.
     fn takes_over(&self, marker: &Marker) -> bool {
         let is_first = !self.client.initialized() && !self.parts.has_others && !self.only_reads();
         is_first && self.parts.attachment.is_from_elsewhere(marker)
@@ -232,7 +237,7 @@ impl Lease {
             self.has_versions.store(has_versions, Ordering::Relaxed);
             marker.is_quiet = is_running && has_versions;
 
-            // JSON has 53 bits in many programs.
+            // Many JSON parsers keep only 53 bits of an integer.
             let new = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
             let current = before.as_ref().and_then(|before| before.stamp);
             marker.stamp = match stamps::add(runs, new, current).await {
@@ -242,8 +247,8 @@ impl Lease {
                 Err(_) => current,
             };
 
-            // This shuts out copies that run with an earlier version. In a group, such a version
-            // may still lead during an upgrade.
+            // A marker without a position fences off copies that run an earlier version. A group
+            // keeps the position, because an earlier version may still lead during an upgrade.
             if marker.stamp.is_some() && !self.parts.has_others {
                 marker.position = None;
             }
@@ -270,7 +275,8 @@ impl Lease {
     async fn renew_regularly(&self) {
         let mut checked = Instant::now();
         let mut written = Instant::now();
-        // `has_uploads`: since the marker was written. `is_quiet`: as it was read last.
+        // `has_uploads`: blobs were uploaded since the marker was written. `is_quiet`: the flag in
+        // the marker that was read last.
         let mut has_uploads = false;
         let mut is_quiet = false;
 
@@ -290,6 +296,7 @@ impl Lease {
                         None => Ok(()),
                     };
                 };
+
                 is_quiet = self.has_versions.load(Ordering::Relaxed)
                     && self.confirm(client).await?.is_some_and(|(m, _)| m.is_quiet);
                 let pause = if has_uploads {
@@ -300,6 +307,7 @@ impl Lease {
                 if is_quiet && written.elapsed() < pause {
                     return Ok(());
                 }
+
                 self.renew(client, true).await?;
                 written = Instant::now();
                 has_uploads = false;
@@ -322,10 +330,10 @@ impl Store {
         tokio::select! {
             () = stop.cancelled() => {}
             () = lease.renew_regularly() => {}
-            // Each coordinator of a group does this anyway.
+            // Each coordinator of a group already publishes the lists in another task.
             () = retained_blobs::publish_regularly(Some(lease.parts.attachment.clone())), if !is_in_group => {}
         }
-        // With several coordinators, another one may already lead.
+        // In a group, the marker is not released, because another coordinator may already lead.
         if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {
             // If this fails, a restore waits to see that the marker does not change.
             let _ = tokio::time::timeout(RELEASE_TIMEOUT, lease.renew(client, false)).await;

@@ -1,7 +1,7 @@
 //! Blobs in an object store, such as S3 (decision 0031).
 //!
-//! Clients transfer the bytes themselves, by signed addresses, where they can. The leader finds
-//! blobs by listing the objects that start with their digest. Segments of metrics stay on the
+//! Where possible, clients transfer the bytes themselves through signed URLs. The leader finds a
+//! blob by listing the objects whose names start with its digest. Segments of metrics stay on the
 //! coordinators' disks.
 
 mod cleanup;
@@ -38,11 +38,11 @@ pub(crate) use owner::{Attachment, Record};
 pub(crate) use restore::{lost_in_store, restore_store};
 pub(crate) use transfer::Reader;
 
-/// How long the result of a listing is used. Only other programs can make it wrong.
+/// How long the result of a listing is cached. Only other programs can invalidate the result.
 const FOUND_VALID: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of listings at a time, for one request.
 const LISTINGS_MAX: usize = 32;
-/// How long one of several coordinators waits for the store before it leads.
+/// How long a newly elected coordinator of a group waits for the store before it starts to lead.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The store of a fleet. Cheap to clone.
@@ -57,12 +57,12 @@ struct StoreInner {
     is_detour_logged: AtomicBool,
 }
 
-/// What a client should do with a piece.
+/// What a client should do with a chunk that it wants to upload.
 pub(crate) enum PieceUpload {
     SendTo(Url),
-    /// The blob is complete. So no address can change a finished copy.
+    /// The blob is already complete. No URL is signed, so that no URL can change a finished copy.
     NotNeeded,
-    /// Addresses cannot be signed, so it must send the whole blob to the coordinator.
+    /// URLs cannot be signed, so the client must send the whole blob to the coordinator.
     Unsigned,
 }
 
@@ -72,13 +72,13 @@ enum Access {
     Offline(Client),
 }
 
-/// What the leader remembers about blobs. A new leader starts without it.
+/// What the leader caches about blobs. A new leader starts with an empty cache.
 #[derive(Default)]
 struct Known {
     blobs: HashMap<(Area, Digest), KnownBlob>,
-    /// Rises after each deletion, so that the result of an earlier listing is not remembered.
+    /// Increases after each deletion, so that a listing from before the deletion is not cached.
     deletions: u64,
-    /// What backups keep.
+    /// The lists of blobs that backups retain.
     lists: retained_blobs::Lists,
 }
 
@@ -86,14 +86,15 @@ struct Known {
 struct KnownBlob {
     /// A complete copy, and when it was listed.
     found: Option<(BlobCopy, Instant)>,
-    /// When a client last uploaded it or asked for its size. It is about to be used then.
+    /// When a client last uploaded the blob or asked for its size, which shows that the blob is
+    /// about to be used.
     wanted: Option<Instant>,
     /// An upload that began while there was no complete copy.
     uploading: Option<BlobCopy>,
 }
 
 impl Store {
-    /// Opens the store on a new leader. It may be away.
+    /// Opens the store on a new leader. Succeeds even if the store is unreachable.
     ///
     /// # Errors
     /// The prefix does not belong to this data directory.
@@ -155,7 +156,7 @@ impl Store {
         }
     }
 
-    /// Logs once that a client cannot use signed addresses, although the store works.
+    /// Logs once that a client cannot use signed URLs, although the store works.
     pub(crate) fn note_detour(&self, problem: &str) {
         if !self.0.is_detour_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -165,8 +166,8 @@ impl Store {
         }
     }
 
-    /// Whether clients should wait. Rights can be granted while a coordinator runs, but a command
-    /// should end and say what it lacks.
+    /// Whether clients should wait for the fault to clear. Permissions can be granted while a
+    /// coordinator runs, but a single command should exit and say what it lacks.
     pub(crate) fn is_temporary(&self, fault: &StoreFault) -> bool {
         let for_command = self.lease().is_some_and(|lease| lease.parts.for_command);
         fault.kind == FaultKind::Unavailable || !for_command
@@ -185,8 +186,8 @@ impl Store {
         }
     }
 
-    /// A complete copy of a blob that a client is about to use. The age of the blob starts again,
-    /// so that it is not deleted as unused.
+    /// Finds a complete copy of a blob that a client is about to use. Resets the age of the blob,
+    /// so that the blob is not deleted as unused.
     pub(crate) async fn find_for_use(
         &self,
         area: Area,
@@ -251,7 +252,7 @@ impl Store {
         Ok(missing)
     }
 
-    /// An address for reading a piece, if addresses can be signed.
+    /// A signed URL for reading a chunk, if URLs can be signed.
     pub(crate) async fn sign_download(
         &self,
         area: Area,
@@ -262,7 +263,7 @@ impl Store {
         client.sign_get(&copy.name(area, index)).await
     }
 
-    /// Signs an address for writing a piece with this checksum.
+    /// Signs a URL for writing a chunk with this checksum.
     pub(crate) async fn sign_upload(
         &self,
         copy: BlobCopy,
@@ -272,6 +273,7 @@ impl Store {
         let key = (Area::Blobs, copy.digest);
         self.allow_writes();
         self.note_wanted(Area::Blobs, copy.digest);
+
         let uploading = self.known().blobs.get(&key).and_then(|b| b.uploading);
         if uploading != Some(copy) {
             if self.look_up(Area::Blobs, copy.digest).await?.is_some() {
@@ -281,6 +283,7 @@ impl Store {
             let blob = known.blobs.entry(key).or_default();
             blob.uploading = blob.found.is_none().then_some(copy);
         }
+
         let client = self.client().await?;
         let name = copy.name(Area::Blobs, index);
         let address = client.sign_put(&name, checksum).await?;

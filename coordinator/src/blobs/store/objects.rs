@@ -1,4 +1,4 @@
-//! The names of objects, and which of them make up a blob. No I/O.
+//! The names of objects, and which objects make up a blob. No I/O.
 //!
 //! Each upload writes a copy of its own, as objects named `DIGEST.UPLOAD.BYTES.INDEX`. A name is
 //! never used again, so a late write or deletion cannot harm a later upload of the same blob.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bonfire_domain::Digest;
 use bonfire_proto::blobs::signed::{piece_count, piece_range};
 
-/// Ending of a piece of a copy whose content did not match its digest.
+/// Suffix for a chunk of a copy whose content did not match its digest.
 pub(super) const DAMAGED: &str = ".damaged";
 
 /// A folder of the store.
@@ -23,7 +23,7 @@ pub(crate) enum Area {
 impl Area {
     pub(super) const ALL: [Area; 2] = [Area::Blobs, Area::Files];
 
-    /// Its name, with a slash.
+    /// The name of the folder, with a trailing slash.
     pub(super) fn folder(self) -> &'static str {
         match self {
             Area::Blobs => "blobs/",
@@ -32,7 +32,7 @@ impl Area {
     }
 }
 
-/// What one upload of a blob writes.
+/// The copy of a blob that one upload writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BlobCopy {
     pub(crate) digest: Digest,
@@ -43,7 +43,7 @@ pub(crate) struct BlobCopy {
 }
 
 impl BlobCopy {
-    /// The name of a piece.
+    /// The object name of a chunk.
     pub(super) fn name(&self, area: Area, index: u64) -> String {
         let folder = area.folder();
         let digest = self.digest.hex();
@@ -67,21 +67,22 @@ pub(super) struct Object {
 struct CopyObjects {
     area: Area,
     copy: BlobCopy,
-    /// The index of each, and whether it is set aside. Names would take twenty times the memory.
+    /// The index of each object, and whether the object is set aside as damaged. Names would take
+    /// twenty times the memory.
     objects: Vec<(u32, bool)>,
-    /// Number of pieces that have the right size and are not set aside.
+    /// Number of chunks that have the right size and are not set aside as damaged.
     usable: u64,
-    /// Time of the newest one.
+    /// Modification time of the newest object.
     modified: i64,
 }
 
-/// All copies of a blob, also incomplete ones.
+/// All copies of a blob, including incomplete copies.
 #[derive(Debug, Default)]
 pub(super) struct Copies(Vec<CopyObjects>);
 
 impl Copies {
-    /// Sorts the objects of an area by blob. Objects with other names are left out, so they are
-    /// never deleted.
+    /// Groups the objects of an area by blob. Objects whose names do not fit the scheme are left
+    /// out, so they are never deleted.
     pub(super) fn by_digest(area: Area, objects: Vec<Object>) -> BTreeMap<Digest, Copies> {
         let mut all = BTreeMap::new();
         Copies::add(&mut all, area, objects);
@@ -107,6 +108,7 @@ impl Copies {
                     modified: 0,
                 });
             }
+
             let pieces = &mut copies[position];
             let range = piece_range(copy.bytes, index.into());
             let is_damaged = object.name.ends_with(DAMAGED);
@@ -121,7 +123,7 @@ impl Copies {
         self.preferred(area, i64::MAX)
     }
 
-    /// One of the copies that were complete at a time.
+    /// The preferred copy among the copies that were complete at `time`.
     fn preferred(&self, area: Area, time: i64) -> Option<BlobCopy> {
         let complete = self
             .0
@@ -131,10 +133,11 @@ impl Copies {
             })
             .map(|pieces| (pieces.modified, pieces.copy));
         let preferred = match area {
-            // The first, so that an address from before cannot replace a finished blob.
+            // The oldest copy, so that a URL that was signed earlier cannot replace a finished
+            // blob.
             Area::Blobs => complete.min(),
-            // The last, because an earlier one may have been unused, and its deletion may be under
-            // way.
+            // The newest copy, because an older copy may have been unused, and its deletion may be
+            // in progress.
             Area::Files => complete.max(),
         };
         preferred.map(|(_, copy)| copy)
@@ -156,8 +159,8 @@ impl Copies {
     }
 
     /// The objects that a blob in use does not need: duplicates and abandoned uploads from before
-    /// `time`. Of the complete copies from before that time, one stays. Without such a copy,
-    /// everything stays.
+    /// `time`. One complete copy from before `time` stays. If there is no such copy, all objects
+    /// stay.
     pub(super) fn into_surplus(mut self, area: Area, time: i64) -> impl Iterator<Item = String> {
         let kept = self.preferred(area, time);
         self.0.retain(|pieces| {

@@ -1,9 +1,10 @@
 //! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it
 //! does not know.
 //!
-//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same
-//! id. The leader regularly writes a new stamp into the marker. So a copy of the data directory is
-//! refused, too, if the original runs or has gone on (decision 0032).
+//! The data directory has a [`Record`] with a random id, and the prefix has a [`Marker`] with the
+//! same id. The leader regularly writes a new stamp into the marker. So a copy of the data
+//! directory is refused, too, if the original is running or has advanced since the copy (decision
+//! 0032).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,13 +36,13 @@ pub fn store_of(data: &Path) -> Option<String> {
     Record::read(data).ok()?.map(|record| record.address)
 }
 
-/// The content of [`STORE_FILE`]. All coordinators of a fleet have the same.
+/// The content of [`STORE_FILE`]. All coordinators of a fleet have the same record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) address: String,
     /// Stays the same when a backup is restored.
     pub(super) fleet: String,
-    /// Changes when a backup is restored, which shuts out the previous data directory.
+    /// Changes when a backup is restored, which fences off the previous data directory.
     pub(super) owner: u64,
 }
 
@@ -50,7 +51,7 @@ impl Record {
         Ok(Record {
             address: address.to_owned(),
             fleet: Digest::of(format!("fleet {}", token.expose()).as_bytes()).hex(),
-            // JSON has 53 bits in many programs.
+            // Many JSON parsers keep only 53 bits of an integer.
             owner: getrandom::u64().map_err(StoreFault::unavailable)? >> 11,
         })
     }
@@ -81,24 +82,24 @@ pub(super) type Position = (u64, u64);
 pub(super) struct Marker {
     pub(super) fleet: String,
     pub(super) owner: u64,
-    /// Only decides if there is no stamp. Earlier versions know no stamps, and refuse a marker
-    /// without a position.
+    /// Only used to detect an outdated data directory if there is no stamp. Earlier versions know
+    /// no stamps, and refuse a marker without a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) position: Option<Position>,
-    /// The number that the leader has stored last. `None` after a restore, and if an earlier
-    /// version wrote the marker.
+    /// The stamp that the leader stored last. `None` after a restore, and if an earlier version
+    /// wrote the marker.
     #[serde(default)]
     pub(super) stamp: Option<u64>,
-    /// The `DataDir::lock_id` of that leader.
+    /// The `DataDir::lock_id` of the leader that wrote the marker.
     #[serde(default)]
     pub(super) lock: Option<String>,
     /// The version of the object, when it was read.
     #[serde(skip)]
     version: Option<UpdateVersion>,
-    /// When a running leader wrote it, in milliseconds since 1970. `None` after a shutdown.
+    /// When a running leader wrote the marker, in milliseconds since 1970. `None` after a shutdown.
     pub(super) running: Option<i64>,
-    /// The bucket keeps old versions, so the leader rarely writes the marker. It still reads it,
-    /// and answers [`Marker::ask_leader`].
+    /// Set if the bucket keeps old versions, so that the leader rarely writes the marker. The
+    /// leader still reads the marker, and answers [`Marker::ask_leader`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_quiet: bool,
 }
@@ -131,8 +132,8 @@ impl Marker {
         Ok(Some(Marker { version, ..marker }))
     }
 
-    /// Takes the place of the marker that was read before, or takes an empty prefix. Returns false
-    /// if somebody else has written first.
+    /// Replaces the marker that was read as `before`, or claims an empty prefix. Returns false if
+    /// somebody else has written first.
     pub(super) async fn replace(
         &self,
         client: &Client,
@@ -145,8 +146,8 @@ impl Marker {
         client.replace(MARKER, self.encode()?, version).await
     }
 
-    /// Takes a prefix without a marker, whatever else it has. Returns false if somebody else has
-    /// written first.
+    /// Claims a prefix that has no marker, even if the prefix has other objects. Returns false if
+    /// somebody else has written first.
     pub(super) async fn create(&self, client: &Client) -> Result<bool, StoreFault> {
         client.replace(MARKER, self.encode()?, None).await
     }
@@ -158,15 +159,16 @@ impl Marker {
         version.is_some_and(|version| version != "null")
     }
 
-    /// Makes a quiet leader write the marker within its next pause, so that its silence shows that
-    /// it has ended.
+    /// Asks a quiet leader to write the marker at its next check, so that an unchanged marker
+    /// proves that the leader has stopped.
     pub(super) async fn ask_leader(&self, client: &Client) -> Result<(), StoreFault> {
         if self.is_quiet {
             let asking = Marker {
                 is_quiet: false,
                 ..self.clone()
             };
-            // If somebody else has written first, that was the leader, or the same question.
+            // Losing this race is harmless: the other writer was the leader, or asked the same
+            // question.
             asking.replace(client, Some(self)).await?;
         }
         Ok(())
@@ -230,6 +232,7 @@ async fn check_unused(client: &Client) -> Result<(), StoreFault> {
             .any(|area| object.name.starts_with(area.folder()));
         (object.bytes > 0 || is_blob) && ![PROBE, MARKER].contains(&object.name.as_str())
     };
+
     let mut objects = Vec::new();
     let mut page = None;
     loop {
@@ -253,7 +256,8 @@ pub(crate) struct Attachment {
     pub(super) data: PathBuf,
     /// See `DataDir::lock_id`.
     pub(super) lock: Option<String>,
-    /// The marker of a leader elsewhere that was not shut down, and when it was first read.
+    /// The marker of a leader elsewhere that was not shut down, and when that marker was first
+    /// read.
     watched: Arc<Mutex<Option<(Marker, Instant)>>>,
     record: Arc<Mutex<Record>>,
     /// `None` in a command that may not need the store, and then needs no credentials.
@@ -261,8 +265,8 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    /// Finds the store in the configuration or the data directory, and checks that it can be used.
-    /// A store that was used before may be away.
+    /// Finds the store in the configuration or the data directory, and checks that the store can be
+    /// used. A store that was used before is accepted even while it is unreachable.
     pub(crate) async fn open(
         config: &CoordinatorConfig,
         dir: &DataDir,
@@ -295,7 +299,7 @@ impl Attachment {
 
         if !config.for_command || config.store.is_some() {
             let opened = Client::open(&record.address).await?;
-            // It gets the id of the owner from the other coordinators.
+            // A joining coordinator gets the id of the owner from the other coordinators.
             let is_joining = !config.join.is_empty() && !has_log(data);
             let is_known = stored.as_ref() == Some(&record);
             // In a group, the election shows that the previous leader has ended.
@@ -304,12 +308,14 @@ impl Attachment {
             if checked.is_ok() && !is_elected {
                 checked = attachment.wait_for_previous(&opened).await;
             }
+
             match checked {
                 Err(error) if is_known && error.kind == FaultKind::Unavailable => {
                     tracing::warn!(%error, "starting without the store");
                 }
                 checked => checked?,
             }
+
             if !is_known {
                 record.write(data)?;
             }
@@ -335,8 +341,8 @@ impl Attachment {
         marker.running.is_some() && (self.lock.is_none() || marker.lock != self.lock)
     }
 
-    /// Whether the leader that wrote the marker has ended. If only the time can show that, call
-    /// this regularly with the current marker.
+    /// Whether the leader that wrote the marker has stopped. If that leader was not shut down, only
+    /// a timeout can show this, so call this function regularly with the current marker.
     ///
     /// # Errors
     /// That leader still runs.
@@ -348,6 +354,7 @@ impl Attachment {
         if !self.is_from_elsewhere(marker) {
             return Ok(true);
         }
+
         marker.ask_leader(client).await?;
         let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, since) = watched.get_or_insert_with(|| {
@@ -374,7 +381,7 @@ impl Attachment {
     }
 }
 
-/// Checks the owner of the prefix, and the rights. `stored`: the record from the last start.
+/// Checks the owner of the prefix, and the permissions. `stored` is the record from the last start.
 async fn check(
     client: &Client,
     record: &Record,

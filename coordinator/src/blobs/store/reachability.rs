@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::Store;
 use super::owner::{Attachment, Marker};
 
-/// A store that needs longer counts as away.
+/// A store that takes longer to answer counts as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Attachment {
-    /// Only reads, so that it leaves nothing behind.
+    /// The check only reads, so that it leaves nothing behind in the store.
     pub(crate) async fn is_reachable(&self) -> bool {
         let Some(client) = &self.client else {
             return false;

@@ -20,7 +20,7 @@ use crate::tracking::runs::FILES;
 
 /// Number of blobs that are copied at a time.
 const COPIES_MAX: usize = 8;
-/// How long the copy of a blob waits for a store that is away.
+/// How long the copying of a blob waits for an unreachable store.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -32,8 +32,8 @@ pub(crate) struct RestoredStore {
     pub(crate) copied: u64,
     /// Blobs that the backup names, but that are gone or damaged.
     pub(crate) missing: References,
-    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to this
-    /// one.
+    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to the
+    /// target store.
     pub(crate) only_in_target: References,
     /// Why the store of the backup could not be read, although it was needed.
     pub(crate) unreadable: Option<StoreFault>,
@@ -51,10 +51,11 @@ enum Source {
     Store(Store),
 }
 
-/// Gives an unpacked backup its store: `target`, or else the one that it had. Returns `None` if
-/// there is neither.
+/// Connects an unpacked backup to a store: `target`, or else the store that the backup had. Returns
+/// `None` if there is neither.
 ///
-/// - `progress`: gets what is being done, how many of its steps are done, and how many there are.
+/// - `progress`: receives the current activity, its number of finished steps, and its total number
+///   of steps.
 ///
 /// # Errors
 /// The prefix is in use, or a store cannot be used. Another call continues with the blobs that are
@@ -71,10 +72,12 @@ pub(crate) async fn restore_store(
     let Some(address) = target.or(old_address) else {
         return Ok(None);
     };
+
     let mut record = Record::new(address, &read_token(&data.join(TOKEN))?)?;
     if let Some(before) = &before {
         record.fleet.clone_from(&before.fleet);
     }
+
     let client = Client::open(address).await?;
     let mut marker = Marker::read(&client).await?;
     match &mut marker {
@@ -101,8 +104,9 @@ pub(crate) async fn restore_store(
             "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
         )).into());
     }
-    // A tool such as rclone has copied the prefix, with its marker or without. The marker of an
-    // earlier restore has another owner.
+
+    // Whether a tool such as rclone has copied the prefix, with or without its marker. The marker
+    // of an earlier restore has another owner.
     let is_copy = match (&marker, &before) {
         (Some(marker), Some(before)) => marker.owner == before.owner,
         (None, Some(_)) => needed.len() < named.len(),
@@ -112,7 +116,8 @@ pub(crate) async fn restore_store(
         address: address.to_owned(),
         ..RestoredStore::default()
     };
-    // The blobs that the source lacks.
+
+    // `gone` has the blobs that the source lacks.
     let (source, gone) = match old_address {
         None => {
             let blobs = LocalBlobs::open(&dir.blobs())?;
@@ -124,21 +129,24 @@ pub(crate) async fn restore_store(
         }
         Some(old) => match open_source(old, &named).await {
             Ok((from, gone)) => (Source::Store(from), gone),
-            // Its bucket may be what was lost.
+            // The bucket of the backup may be the thing that was lost, so the restore continues.
             Err(fault) => {
                 restored.unreadable = Some(fault);
                 (Source::Store(store.clone()), needed.clone())
             }
         },
     };
+
     for (area, digest) in gone {
         if needed.remove(&(area, digest)) {
             restored.missing.insert(area, digest);
         } else if !is_copy {
-            // A drill into the prefix of the last one must not hide that the fleet has lost it.
+            // A restore drill into the prefix of the previous drill must not hide that the fleet
+            // has lost this blob.
             restored.only_in_target.insert(area, digest);
         }
     }
+
     let own = Marker::new(&record, (0, 0), None);
     if newer > 0 && (is_copy || old_address == Some(address)) {
         retained_blobs::keep_unknown(&client, references).await?;
@@ -150,8 +158,10 @@ pub(crate) async fn restore_store(
     if !is_taken {
         return Err(still_runs(address).into());
     }
+
     if old_address != Some(address) {
-        // The backup needs its blobs in the old store. Usually there is a list of them.
+        // The backup's list, which usually exists, retains blobs in the old store, so it does not
+        // belong in the new store.
         let _ = std::fs::remove_dir_all(data.join(retained_blobs::FOLDER));
     }
 
@@ -174,6 +184,7 @@ pub(crate) async fn restore_store(
         count,
     )
     .await?;
+
     record.write(data)?;
     if let Source::Disk { blobs, files } = source {
         for local in [blobs, files] {
@@ -190,7 +201,7 @@ pub(crate) async fn restore_store(
 /// The blobs that a store should have, but has lost.
 ///
 /// # Errors
-/// It cannot be listed.
+/// The store cannot be listed.
 pub(crate) async fn lost_in_store(
     address: &str,
     references: &References,
@@ -199,7 +210,8 @@ pub(crate) async fn lost_in_store(
     Ok(gone.into_iter())
 }
 
-/// Opens the store of the backup for reading. Also returns the named blobs that it lacks.
+/// Opens the store of the backup for reading. Also returns the blobs in `named` that the store
+/// lacks.
 async fn open_source(
     address: &str,
     named: &BTreeSet<Name>,
@@ -209,7 +221,8 @@ async fn open_source(
     Ok((store, gone))
 }
 
-/// Refuses a prefix whose fleet still runs. If it was not shut down, only the time shows that.
+/// Refuses a prefix whose fleet still runs. If the fleet was not shut down, only a timeout shows
+/// that it has stopped.
 async fn wait_until_stopped(
     client: &Client,
     marker: &mut Marker,
@@ -233,8 +246,8 @@ async fn wait_until_stopped(
     Ok(())
 }
 
-/// The named blobs that a store lacks, and the number of its other blobs, apart from those that
-/// earlier backups keep.
+/// Returns the blobs in `named` that a store lacks, and the number of other blobs in the store, not
+/// counting the blobs that earlier backups retain.
 async fn compare(
     store: &Store,
     mut named: BTreeSet<Name>,
@@ -254,7 +267,8 @@ async fn compare(
     Ok((named, others))
 }
 
-/// Returns the name, and whether the source had an intact copy.
+/// Copies a blob, and retries during an outage. Returns the name, and whether the source had an
+/// intact copy.
 async fn copy_patiently(source: Source, to: Store, name: Name) -> Result<(Name, bool), StoreFault> {
     let began = Instant::now();
     loop {

@@ -1,9 +1,9 @@
-//! Lists of blobs that stay in the store for a time although the fleet may not need them, because a
-//! backup names them.
+//! Lists of blobs that stay in the store for a time because a backup refers to them, although the
+//! fleet may not need them.
 //!
-//! A list is the object `backups/MILLISECONDS.RANDOM`. While a backup is made, an object with the
-//! ending `.begun` keeps everything. `coordinator backup` needs no credentials: it writes both into
-//! the data directory, and a coordinator moves them to the store.
+//! A list is the object `backups/MILLISECONDS.RANDOM`. While a backup is in progress, an object
+//! with the suffix `.begun` retains all blobs. `coordinator backup` needs no credentials: the
+//! command writes both objects into the data directory, and a coordinator moves them to the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,20 +24,20 @@ use crate::config::error::StartError;
 /// The folder with the lists, in a store and in a data directory.
 pub(crate) const FOLDER: &str = "backups";
 const BEGUN: &str = ".begun";
-/// A backup that has no list after this time was killed.
+/// A backup that has written no list after this time is assumed to have been killed.
 const BEGUN_MS_MAX: u64 = 3_600_000;
 const PUBLISH_PAUSE: Duration = Duration::from_millis(250);
 
-/// Lists that were read, by name. They never change.
+/// Lists that were read, by name. A list never changes.
 pub(super) type Lists = BTreeMap<String, Arc<References>>;
 
-/// What must not be deleted now.
+/// The blobs that backups currently protect from deletion.
 #[derive(Default)]
 pub(super) struct Kept {
     /// A backup is being made, so everything must stay.
     pub(super) is_all: bool,
     pub(super) lists: Lists,
-    /// Names of the objects that no longer count.
+    /// Names of the list objects that have expired.
     pub(super) expired: Vec<String>,
 }
 
@@ -54,7 +54,8 @@ fn time_of(name: &str) -> Option<u64> {
     time.parse().ok()
 }
 
-/// Writes a list into a data directory. `None`: the backup has begun.
+/// Writes a list into a data directory. With `None`, writes the file that says that the backup has
+/// begun.
 pub(crate) fn write(data: &Path, name: &str, list: Option<&References>) -> Result<(), StartError> {
     let folder = data.join(FOLDER);
     create_private_dir(&folder)?;
@@ -92,7 +93,7 @@ pub(super) async fn publish(data: &Path, client: &Client) -> Result<(), StoreFau
     for name in pending(data).map_err(StoreFault::unavailable)? {
         let path = data.join(FOLDER).join(&name);
         let text = match tokio::fs::read(&path).await {
-            // Another task has moved it.
+            // Another task has moved this list.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text.map_err(StoreFault::unavailable)?,
         };
@@ -109,15 +110,15 @@ pub(crate) async fn publish_regularly(attachment: Option<Attachment>) {
         if let Some(attachment) = &attachment
             && let Some(client) = &attachment.client
         {
-            // The leader reports it if the store is away.
+            // Errors are ignored, because the leader reports an unreachable store.
             let _ = publish(&attachment.data, client).await;
         }
         tokio::time::sleep(PUBLISH_PAUSE).await;
     }
 }
 
-/// Keeps the complete blobs of a store that are not in `known`. The previous owner of the prefix
-/// may have acknowledged them.
+/// Retains the complete blobs of a store that are not in `known`. The previous owner of the prefix
+/// may have acknowledged these blobs.
 pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<(), StoreFault> {
     let mut unknown = References::default();
     for area in Area::ALL {
@@ -130,13 +131,14 @@ pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<
     if unknown == References::default() {
         return Ok(());
     }
+
     let name = new_name().map_err(StoreFault::unavailable)?;
     let text = serde_json::to_vec(&unknown).map_err(StoreFault::unavailable)?;
     client.put(&format!("{FOLDER}/{name}"), text.into()).await
 }
 
 impl Kept {
-    /// Reads the lists of a store that are younger than `keep_ms`. Those in `cached` are not
+    /// Reads the lists of a store that are younger than `keep_ms`. Lists in `cached` are not
     /// downloaded again.
     pub(super) async fn read(
         client: &Client,
@@ -147,6 +149,7 @@ impl Kept {
         let names: BTreeSet<String> = objects.into_iter().map(|object| object.name).collect();
         let now = system_time().0;
         let mut kept = Kept::default();
+
         for name in &names {
             let Some(time) = time_of(&name[FOLDER.len() + 1..]) else {
                 continue;
@@ -195,8 +198,8 @@ impl Kept {
 }
 
 impl Store {
-    /// What backups keep. Call this after finding that the fleet does not need a blob, so that no
-    /// later backup names it.
+    /// The blobs that backups retain. Call this after finding that the fleet does not need a blob,
+    /// so that no later backup can refer to the blob.
     pub(super) async fn kept(&self, users: &BlobUsers) -> Result<Kept, StoreFault> {
         let client = self.client().await?;
         publish(&users.data, client).await?;
@@ -206,8 +209,8 @@ impl Store {
         Ok(kept)
     }
 
-    /// The space that backups take. Those up to the time `give_up` no longer keep their blobs,
-    /// unless this is a dry run.
+    /// The space that backups take. Unless this is a dry run, backups made up to the time `give_up`
+    /// stop retaining their blobs.
     pub(crate) async fn backup_space(
         &self,
         users: &BlobUsers,

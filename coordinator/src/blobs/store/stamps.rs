@@ -2,7 +2,7 @@
 //! or is an outdated copy (decision 0032).
 //!
 //! The leader stores a new stamp in the database of runs, which all coordinators have, and only
-//! then writes it into the marker.
+//! then writes the stamp into the marker.
 
 use bonfire_records::{DataWrite, FeaturesWrite, NewestRow, RunsError, Write};
 use serde_json::{Map, Value, json};
@@ -14,8 +14,8 @@ use crate::tracking::runs::Runs;
 /// has the stamps, too.
 const VIEW: &str = "/store";
 const FIELD: &str = "stamps";
-/// Older stamps are remembered because a delayed write may put one of them back, in a store that
-/// knows no conditions.
+/// Older stamps are remembered because, in a store without conditional writes, a delayed write may
+/// put an older stamp back into the marker.
 const STAMPS_MAX: usize = 16;
 
 /// The last stamps of this fleet, newest first.
@@ -26,8 +26,8 @@ pub(super) async fn read(runs: &Runs) -> Result<Vec<u64>, RunsError> {
     Ok(serde_json::from_value(row[VIEW][FIELD].clone()).unwrap_or_default())
 }
 
-/// Stores a new stamp. `current`, the one in the marker, stays known however often writing the
-/// marker fails.
+/// Stores a new stamp. `current`, the stamp in the marker, stays in the list however often writing
+/// the marker fails.
 pub(super) async fn add(runs: &Runs, new: u64, current: Option<u64>) -> Result<(), RunsError> {
     let others = read(runs)
         .await?
@@ -39,6 +39,7 @@ pub(super) async fn add(runs: &Runs, new: u64, current: Option<u64>) -> Result<(
         .chain(others)
         .take(STAMPS_MAX)
         .collect();
+
     let row = NewestRow {
         entity: FIELD.to_owned(),
         since: 0.0,

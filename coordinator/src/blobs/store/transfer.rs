@@ -1,5 +1,5 @@
 //! Blobs whose bytes pass through this process: for browsers, MLflow's client, clients without
-//! signed addresses, and restores. Their digests are verified.
+//! signed URLs, and restores. The digests of these blobs are verified.
 
 use std::ops::Range;
 
@@ -14,31 +14,31 @@ use super::client::Chunks;
 use super::objects::DAMAGED;
 use super::{Area, BlobCopy, FaultKind, Store, StoreFault};
 
-/// Maximum number of uploads at a time. Each holds one piece in memory.
+/// Maximum number of concurrent uploads. Each upload holds one chunk in memory.
 pub(super) const WRITERS_MAX: usize = 32;
 /// Number of bytes that are read from a file at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// Writes a new copy of a blob. If it is dropped, its pieces are deleted later.
+/// Writes a new copy of a blob. If the writer is dropped, its chunks are deleted later.
 pub(crate) struct BlobCopyWriter {
     store: Store,
     area: Area,
     copy: BlobCopy,
-    /// The number of the piece that `piece` is the start of.
+    /// The index of the chunk whose first bytes are buffered in `piece`.
     index: u64,
     piece: Vec<u8>,
     hash: blake3::Hasher,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Reads a range of a blob. If that is the whole blob, it holds back the last bytes unless the
-/// digest is right.
+/// Reads a range of a blob. If the range is the whole blob, the reader withholds the last bytes
+/// unless the digest matches.
 pub(crate) struct Reader {
     store: Store,
     area: Area,
     copy: BlobCopy,
     missing: Range<u64>,
-    /// The rest of the current piece.
+    /// The rest of the object that is being read.
     chunks: Option<Chunks>,
     hash: blake3::Hasher,
 }
@@ -112,7 +112,8 @@ impl BlobCopyWriter {
             return Err(self.mismatch());
         }
         while !bytes.is_empty() {
-            // A full piece is only sent when more follows, so the last one waits for `finish`.
+            // A full chunk is only sent when more bytes follow, so the last chunk waits for
+            // `finish`.
             if self.piece.len() as u64 == PIECE_BYTES {
                 self.send_piece().await?;
             }
@@ -167,7 +168,8 @@ impl Reader {
         if !self.is_wrong() {
             return Ok(chunk);
         }
-        // The bytes may have changed on their way, so they are read again.
+
+        // The bytes may have been corrupted in transit, so they are read again.
         let mut again = self.store.reader(self.area, self.copy, 0..self.copy.bytes);
         while again.next_unverified().await?.is_some() {}
         let client = self.store.client().await?;
@@ -177,6 +179,7 @@ impl Reader {
             let text = format!("blob {short} was damaged on its way from the store");
             return Err(StoreFault::unavailable(text));
         }
+
         let renamed = client.rename(&name, &format!("{name}{DAMAGED}")).await;
         self.store.forget(self.area, &[self.copy.digest]);
         renamed?;
@@ -185,7 +188,7 @@ impl Reader {
         Err(StoreFault::new(FaultKind::Damaged, text))
     }
 
-    /// Whether the whole blob was read, and has another digest.
+    /// Whether the whole blob was read, and its digest does not match.
     fn is_wrong(&self) -> bool {
         self.hash.count() == self.copy.bytes && digest(&self.hash) != self.copy.digest
     }
@@ -215,6 +218,7 @@ impl Reader {
                 client.read(&name, range).await?
             }
         };
+
         let mut chunk = client.next_chunk(&mut chunks).await?.ok_or_else(|| {
             let short = self.copy.digest.short();
             StoreFault::unavailable(format!("the store sent only a part of blob {short}"))
@@ -222,6 +226,7 @@ impl Reader {
         chunk.truncate((end - self.missing.start) as usize);
         self.hash.update(&chunk);
         self.missing.start += chunk.len() as u64;
+
         if self.missing.start < end {
             self.chunks = Some(chunks);
         } else {

@@ -11,31 +11,31 @@ pub(crate) enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slurm {
-    /// For `sbatch`.
+    /// Options for `sbatch`.
     pub(crate) options: Vec<String>,
-    /// Lines for the shell before the worker starts.
+    /// Shell lines that run before the worker starts.
     pub(crate) setup: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Kubernetes {
-    /// `None`: that of the context of `kubectl`, or of the coordinator's pod.
+    /// `None` means the namespace of the `kubectl` context, or of the coordinator's pod.
     pub(crate) namespace: Option<String>,
     /// The result of [`check_template`].
     pub(crate) template: Value,
 }
 
-/// Each is a program with its arguments.
+/// The commands that start and stop a worker, each a program with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Commands {
     pub(crate) start: Vec<String>,
     pub(crate) stop: Vec<String>,
 }
 
-/// Checks the manifest of a pod, and returns what a Job takes of it.
+/// Checks the manifest of a Pod, and returns the parts of the manifest that a Job uses.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message that says what is wrong with the manifest.
 pub(crate) fn check_template(pod: &Value) -> Result<Value, String> {
     let container = &pod["spec"]["containers"][0];
     if !container["image"].is_string() {
@@ -47,6 +47,7 @@ pub(crate) fn check_template(pod: &Value) -> Result<Value, String> {
                 .to_owned(),
         );
     }
+
     let map = |key: &str| {
         pod["metadata"][key]
             .as_object()

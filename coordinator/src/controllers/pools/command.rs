@@ -10,7 +10,7 @@ use super::process::{command, last_lines_of, shell_line};
 use super::site::NewJob;
 use crate::config::pools::kinds::Commands;
 
-/// Time for a command to end.
+/// Timeout for a start or stop command.
 const COMMAND_MAX: Duration = Duration::from_secs(600);
 
 impl Commands {
@@ -38,8 +38,8 @@ fn for_job(words: &[String], job: &str) -> Command {
     command
 }
 
-/// The output goes to a file, because a worker that is started in the background would keep a pipe
-/// open.
+/// Runs a start or stop command. Its output goes to a file, because a worker that is started in the
+/// background would keep a pipe open.
 async fn run(key: &str, mut command: Command, log: &Path) -> Result<(), String> {
     let cannot_run = |e| format!("cannot run the command {key}: {e}");
     let file = File::options()
@@ -50,6 +50,7 @@ async fn run(key: &str, mut command: Command, log: &Path) -> Result<(), String> 
     command
         .stdout(file.try_clone().map_err(cannot_run)?)
         .stderr(file);
+
     match tokio::time::timeout(COMMAND_MAX, command.status()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("the command {key} has ended with {status}")),

@@ -1,5 +1,5 @@
-//! Jobs on Kubernetes, through `kubectl`. Each is a Job with one pod, and a Secret of the same name
-//! with its token.
+//! Jobs on Kubernetes, through `kubectl`. Each job is a Job with one pod, and a Secret of the same
+//! name that holds the job's token.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,14 +15,14 @@ use crate::config::pools::kinds::Kubernetes;
 /// Labels of all objects of a job.
 const POOL: &str = "bonfire-pool";
 const JOB: &str = "bonfire-job";
-/// The time that a worker has for saving, and a margin.
+/// The termination grace period: the time that a worker has for saving, plus a margin.
 const GRACE_SECONDS: u32 = 130;
-/// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
+/// Kubernetes deletes a finished Job after this time, if no coordinator has deleted it.
 const KEPT_SECONDS: u32 = 3_600;
 /// The kubelet's reason for ending a pod that exceeds a limit, or whose node is full. A drain or a
 /// preemption deletes the pod instead.
 const EVICTED: &str = "Evicted";
-/// Parts of the errors of an API server that restarts or is overloaded.
+/// Substrings of the errors of an API server that restarts or is overloaded.
 const BUSY: [&str; 14] = [
     NO_ANSWER,
     "was refused",
@@ -39,7 +39,7 @@ const BUSY: [&str; 14] = [
     "(TooManyRequests)",
     "(Timeout)",
 ];
-/// Where `kubectl` looks if it has no configuration.
+/// The address that `kubectl` tries if it has no configuration.
 const UNCONFIGURED: &str = "localhost:8080";
 
 impl Kubernetes {
@@ -91,8 +91,10 @@ impl Kubernetes {
             .await
             .map_err(classify)?;
         let states = read_list(&objects);
-        // Only events say why a Job gets no pod, for example because of a quota. And a pod whose
-        // worker has ended well may not show that it was evicted.
+
+        // Only events say why a Job gets no pod, for example because of a quota. Events are also
+        // needed for a pod whose worker has exited successfully: its status may not show that it
+        // was evicted.
         let is_waiting = states
             .values()
             .any(|state| *state == JobState::Queued(None));
@@ -103,6 +105,7 @@ impl Kubernetes {
                 objects.extend(self.get("events", &selector).await.map_err(classify)?);
             }
         }
+
         Ok(read_list(&objects))
     }
 
@@ -150,7 +153,7 @@ fn classify(error: String) -> ClusterError {
     }
 }
 
-/// The Secret and the Job.
+/// The manifests of a job's Secret and Job.
 fn objects(template: &Value, job: &NewJob<'_>) -> Value {
     let name = format!("{MARK}{}", job.name);
     let pool = job.name.rsplit_once('-').map(|(pool, _)| pool);
@@ -168,18 +171,19 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
 
     let mut variables = pod_variables(spec, job.memory);
     let container = &mut spec["containers"][0];
-    // Kubernetes would replace `$(NAME)` by a variable.
+    // Escape `$`, because Kubernetes would expand `$(NAME)` as a variable.
     container["command"] = job
         .worker
         .iter()
         .map(|word| word.replace('$', "$$"))
         .collect();
 
-    // The status of a pod that has failed then has its last lines.
+    // With this policy, the status of a failed pod contains the last lines of its log.
     container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
     variables.extend(container["env"].as_array().into_iter().flatten().cloned());
     variables.push(json!({ "name": "BONFIRE_TOKEN", "valueFrom": { "secretKeyRef": { "name": name, "key": "token" } } }));
     container["env"] = variables.into();
+
     let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": { "token": job.token.text() } });
     let spec =
         json!({ "backoffLimit": 0, "ttlSecondsAfterFinished": KEPT_SECONDS, "template": pod });
@@ -188,8 +192,8 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
     json!({ "apiVersion": "v1", "kind": "List", "items": [secret, job] })
 }
 
-/// Tells the worker what its pod has asked for: without a limit, it only sees the whole node. The
-/// template can replace these variables.
+/// Environment variables that tell the worker which resources its pod has requested: without a
+/// limit, the worker only sees the whole node. The template can override these variables.
 ///
 /// - `offered`: `offers.memory`, for a pod that asks for no memory.
 fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
@@ -202,6 +206,7 @@ fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
         }
         None => json!({ "name": name, "value": default.unwrap_or(0).to_string() }),
     };
+
     let mut variables = vec![
         variable(POD_CPUS, "cpu", None),
         variable(POD_MEMORY, "memory", offered),
@@ -212,13 +217,13 @@ fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
     variables
 }
 
-/// Where a container says how much of a resource it may use.
+/// The key under which a container specifies a resource: `limits`, or else `requests`.
 fn asked_as(container: &Value, resource: &str) -> Option<&'static str> {
     let mut kinds = ["limits", "requests"].into_iter();
     kinds.find(|kind| !container["resources"][*kind][resource].is_null())
 }
 
-/// Whether nothing but the worker's container uses its `/dev/shm`.
+/// Whether the worker's container is the only user of its `/dev/shm`.
 fn has_own_shared_memory(spec: &Value) -> bool {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let mounts = list(&spec["containers"][0]["volumeMounts"]);
@@ -231,13 +236,14 @@ fn has_own_shared_memory(spec: &Value) -> bool {
         volumes.any(|volume| volume["name"] == mount["name"] && volume["emptyDir"].is_object())
     };
     let is_sidecar = |container: &Value| container["restartPolicy"] == "Always";
+
     spec["hostIPC"] != true
         && !list(&spec["initContainers"]).iter().any(is_sidecar)
         && list(&spec["containers"]).len() == 1
         && mounts.iter().filter(is_on_it).all(is_of_pod)
 }
 
-/// `objects`: Jobs, their pods, and events.
+/// The state of each job, by name. `objects` holds Jobs, their pods, and events.
 fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
     let of_kind = |kind: &'static str| objects.iter().filter(move |object| object["kind"] == kind);
     let pods: BTreeMap<_, _> = of_kind("Pod").map(|pod| (job_name(pod), pod)).collect();
@@ -273,7 +279,7 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
             None if job["spec"]["suspend"] == true => {
                 JobState::Queued(Some("the Job is suspended".to_owned()))
             }
-            // Without the name of the pod, equal reasons are shown once.
+            // The pod's name is stripped from the message, so that equal reasons are shown once.
             None => JobState::Queued(events.get(&full_name).copied().flatten().map(|message| {
                 message
                     .split_once("is forbidden: ")
@@ -293,21 +299,23 @@ fn job_name(object: &Value) -> Option<&str> {
 /// Why the kubelet has ended a pod, if that was for disk, memory or time. `event`: the message of
 /// the pod's event `Evicted`.
 fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Eviction> {
-    // Autoscalers such as Karpenter write this event, too, when they drain a node. Unlike the
-    // kubelet, they delete the pod.
+    // Autoscalers such as Karpenter also write the event `Evicted` when they drain a node. Unlike
+    // the kubelet, autoscalers delete the pod.
     let event = event.filter(|_| pod["metadata"]["deletionTimestamp"].is_null());
+
     let status = &pod["status"];
     let is_for_use = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
     if let Some(message) = status["message"].as_str().filter(|_| is_for_use).or(event) {
         return Some(Eviction {
             reason: format!("its pod was evicted: {}", message.trim()),
-            // The kubelet's messages for the limits of a container, a pod and a volume have both
-            // words; those for a full node do not.
+            // The kubelet's messages about the limits of a container, a pod or a volume contain
+            // both words; its messages about a full node do not.
             is_over_limit: message.contains("exceed") && message.contains("limit"),
         });
     }
-    // The reason alone is also given if the kernel has only killed a trial, and the worker ends
-    // much later.
+
+    // The exit code is checked too: the reason `OOMKilled` is also given if the kernel has only
+    // killed a trial, and the worker exits much later.
     let end = &worker_state(pod, template)?["terminated"];
     (end["reason"] == "OOMKilled" && end["exitCode"] == 137).then(|| Eviction {
         reason: "its pod ran out of memory (OOMKilled)".to_owned(),
@@ -315,14 +323,15 @@ fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Evicti
     })
 }
 
-/// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's
-/// container counts first.
+/// The state of a job, from its pod. A sidecar keeps a pod in the phase `Running` before and after
+/// the worker runs, so the state of the worker's container takes precedence.
 fn pod_state(pod: &Value, template: &Value) -> JobState {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let status = &pod["status"];
     let worker = worker_state(pod, template);
     let is_taken_away = condition(pod, "DisruptionTarget", "True").is_some()
         || !pod["metadata"]["deletionTimestamp"].is_null();
+
     let states = || worker.into_iter().chain(container_states(pod));
     let exit_code = |state: &Value| state["terminated"]["exitCode"].as_i64();
     let phase = match (status["phase"].as_str(), worker.and_then(exit_code)) {
@@ -352,7 +361,7 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
             )
         }
         _ => {
-            // Unlike an image that cannot be pulled, this never heals.
+            // Unlike a failed image pull, an invalid image name never recovers.
             let invalid = states().find(|state| state["waiting"]["reason"] == "InvalidImageName");
             match (
                 invalid.and_then(waits_for),
@@ -366,8 +375,8 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
     }
 }
 
-/// The worker has the first container of the template. In the pod, an injected sidecar may come
-/// before it.
+/// The state of the worker's container, which is the first container of the template. In the pod,
+/// an injected sidecar may come before the worker's container.
 fn worker_state<'a>(pod: &'a Value, template: &Value) -> Option<&'a Value> {
     let name = &template["spec"]["containers"][0]["name"];
     let mut containers = pod["status"]["containerStatuses"].as_array()?.iter();

@@ -9,15 +9,15 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Time for a program of a cluster to answer.
+/// Timeout for a cluster's program, such as `sbatch` or `kubectl`.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// The end of the error for a program that takes longer.
+/// The end of the error message for a program that times out.
 pub(super) const NO_ANSWER: &str = "has not answered within a minute";
-/// The part of an output that is shown.
+/// How much of the end of an output is shown.
 const LAST_LINES: usize = 10;
 const LAST_BYTES: usize = 2_000;
-/// Slurm's variables that say how to reach it. The others describe the job in which the coordinator
-/// runs.
+/// The `SLURM_*` variables that say how to reach Slurm. All other `SLURM_*` variables describe the
+/// job in which the coordinator runs.
 const SLURM_SETTINGS: [&str; 4] = [
     "SLURM_CONF",
     "SLURM_CONF_SERVER",
@@ -40,7 +40,8 @@ pub(super) fn command(program: &str) -> Command {
             command.env_remove(&*name);
         }
     }
-    // In a group of its own, it is not ended by the Ctrl-C that pauses `run`.
+
+    // In its own process group, the program is not killed by the Ctrl-C that pauses `run`.
     command
         .stdin(Stdio::null())
         .process_group(0)
@@ -51,7 +52,7 @@ pub(super) fn command(program: &str) -> Command {
 /// Runs a program with this input, and returns its output.
 ///
 /// # Errors
-/// What it has written to stderr, or why it cannot run.
+/// What the program has written to stderr, or why the program cannot run.
 pub(super) async fn run(mut command: Command, input: &str) -> Result<String, String> {
     let name = command
         .as_std()
@@ -62,20 +63,24 @@ pub(super) async fn run(mut command: Command, input: &str) -> Result<String, Str
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
+
     let cannot_run = |e| format!("cannot run {name} on the coordinator's machine: {e}");
     let mut child = command.spawn().map_err(cannot_run)?;
     let stdin = child.stdin.take();
     let write = async {
         if let Some(mut stdin) = stdin {
-            // A program that does not read its input says why.
+            // Write errors are ignored: a program that does not read its input reports the reason
+            // itself.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
     };
+
     let both = async { tokio::join!(write, child.wait_with_output()).1 };
     let output = tokio::time::timeout(ANSWER_MAX, both)
         .await
         .map_err(|_| format!("{name} {NO_ANSWER}"))?
         .map_err(cannot_run)?;
+
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -96,7 +101,7 @@ pub(super) fn last_lines(output: &[u8]) -> String {
     lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
 }
 
-/// `None` if the file cannot be read.
+/// The last lines of a file; `None` if the file cannot be read.
 pub(super) fn last_lines_of(path: &Path) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let mut bytes = Vec::new();

@@ -1,5 +1,5 @@
-//! The cluster of one pool: the command line of its workers, and the calls that are the same for
-//! all kinds.
+//! The cluster of one pool: the command line of its workers, and the calls that are common to all
+//! kinds of cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use crate::config::pools::kinds::Kind;
 
 /// Maximum number of jobs of a pool that are started or stopped at a time.
 const CALLS_MAX: usize = 8;
-/// In the cluster, the name of a job begins with this.
+/// The prefix of a job's name in the cluster.
 pub(super) const MARK: &str = "bonfire-";
 
 pub(super) struct Site {
@@ -33,12 +33,12 @@ pub(super) struct Site {
 /// What a cluster needs to start a job.
 pub(super) struct NewJob<'a> {
     pub(super) name: &'a str,
-    /// The command line of its worker.
+    /// The command line of the job's worker.
     pub(super) worker: Vec<String>,
     pub(super) token: &'a Token,
     /// `offers.memory`, in bytes.
     pub(super) memory: Option<u64>,
-    /// The file for its output.
+    /// The file for the job's output.
     pub(super) log: PathBuf,
 }
 
@@ -56,6 +56,7 @@ impl Site {
                 "the template asks for no {resource}, so workers compete with other pods for it: add resources.limits to its first container"
             );
         }
+
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let group: Vec<String> = group.cloned().collect();
         Site {
@@ -90,6 +91,7 @@ impl Site {
             format!("--slots={}", offer.slots),
             format!("--idle={}s", settings.idle_ms.div_ceil(1_000)),
         ]);
+
         // A container may see GPUs that it was not given.
         let has_gpu_flag = words.iter().any(|word| word.starts_with("--gpus"));
         words.extend((offer.gpus == 0 && !has_gpu_flag).then(|| "--gpus=none".to_owned()));
@@ -100,6 +102,7 @@ impl Site {
         let _permit = self.calls.acquire().await;
         tracing::info!(pool = self.config.settings.name, job, "asking for a worker");
         create_private_dir(&self.logs).map_err(|e| ClusterError::Broken(e.to_string()))?;
+
         let job = NewJob {
             name: job,
             worker: self.worker_command(job),
@@ -114,7 +117,8 @@ impl Site {
         }
     }
 
-    /// By the names that the pool has given them. May include jobs of others.
+    /// The cluster's jobs, by the names that the pool has given them. May include jobs that are not
+    /// this pool's.
     pub(super) async fn list(&self) -> Result<BTreeMap<String, JobState>, ClusterError> {
         match &self.config.kind {
             Kind::Slurm(_) => super::slurm::list().await,
@@ -125,8 +129,8 @@ impl Site {
 
     pub(super) async fn stop(&self, job: String, has_failed: bool) -> Reply {
         let _permit = self.calls.acquire().await;
-        // Another coordinator may have started the job. If this fails, a command that needs the
-        // folder says so.
+        // The log folder may be missing, because another coordinator may have started the job. If
+        // creating the folder fails, a command that needs it reports the error.
         let _ = create_private_dir(&self.logs);
         let log = self.log(&job);
         let last_lines = match &self.config.kind {
@@ -134,12 +138,14 @@ impl Site {
             Kind::Kubernetes(kubernetes) => kubernetes.last_lines(&job).await,
             _ => last_lines_of(&log),
         };
+
         let result = match &self.config.kind {
             Kind::Slurm(_) => super::slurm::stop(&job).await,
             Kind::Kubernetes(kubernetes) => kubernetes.stop(&job).await,
             Kind::Command(commands) => commands.stop(&job, &log).await,
         };
-        // There is none if the job has not begun.
+
+        // The log file does not exist if the job has not started.
         let _ = std::fs::remove_file(log);
         Reply::Stopped {
             job,

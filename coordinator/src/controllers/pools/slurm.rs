@@ -1,4 +1,4 @@
-//! Jobs on Slurm, through `sbatch`, `squeue` and `scancel`. They are found by their names.
+//! Jobs on Slurm, through `sbatch`, `squeue` and `scancel`. Jobs are identified by name.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,12 @@ use super::process::{NO_ANSWER, command, run, shell_line};
 use super::site::{MARK, NewJob};
 use crate::config::pools::kinds::Slurm;
 
-/// Parts of the names of the limits on submitted jobs, such as `QOSMaxSubmitJobPerUserLimit`. The
-/// sentence after the name is the same for limits that waiting does not cure, such as that on a
-/// job's time.
+/// Substrings of the names of Slurm's limits on submitted jobs, such as
+/// `QOSMaxSubmitJobPerUserLimit`. Only the name is matched: Slurm prints the same sentence after
+/// the name for limits that waiting does not cure, such as a job's time limit.
 const FULL: [&str; 2] = ["MaxSubmit", "GrpSubmit"];
-/// Parts of the errors of a controller that restarts, hands over to its backup, or is overloaded.
+/// Substrings of the errors of a Slurm controller that restarts, fails over to its backup, or is
+/// overloaded.
 const BUSY: [&str; 9] = [
     NO_ANSWER,
     "Unable to contact slurm controller",
@@ -33,27 +34,31 @@ impl Slurm {
                 "SBATCH_CLUSTERS would send jobs where squeue and scancel do not look: unset it";
             return Err(ClusterError::Broken(text.to_owned()));
         }
-        // Other variables, such as SBATCH_ACCOUNT, are the user's defaults.
+
+        // The other `SBATCH_*` variables, such as SBATCH_ACCOUNT, are the user's defaults and stay
+        // set.
         let mut sbatch = command("sbatch");
         sbatch
             .env_remove("SBATCH_WAIT")
             .env_remove("SBATCH_ARRAY_INX");
-        // Of options that are given twice, the last one counts. In the name of a file, `%` begins a
-        // pattern.
+
+        // If an option is given twice, `sbatch` uses the last value. In a file name, `%` begins a
+        // pattern and must be escaped.
         sbatch.arg(format!(
             "--output={}",
             job.log.to_string_lossy().replace('%', "%%")
         ));
         sbatch.args(&self.options);
         sbatch.args([&format!("--job-name={MARK}{}", job.name), "--no-requeue"]);
+
         run(sbatch, &self.script(job))
             .await
             .map(drop)
             .map_err(classify)
     }
 
-    /// Slurm shows a script only to its owner and to administrators. The token is set last, so that
-    /// `set -x` in `setup` cannot print it.
+    /// The batch script of a job. Slurm shows a script only to its owner and to administrators. The
+    /// token is set last, so that `set -x` in `setup` cannot print it.
     fn script(&self, job: &NewJob<'_>) -> String {
         format!(
             r#"#!/bin/bash
@@ -83,8 +88,8 @@ fn classify(error: String) -> ClusterError {
     }
 }
 
-/// `squeue` or `scancel`, without the variables with which users make it see only some jobs, such
-/// as `SCANCEL_PARTITION`.
+/// A `squeue` or `scancel` command without the environment variables that filter jobs, such as
+/// `SCANCEL_PARTITION`.
 fn unfiltered(program: &str) -> Command {
     let mut command = command(program);
     let prefix = format!("{}_", program.to_uppercase());
@@ -121,6 +126,7 @@ fn read_list(text: &str) -> BTreeMap<String, JobState> {
         let state = fields.next()?;
         let reason = fields.next()?;
         let reason = (reason != "None").then(|| reason.to_owned());
+
         let state = match state {
             "RUNNING" | "COMPLETING" | "SIGNALING" | "STAGE_OUT" | "RESIZING" => JobState::Running,
             "COMPLETED" | "CANCELLED" | "PREEMPTED" | "NODE_FAIL" | "REVOKED" => JobState::Ended,
@@ -135,6 +141,7 @@ fn read_list(text: &str) -> BTreeMap<String, JobState> {
         };
         Some((job.to_owned(), state))
     };
+
     text.lines().filter_map(read).collect()
 }
 

@@ -1,9 +1,10 @@
-//! Chooses the server for a request, and decides when another one gets it too. No I/O; times are in
-//! milliseconds.
+//! Chooses the server for a request, and decides when to send the request to another server too
+//! (hedging). No I/O; times are in milliseconds.
 //!
-//! A server hangs in one of two ways. If its process or machine is frozen, it no longer reports. If
-//! only its model hangs, or the way to it is cut, it reports, but takes far longer than requests of
-//! that size have. A request that is merely slow shows neither.
+//! A server hangs in one of two ways. If its process or machine is frozen, the server no longer
+//! reports. If only its model hangs, or the network path to it is cut, the server reports, but
+//! takes far longer than earlier requests of that size took. A request that is merely slow shows
+//! neither sign.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +12,16 @@ use super::Replica;
 
 /// A server that has not reported for this long has missed a report.
 const QUIET_MS: u64 = 2_500;
-/// A request is late after this time, and after this many times the longest recent answer.
+/// A request is late when it has taken both this long and `LATE_FACTOR` times as long as the
+/// slowest recent answer.
 const LATE_MS_MIN: u64 = 5_000;
 const LATE_FACTOR: u64 = 4;
-/// How long the longest answer counts as recent.
+/// How long the slowest answer counts as recent.
 const RECENT_MS: u64 = 600_000;
-/// How long other servers are preferred to one that was late with a request that another one has
-/// answered.
+/// How long a server is avoided after it was late with a request that another server then answered.
 const AVOIDED_MS: u64 = 10_000;
 
-/// The servers that have got one request.
+/// The servers to which one request has been sent.
 pub(crate) struct Route {
     pub(super) deployment: String,
     bytes: usize,
@@ -30,7 +31,7 @@ pub(crate) struct Route {
 struct Asked {
     address: String,
     at: u64,
-    /// It has neither responded nor failed.
+    /// The server has neither responded nor failed.
     is_open: bool,
     is_late: bool,
 }
@@ -53,11 +54,11 @@ impl Route {
     }
 }
 
-/// What the requests to a deployment have shown.
+/// Statistics of the requests to one deployment, for routing.
 #[derive(Default)]
 pub(super) struct Traffic {
     turn: usize,
-    /// The time that the longest recent answer took, and when it came.
+    /// The duration of the slowest recent answer, and when that answer arrived.
     longest: (u64, u64),
     /// The size of the largest request that was answered.
     bytes_max: Option<usize>,
@@ -78,8 +79,8 @@ impl Traffic {
             recent.any(|(replica, _)| replica.address == address)
         };
 
-        // Only the first server can be late. If all are overloaded, further copies of each request
-        // would make that worse.
+        // Only the first server of a request can count as late. If all servers are overloaded,
+        // further copies of each request would make the overload worse.
         if let [first] = &mut route.asked[..] {
             first.is_late = self
                 .patience(route.bytes)
@@ -97,8 +98,8 @@ impl Traffic {
         let (sound, doubtful): (Vec<&Replica>, Vec<&Replica>) = others
             .partition(|one| reports(&one.address) && !self.avoided.contains_key(&one.address));
 
-        // A server in doubt is better than none, but no better than one that has the request
-        // already.
+        // A doubtful server is better than no server, but no better than a server that already has
+        // the request.
         let choice = if sound.is_empty() && open().next().is_none() {
             doubtful
         } else {
@@ -117,8 +118,8 @@ impl Traffic {
         Some(chosen)
     }
 
-    /// The time after which a request is late. `None` if nothing of about its size has been
-    /// answered, so that it may take any time.
+    /// The time after which a request is late. `None` if no request of about this size has been
+    /// answered yet: the request may then take any time.
     fn patience(&self, bytes: usize) -> Option<u64> {
         let is_usual = bytes <= 2 * self.bytes_max?;
         is_usual.then(|| LATE_MS_MIN.max(LATE_FACTOR * self.longest.0))

@@ -1,4 +1,4 @@
-//! Finds servers that hang while their worker lives.
+//! Finds servers that hang while their worker is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,13 @@ use bonfire_domain::AttemptId;
 
 /// A server hangs if it has been silent for this long.
 const HANG_MS: u64 = 30_000;
-/// By then, it has been stopped.
+/// A server is forgotten after this much silence. By then, the server has been stopped.
 const FORGET_MS: u64 = 600_000;
-/// Of a longer time between two checks, only this much counts: the coordinator itself may have been
-/// frozen.
+/// At most this much of the time between two checks counts as silence, because the coordinator
+/// itself may have been frozen.
 const STEP_MS_MAX: u64 = 1_000;
 
-/// For how long each server that has reported has been silent.
+/// How long each server has been silent since its last report.
 #[derive(Default)]
 pub(super) struct Silences {
     ms: BTreeMap<AttemptId, u64>,
@@ -20,7 +20,7 @@ pub(super) struct Silences {
 }
 
 impl Silences {
-    /// Records a report. A server that `leaves` may take its time.
+    /// Records a report. A server that is shutting down (`leaves`) may stay silent for any time.
     pub(super) fn hear(&mut self, attempt: AttemptId, leaves: bool) {
         if leaves {
             self.ms.remove(&attempt);
@@ -29,7 +29,7 @@ impl Silences {
         }
     }
 
-    /// Must be called several times a second.
+    /// The attempts whose servers hang. Must be called several times a second.
     pub(super) fn hanging(&mut self, now: u64) -> BTreeSet<AttemptId> {
         let step = now.saturating_sub(self.checked).min(STEP_MS_MAX);
         self.checked = now;

@@ -20,7 +20,7 @@ pub(super) struct GpuGauges {
 struct GpuLabels {
     worker: String,
     device: String,
-    /// The owners of its jobs. Empty for a free GPU, and for the fleet's own token.
+    /// The owners of the GPU's jobs. Empty for a free GPU, and for jobs of the fleet's own token.
     user: String,
 }
 

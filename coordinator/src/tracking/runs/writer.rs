@@ -40,6 +40,7 @@ impl RunsWriter {
                     None
                 };
             }
+
             self.write(&writes, replies);
             if let Some(WriterRequest::Replace { with, reply }) = job {
                 let _ = reply.send(self.replace(&with));
@@ -52,6 +53,7 @@ impl RunsWriter {
         if writes.is_empty() {
             return;
         }
+
         let is_replicated = writes.iter().any(|(_, index)| index.is_some());
         let results = loop {
             match self.commit(writes) {
@@ -63,6 +65,7 @@ impl RunsWriter {
                 results => break results,
             }
         };
+
         match results {
             Ok(results) => {
                 for (result, reply) in results.into_iter().zip(replies) {
@@ -79,7 +82,7 @@ impl RunsWriter {
         }
     }
 
-    /// Makes changes in one transaction, and returns the result of each.
+    /// Makes changes in one transaction, and returns the result of each change.
     pub(super) fn commit(
         &mut self,
         writes: &[(Write, Option<u64>)],
@@ -104,6 +107,7 @@ impl RunsWriter {
                     results.push(Ok(WriteResult::Nothing));
                     continue;
                 }
+
                 last = index.unwrap_or(last);
                 let result = write.clone().apply(connection);
                 // On some errors, such as a full disk, SQLite itself ends the transaction.
@@ -114,6 +118,7 @@ impl RunsWriter {
                 }
                 results.push(result);
             }
+
             if is_replicated {
                 connection.execute_batch(&format!(
                     "DELETE FROM stored; INSERT INTO stored VALUES ({last})"

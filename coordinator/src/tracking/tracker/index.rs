@@ -31,7 +31,7 @@ pub(crate) struct Index {
     marks: HashMap<TrialId, Vec<Watermark>>,
     /// Sizes of the complete journals that have no segment yet.
     complete: BTreeMap<u64, u64>,
-    /// The bytes that deleted sweeps have in each journal without a segment.
+    /// The bytes that deleted sweeps occupy in each journal that has no segment.
     deleted: BTreeMap<u64, u64>,
     /// The journal for new reports.
     current: Option<Journal>,
@@ -70,6 +70,7 @@ impl Index {
                 remove_journal(dir, number)?;
                 continue;
             }
+
             let (journal, batches) = Journal::open(dir, number)?;
             let reports = group_by_trial(batches);
             for (trial, reports) in &reports {
@@ -156,7 +157,7 @@ impl Index {
             .map_or(0, Journal::bytes)
     }
 
-    /// Completes the current journal. The next batch starts a new one.
+    /// Completes the current journal. The next batch starts a new journal.
     pub(super) fn rotate(&mut self) {
         let complete = self.current.take();
         self.complete
@@ -192,8 +193,8 @@ impl Index {
         Some((*number, reports.clone()))
     }
 
-    /// Deletes a journal after its segment was added to the log, and reads its reports from the
-    /// segment from now on.
+    /// Deletes a journal after its segment was added to the log. From now on, the journal's reports
+    /// are read from the segment.
     pub(super) fn replace_by_segment(
         &mut self,
         dir: &Path,
@@ -208,7 +209,8 @@ impl Index {
         remove_journal(dir, number)
     }
 
-    /// Forgets the reports of sweeps. Segments that are created from now on leave them out.
+    /// Forgets the reports of deleted sweeps. Segments that are created from now on leave out these
+    /// reports.
     pub(super) fn remove_sweeps(&mut self, is_deleted: impl Fn(SweepId) -> bool) {
         self.marks.retain(|trial, _| !is_deleted(trial.sweep));
         for (number, reports) in &mut self.unsealed {
@@ -221,7 +223,7 @@ impl Index {
         }
     }
 
-    /// About how many bytes deleted sweeps have in the journals.
+    /// Roughly how many bytes deleted sweeps occupy in the journals.
     pub(super) fn deleted_bytes(&self) -> u64 {
         self.deleted.values().sum()
     }
@@ -239,6 +241,7 @@ impl Index {
         let Some(starts) = self.marks.get(&trial) else {
             return Series::default();
         };
+
         let has_trial = |s: &&SegmentReader| {
             s.entries()
                 .binary_search_by_key(&trial, |e| e.trial)

@@ -1,10 +1,11 @@
 //! Stores the sizes of the journals at a clean shutdown, so that the next start notices if data is
 //! missing.
 //!
-//! A crash can leave an incomplete record at the end of a journal. It was never acknowledged, so
-//! the next start removes it. A journal that has lost acknowledged data later would look the same.
-//! So a clean shutdown writes the sizes of all journals to `tracker.note`, and the next start
-//! refuses smaller journals. The file does not exist while the tracker runs.
+//! A crash can leave an incomplete record at the end of a journal. That record was never
+//! acknowledged, so the next start removes it. But a journal that has later lost acknowledged data
+//! would look just like that. So a clean shutdown writes the sizes of all journals to
+//! `tracker.note`, and the next start refuses smaller journals. The file does not exist while the
+//! tracker runs.
 
 use std::collections::BTreeMap;
 use std::io;

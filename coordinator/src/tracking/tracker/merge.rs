@@ -1,4 +1,4 @@
-//! Merges the reports of all coordinators when one of them begins to lead.
+//! Merges the reports of all coordinators when a coordinator becomes the leader.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -26,8 +26,9 @@ pub(crate) fn unsealed(dir: &Path, cluster: &Cluster) -> Result<Vec<ReportBatch>
     Ok(all)
 }
 
-/// Replaces all journals by a single one with their reports and those of other coordinators, except
-/// reports that are already in segments. Returns its number and content.
+/// Replaces all local journals by a single journal with their reports and the reports of other
+/// coordinators, except reports that are already in segments. Returns the new journal's number and
+/// content.
 ///
 /// # Errors
 /// Files are damaged or cannot be written. The old journals are then still there.
@@ -52,8 +53,8 @@ pub(crate) fn merge(
         last_sequence.is_none_or(|last_sequence| batch.sequence > *last_sequence)
     };
     let own_reports = unsealed(dir, cluster)?;
-    // Ordered by sequence number, because the tracker ignores a batch if it already has a later
-    // one.
+    // The batches are ordered by sequence number, because the tracker ignores a batch if it already
+    // has a later batch.
     let all: BTreeMap<(TrialId, Attempt, u64), ReportBatch> = own_reports
         .into_iter()
         .chain(other_reports)

@@ -33,18 +33,18 @@ use crate::observe::metrics::Metrics;
 use crate::replication::replicator::Replicator;
 use writer::TrackerWriter;
 
-/// Maximum number of jobs that wait for the thread.
+/// Maximum number of requests that wait for the tracker's thread.
 const JOBS_MAX: usize = 64;
 
 /// Receives the result of the tracker's thread. Dropped if the thread panicked.
 pub(crate) type TrackerEnd = oneshot::Receiver<Result<(), StoreError>>;
 
-/// What the thread can do.
+/// A request to the tracker's thread.
 pub(crate) enum TrackerRequest {
     /// Stores a batch of reports.
     Report {
         batch: ReportBatch,
-        /// Signalled when the batch is stored, and dropped if it cannot be.
+        /// Signalled when the batch is stored, and dropped if the batch cannot be stored.
         durable: oneshot::Sender<()>,
     },
     /// Finds the reports of trials, without reading segments.
@@ -52,7 +52,7 @@ pub(crate) enum TrackerRequest {
         trials: Vec<TrialId>,
         found: oneshot::Sender<Vec<Series>>,
     },
-    /// The segment of a journal was added to the log, or could not be.
+    /// Reports whether the segment of a journal was added to the log.
     SegmentLogged {
         journal: u64,
         result: Result<BlobRef, String>,
@@ -63,8 +63,8 @@ pub(crate) enum TrackerRequest {
         journal: u64,
         blob: BlobRef,
     },
-    /// Finds the bytes that deleted sweeps have in journals. `frees`: these journals become
-    /// segments, which leave them out.
+    /// Counts the bytes that deleted sweeps occupy in journals. With `frees`, these journals become
+    /// segments, which leave out the deleted sweeps.
     FindDeleted {
         frees: bool,
         bytes: oneshot::Sender<u64>,
@@ -73,7 +73,7 @@ pub(crate) enum TrackerRequest {
     Stop,
 }
 
-/// The segment of a journal. It is stored as a blob, and must be added to the log.
+/// The segment of a journal. The segment is stored as a blob, and must still be added to the log.
 pub(crate) struct StoredSegment {
     pub(crate) journal: u64,
     pub(crate) blob: BlobRef,
@@ -107,7 +107,7 @@ pub(crate) struct Tracker {
 pub(crate) struct TrackerGone;
 
 impl Tracker {
-    /// Starts the thread. It ends with an error if the disk fails.
+    /// Starts the tracker's thread, which ends with an error if the disk fails.
     pub(crate) fn start(parts: TrackerParts) -> std::io::Result<(Tracker, TrackerEnd)> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (changed, changes) = watch::channel(0);
@@ -120,7 +120,8 @@ impl Tracker {
         Ok((Tracker { jobs, changes }, end))
     }
 
-    /// Queues a batch. The receiver is signalled when it is stored, and dropped if it cannot be.
+    /// Queues a batch. The returned receiver is signalled when the batch is stored, and gets an
+    /// error if the batch cannot be stored.
     pub(crate) async fn report(
         &self,
         batch: ReportBatch,
@@ -150,7 +151,7 @@ impl Tracker {
         self.jobs.send(job).await.map_err(|_| TrackerGone)
     }
 
-    /// Sends a tick. Skipped if the thread is busy.
+    /// Sends a tick. The tick is dropped if the thread is busy.
     pub(crate) fn tick(&self) {
         let _ = self.jobs.try_send(TrackerRequest::Tick);
     }

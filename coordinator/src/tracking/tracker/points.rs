@@ -1,9 +1,9 @@
-//! Reads the metrics of a trial, ordered by name and step, in pieces of limited size, so that
+//! Reads the metrics of a trial, ordered by name and step, in chunks of limited size, so that
 //! memory use does not depend on the number of points.
 //!
-//! The reports of a trial consist of parts: one for each journal or segment. A first pass finds the
-//! metrics in each part and their first steps. Then the points of one metric after the other are
-//! read, part by part.
+//! The reports of a trial consist of parts: one part for each journal or segment. A first pass
+//! finds the metrics in each part and their first steps. Then the points are read metric by metric,
+//! and within a metric part by part.
 //!
 //! `system.` metrics are only returned if they are selected.
 
@@ -17,7 +17,7 @@ use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
 use super::Series;
 
-/// Maximum number of points in a piece.
+/// Maximum number of points in a chunk.
 const PIECE_POINTS: usize = 10_000;
 
 /// If a metric has several points at one step, the point with the lowest rank is valid. A rank
@@ -25,7 +25,7 @@ const PIECE_POINTS: usize = 10_000;
 /// of the part.
 type Rank = (usize, Attempt, usize);
 
-/// The trial itself, or one from which it was forked.
+/// The trial itself, or a trial from which it was forked.
 struct Ancestor {
     /// The first step of each attempt.
     starts: Vec<(Attempt, u64)>,
@@ -53,7 +53,7 @@ struct Sample {
     time: WallMs,
 }
 
-/// Returns the points of a trial piece by piece.
+/// Returns the points of a trial in chunks.
 #[derive(Default)]
 pub(crate) struct Points {
     ancestors: Vec<Ancestor>,
@@ -77,8 +77,8 @@ pub(crate) struct Points {
 impl Points {
     /// Finds the metrics of a trial. Blocks on the disk.
     ///
-    /// - `chain`: the reports of the trial, then those of its ancestors, from which it was forked,
-    ///   each with the last valid step.
+    /// - `chain`: the reports of the trial, then the reports of the ancestors from which it was
+    ///   forked, each with its last valid step.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
@@ -88,13 +88,14 @@ impl Points {
         let mut points = Points::default();
         for (series, last_step) in chain {
             let ancestor = points.ancestors.len();
-            // If several workers run an attempt, only the first one reports points.
+            // If several workers run an attempt, only the first member reports points.
             let starts = series.starts.iter().filter(|w| w.attempt.member() == 0);
             let starts = starts.map(|w| (w.attempt, w.from_step));
             points.ancestors.push(Ancestor {
                 starts: starts.collect(),
                 last_step,
             });
+
             let Some(trial) = series.trial else { continue };
             let sealed = series
                 .segments
@@ -110,6 +111,7 @@ impl Points {
                 points.find_metrics(points.parts.len() - 1)?;
             }
         }
+
         let keys = points.last.keys().filter(|key| !is_system(key));
         points.keys = keys.cloned().collect();
         Ok(points)
@@ -120,7 +122,7 @@ impl Points {
         self.last.keys().map(String::as_str)
     }
 
-    /// Restricts the following pieces to these metrics.
+    /// Restricts the following chunks to these metrics.
     pub(crate) fn select(&mut self, keys: &[String]) {
         let selected = self.last.keys().filter(|key| keys.contains(key));
         self.keys = selected.cloned().collect();
@@ -145,7 +147,7 @@ impl Points {
     pub(crate) fn next_piece(&mut self) -> Result<Vec<Point>, StoreError> {
         let mut piece = Vec::new();
         while piece.len() < PIECE_POINTS {
-            // First step of the next part. No further points will be found before it.
+            // The first step of the next part. The unread parts have no points before this step.
             let complete_until = self.next.front().map_or(u64::MAX, |(step, _)| *step);
             let first = self.pending.first_entry();
             if let Some(first) = first.filter(|e| *e.key() < complete_until || self.next.is_empty())
@@ -189,10 +191,12 @@ impl Points {
                 let usage = self.usage.entry(point.key.clone()).or_default();
                 usage.add(Usage::of(point.value));
             }
+
             match first_steps.get_mut(&point.key) {
                 Some(first) => *first = point.step.min(*first),
                 None => _ = first_steps.insert(point.key.clone(), point.step),
             }
+
             let rank = (*ancestor, attempt, part);
             match self.last.get_mut(&point.key) {
                 Some((step, other, _))
@@ -257,7 +261,8 @@ fn valid_points<'a>(
         };
     let points = reports.iter().flat_map(of_attempt);
     points.filter(|(attempt, point)| {
-        // These are never repeated, and a fork does not inherit them.
+        // `system.` metrics are never repeated by a later attempt, and a fork does not inherit
+        // them.
         if is_system(&point.key) {
             return ancestor.last_step.is_none();
         }

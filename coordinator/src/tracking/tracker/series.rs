@@ -1,4 +1,4 @@
-//! The reports of a trial. Reads its log lines from them.
+//! The reports of a trial, and how the trial's log lines are read from these reports.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use bonfire_store::segment::Watermark;
 use bonfire_store::segment::count_lines;
 use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
-/// The reports of a trial: the newest ones in memory, and segments with older ones.
+/// The reports of a trial: the newest reports in memory, and older reports in segments.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Series {
     /// `None` if there are no reports.
@@ -32,19 +32,20 @@ pub(crate) struct LogEntry {
     pub(crate) line: LogLine,
 }
 
-/// Which lines of a log are wanted. Each member of an attempt counts as an attempt.
+/// Which lines of a log are wanted. Each member of an attempt counts as a separate attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogRange {
-    /// All lines but so many at the start.
+    /// All lines, after skipping this many at the start.
     From(usize),
-    /// So many at the end of each attempt.
+    /// This many lines at the end of each attempt.
     Tail(usize),
     /// The lines of each attempt after the given number, up to [`LOG_PAGE_LINES`] in all.
     After(BTreeMap<Attempt, usize>),
 }
 
 impl LogRange {
-    /// The places of the wanted lines of each attempt. `totals`: the numbers of their lines.
+    /// The positions of the wanted lines in each attempt. `totals`: the number of lines of each
+    /// attempt.
     fn select(&self, totals: BTreeMap<Attempt, usize>) -> BTreeMap<Attempt, Range<usize>> {
         let mut before = 0;
         let mut taken = 0;
@@ -66,8 +67,9 @@ impl LogRange {
 }
 
 impl Series {
-    /// Log lines, in the order of their attempts. Blocks on the disk, but a reader that follows a
-    /// long log causes no reads of its past.
+    /// Reads log lines, in the order of their attempts. Blocks on the disk, but only loads segments
+    /// with wanted lines, so a client that follows a long log does not cause old lines to be read
+    /// again.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
@@ -82,7 +84,7 @@ impl Series {
             .map(|(segment, trial)| segment.log_lines(*trial));
         let unsealed = self.unsealed.iter().map(|reports| Ok(count_lines(reports)));
 
-        // For each segment and journal, the places of its lines among those of their attempts.
+        // For each segment and journal, the positions of its lines within each attempt's log.
         let mut totals = BTreeMap::new();
         let mut places = Vec::new();
         for counts in sealed.chain(unsealed) {

@@ -15,15 +15,15 @@ use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
 use crate::replication::replicator::Replicator;
 
-/// Maximum number of jobs that are handled together.
+/// Maximum number of requests that are handled together.
 const BATCH_JOBS_MAX: usize = 64;
-/// Maximum number of batches that wait while the disk is full. Further ones are dropped, and
+/// Maximum number of batches that wait while the disk is full. Further batches are dropped, and
 /// workers send them again.
 const WAITING_MAX: usize = 128;
 /// After this many ticks without new reports, a journal becomes a segment although it has not
 /// reached its maximum size.
 const IDLE_TICKS: u32 = 120;
-/// Smaller journals wait for further reports instead.
+/// An idle journal below this size does not become a segment, but waits for further reports.
 const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// Number of ticks after a failure before the next segment is created.
 const SEAL_PAUSE_TICKS: u32 = 10;
@@ -73,7 +73,7 @@ impl TrackerWriter {
         }
     }
 
-    /// Handles jobs until it is stopped.
+    /// Handles requests until the tracker is stopped.
     ///
     /// # Errors
     /// [`StoreError`] if the disk fails for another reason than a lack of space.
@@ -125,7 +125,8 @@ impl TrackerWriter {
             }
             TrackerRequest::SweepDeleted(sweep) => self.index.remove_sweeps(|other| other == sweep),
             TrackerRequest::SegmentReplaced { journal, blob } => {
-                // It is missing if the log has replaced it again. The job for that follows.
+                // The segment is missing if the log has replaced it again. A request for the newer
+                // segment then follows.
                 if let Err(error) = self.index.add_segment(journal, &self.blobs, blob) {
                     tracing::warn!(%error, "cannot open a new segment");
                 }
@@ -218,8 +219,8 @@ impl TrackerWriter {
         Ok(())
     }
 
-    /// Appends new batches to the journal, and then copies them to the other coordinators. Returns
-    /// false if too few of those respond. Nothing is copied while the disk is full.
+    /// Appends new batches to the journal, and then copies the batches to the other coordinators.
+    /// Returns false if too few coordinators respond. Nothing is copied while the disk is full.
     fn append_and_copy(&mut self, new_batches: &BTreeSet<usize>) -> Result<bool, StoreError> {
         if new_batches.is_empty() {
             return Ok(true);
@@ -243,6 +244,7 @@ impl TrackerWriter {
         let Some((journal, reports)) = self.index.next_to_seal() else {
             return;
         };
+
         let blobs = self.blobs.clone();
         let stored_segments = self.stored_segments.clone();
         let jobs = self.jobs.clone();
@@ -250,12 +252,14 @@ impl TrackerWriter {
             Ok(blob) => drop(stored_segments.send(StoredSegment { journal, blob })),
             Err(error) => {
                 let result = Err(error.to_string());
-                // Fails only if the coordinator stops. The segment is created after the next start.
+                // Sending fails only if the coordinator stops. The segment is then created after
+                // the next start.
                 if let Some(jobs) = jobs.upgrade() {
                     let _ = jobs.blocking_send(TrackerRequest::SegmentLogged { journal, result });
                 }
             }
         };
+
         match std::thread::Builder::new().name("seal".into()).spawn(seal) {
             Ok(_) => self.is_sealing = true,
             Err(error) => tracing::warn!(%error, "cannot start a thread to create a segment"),

@@ -1,8 +1,8 @@
-//! Plans what a user changes in a stored sweep: edits, resumes and forks, and several of them that
+//! Plans a user's change to a stored sweep: an edit, a resume, a fork, or several such steps that
 //! belong together.
 //!
-//! Each step is a command of its own. So that a refused step does not leave the earlier ones
-//! behind, all are first tried on a copy of the state.
+//! Each step is a separate command. All steps are first tried on a copy of the state, so that a
+//! refused step does not leave the change half applied.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::view::selector::{self, SelectError};
 /// Maximum length of an edit in the history of a sweep.
 const EDIT_CHARS_MAX: usize = 2_000;
 
-/// A part of a change.
+/// One step of a change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ChangeStep {
     /// Settings by their paths, as in `--set`.
@@ -34,7 +34,7 @@ pub enum ChangeStep {
         parent: u32,
         /// The step of the checkpoint; `None` for the latest.
         step: Option<u64>,
-        /// Those that differ from the parameters of the parent.
+        /// The parameters that differ from the parent's.
         parameters: Assignment,
     },
 }
@@ -42,21 +42,21 @@ pub enum ChangeStep {
 /// How to begin a change.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChangePlan {
-    /// The command of the first step; `None` for an edit that changes nothing. The others are
-    /// planned anew when it is applied.
+    /// The command of the first step; `None` for an edit that changes nothing. The remaining steps
+    /// are planned again once this command is applied.
     pub command: Option<Command>,
     /// If the first step is an edit: one line for each changed setting.
     pub changes: Vec<String>,
-    /// The specs that the steps give to the sweep or to a trial, each after the stored one that it
-    /// replaces. [`crate::admission`] must accept them. A step that leaves its spec as it is, such
-    /// as a plain resume, has none.
+    /// Pairs of a stored spec and the new spec that a step gives to the sweep or to a trial.
+    /// [`crate::admission`] must accept the new specs. A step that leaves its spec unchanged, such
+    /// as a plain resume, adds no pair.
     pub specs: Vec<(Arc<Spec>, Spec)>,
 }
 
 /// Why a change is not possible.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// What is wrong with a setting or a parameter, one problem a line.
+    /// What is wrong with a setting or a parameter, one problem per line.
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]
@@ -65,10 +65,10 @@ pub enum PlanError {
     Refused { refusal: Refusal, is_edit: bool },
 }
 
-/// Plans the first of some steps, after trying all of them.
+/// Tries all the steps, and returns the plan for the first step.
 ///
-/// - `cluster`: a copy of the state. A single step is not tried, because a refused command changes
-///   nothing. So the sweep's [`Cluster::excerpt`] is enough for it.
+/// - `cluster`: a copy of the state. A change with a single step is not tried, because a refused
+///   command changes nothing. The sweep's [`Cluster::excerpt`] is enough for such a change.
 ///
 /// # Errors
 /// One of the steps is invalid, or would be refused.
@@ -79,6 +79,7 @@ pub fn plan(
     at: WallMs,
 ) -> Result<ChangePlan, PlanError> {
     let stored = Arc::clone(&find(&cluster, id)?.spec);
+
     let mut first: Option<ChangePlan> = None;
     for step in steps {
         let mut planned = plan_step(&cluster, id, &stored, step, at)?;
@@ -93,13 +94,14 @@ pub fn plan(
             None => first = Some(planned),
         }
     }
+
     Ok(first.unwrap_or_default())
 }
 
 /// Applies a command to a copy of the state.
 ///
 /// # Errors
-/// The log would refuse it now.
+/// The log would refuse the command now.
 pub fn try_command(copy: &mut Cluster, command: Command) -> Result<(), Refusal> {
     let index = LogIndex(copy.applied().0 + 1);
     for effect in copy.apply(index, command) {
@@ -127,8 +129,8 @@ fn plan_step(
 ) -> Result<ChangePlan, PlanError> {
     let sweep = find(cluster, id)?;
     let parameters_of = |number| sweep.trial(number).map(|trial| trial.parameters.clone());
-    // Invalid parameters give no specs. The command refuses them for a fork, and a stored trial has
-    // not brought them.
+    // Invalid parameters yield no specs. For a fork, the command refuses such parameters. For a
+    // stored trial, this change has not introduced them.
     let trial_specs = |old: &Assignment, new: &Assignment| {
         let old = stored.with_parameters(old).ok()?;
         Some((Arc::new(old), sweep.spec.with_parameters(new).ok()?))
@@ -184,16 +186,19 @@ fn plan_step(
             {
                 return Err(PlanError::Invalid(format!("{key}: {why}")));
             }
+
             let at_step = step.map_or_else(String::new, |step| format!("@{step}"));
             let checkpoint = format!("{}{at_step}", sweep.label_of(*parent));
             let (parent, step) = selector::checkpoint(cluster, &checkpoint, false)?;
+
             let inherited = parameters_of(parent.number).unwrap_or_default();
             check_program_parameters(&sweep.spec, &inherited, changed)
                 .map_err(PlanError::Invalid)?;
             let mut parameters = inherited.clone();
             parameters.extend(changed.clone());
-            // A repeated request gets the trial of the first one, even if the workers have changed
-            // since.
+
+            // A repeated request gets the trial that the first request created, even if the workers
+            // have changed since.
             if !sweep.requests.contains_key(request) {
                 plan.specs.extend(trial_specs(&inherited, &parameters));
             }

@@ -3,10 +3,10 @@
 use crate::cluster::Library;
 use crate::spec::{FileSource, Problem, Spec};
 
-/// The problem of a source that is a table.
+/// The message for a source in `data.files` that is a table.
 pub const ROWS_AS_FILES: &str = "is a dataset of converted rows: name it in data.dataset, or add its source with bonfire dataset add --as-files";
 
-/// A problem for each source that is no stored version of unchanged files.
+/// Returns a problem for each source that is not a stored dataset version of unchanged files.
 pub fn data_files_problems(spec: &Spec, library: &Library) -> Vec<Problem> {
     let problem = |source: FileSource<'_>| {
         let message = match source

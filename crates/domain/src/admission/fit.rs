@@ -1,21 +1,21 @@
-//! Whether a fleet has a worker for a spec. A new sweep without one would wait for ever, so its
-//! user is told at once.
+//! Checks whether a fleet has a worker that can run a spec. A new sweep without such a worker would
+//! wait for ever, so its user is told at once.
 
 use crate::model::unschedulable::Unschedulable;
 use crate::placement::{check_fit, must_mix_models};
 use crate::spec::{EngineSpec, ModelSpec, Spec};
 use crate::view::FleetDocument;
 
-/// Whether a sweep is refused if no worker can run it. Built-in models wait instead, as they do for
-/// a fleet without workers.
+/// Whether a sweep is refused if no worker can run it. A sweep of a built-in model waits instead,
+/// as it does in a fleet without workers.
 pub fn needs_special_worker(spec: &Spec) -> bool {
     spec.program.is_some()
         || matches!(spec.model, ModelSpec::Custom { .. })
         || spec.train.engine == EngineSpec::Torch
 }
 
-/// For each worker that can be reached: how many members of a trial fit on it, or what it lacks.
-/// `None` if a pool can bring a suitable one.
+/// For each reachable worker: how many members of a trial fit on the worker, or what the worker
+/// lacks. `None` if a pool can start a suitable worker.
 pub fn capacity_on_workers(
     spec: &Spec,
     fleet: &FleetDocument,
@@ -28,14 +28,15 @@ pub fn capacity_on_workers(
     Some(room.collect())
 }
 
-/// What the workers lack, if there are some and none of them has room.
+/// What the workers lack. `None` if there are no workers, or if any worker has capacity.
 pub fn lack(room: Vec<Result<usize, Unschedulable>>) -> Option<Unschedulable> {
     let has_room = room.iter().flatten().any(|members| *members > 0);
     let lacks = room.into_iter().filter_map(Result::err);
     lacks.reduce(Unschedulable::and).filter(|_| !has_room)
 }
 
-/// Whether a worker can run a spec when it is back. The sweep then waits for it.
+/// Whether any worker fits the spec, counting unreachable workers. The sweep then waits for that
+/// worker to return.
 pub fn fits_when_all_are_back(spec: &Spec, fleet: &FleetDocument) -> bool {
     let mut all = fleet.workers.iter().chain(&fleet.away);
     all.any(|w| check_fit(spec, &w.labels, w.memory, &w.devices).is_ok())

@@ -1,5 +1,5 @@
-//! Finds checkpoints that a run by hand has left among the files of a program. A script that looks
-//! for its checkpoint by itself would continue from them in each trial.
+//! Finds checkpoints that a manual run has left among a program's files. A script that looks for
+//! its own checkpoint would resume from these leftovers in every trial.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use crate::spec::Program;
 /// Maximum number of checkpoints that a warning names.
 const NAMED_MAX: usize = 5;
 
-/// Decides for each file of a program whether its trials get it.
+/// Decides which of a program's files the trials get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOver {
     patterns: Vec<String>,
     /// The paths that `files` and `command` name.
     listed: Vec<PathBuf>,
     in_command: Vec<PathBuf>,
-    /// The checkpoints that are left out, and those that trials get only because the command names
-    /// them.
+    /// The checkpoints that are left out, and the checkpoints that trials get only because the
+    /// command names them.
     left_out: BTreeSet<PathBuf>,
     given: BTreeSet<PathBuf>,
 }
@@ -43,11 +43,14 @@ impl LeftOver {
         let Some(checkpoint) = self.checkpoint_of(file) else {
             return true;
         };
-        // A folder above the checkpoint, such as `.` or that of `--output_dir`, does not name it.
+
+        // A folder above the checkpoint, such as `.` or the value of `--output_dir`, does not count
+        // as naming the checkpoint.
         let names = |path: &PathBuf| path.starts_with(checkpoint) && file.starts_with(path);
         if self.listed.iter().any(names) {
             return true;
         }
+
         let is_given = self.in_command.iter().any(names);
         if is_given {
             self.given.insert(checkpoint.to_owned());
@@ -87,7 +90,7 @@ impl LeftOver {
     }
 }
 
-/// As for a worker, wildcards match no hidden names.
+/// Matches path components against a pattern. As on a worker, wildcards do not match hidden names.
 fn matches(pattern: &[&str], names: &[&str]) -> bool {
     let (Some((part, parts)), Some((name, rest))) = (pattern.split_first(), names.split_first())
     else {

@@ -1,4 +1,4 @@
-//! Compares the memory that the trials of a spec need with what they can get.
+//! Compares the memory that a spec's trials need with the memory available to them.
 
 use crate::dataset::Column;
 use crate::spec::{Problem, Spec};
@@ -7,8 +7,8 @@ use crate::validate::{complete, memory};
 /// A trial may need this many times its estimate, for example while a worker joins.
 const PEAK_FACTOR: f64 = 1.2;
 
-/// What a trial needs, such as `about 450.0 MiB of memory on each worker`. `None` if there is no
-/// estimate for the kind of model.
+/// Describes the memory that a trial needs, such as `about 450.0 MiB of memory on each worker`.
+/// `None` if there is no estimate for the kind of model.
 pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<String> {
     let (smallest, largest) = memory(spec, columns, rows)?;
     let [least, most] = [smallest, largest].map(|trial| size_text(trial.bytes_expected));
@@ -26,10 +26,10 @@ pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<Str
     Some(format!("about {size} of memory on each {holder}{texts}"))
 }
 
-/// Returns a warning if a trial may not fit into a GPU. It is never refused: its texts may be
-/// short, and larger GPUs may come.
+/// Returns a warning if a trial may not fit into a GPU. The spec is never refused for that: the
+/// trial's texts may be short, and larger GPUs may join the fleet.
 ///
-/// - `gpu_bytes`: the memory of the smallest GPU that it can get, if one is known.
+/// - `gpu_bytes`: the memory of the smallest GPU that the trial can get, if known.
 pub(super) fn gpu_warning(
     spec: &Spec,
     columns: &[Column],
@@ -39,17 +39,20 @@ pub(super) fn gpu_warning(
     if spec.resources.gpu == 0.0 {
         return None;
     }
+
     let (bytes, whose) = match gpu_bytes {
         Some(bytes) => (bytes, "it can get a GPU with"),
         None => (spec.resources.gpu_memory?, "resources.gpu_memory is"),
     };
     let (_, largest) = memory(spec, columns, rows)?;
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+
     let fewer_rows = if spec.virtual_shards() < spec.data.as_ref()?.batch {
         "train.virtual_shards to compute fewer rows at a time, or "
     } else {
         ""
     };
+
     (peak > bytes).then(|| {
         format!(
             "a trial may need up to {} of GPU memory{}, but {whose} {}; raise {fewer_rows}resources.gpu_memory to get larger GPUs",
@@ -60,8 +63,8 @@ pub(super) fn gpu_warning(
     })
 }
 
-/// The condition of the estimate for a pretrained network of texts, whose batches are only as wide
-/// as their longest text.
+/// The clause that qualifies the estimate for a pretrained text network, whose batches are only as
+/// wide as their longest text.
 fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
     let has_texts = || {
         complete(spec, columns, rows)
@@ -75,7 +78,7 @@ fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
     }
 }
 
-/// Returns a warning if a trial may not fit.
+/// Returns a warning if a trial may not fit into host memory.
 ///
 /// - `worker_bytes`: the memory of the largest worker.
 ///
@@ -93,13 +96,15 @@ pub(super) fn check(
         worker_bytes.map(|bytes| (bytes, "the largest worker has")),
     ];
     let limit = limits.into_iter().flatten().min();
-    // On a GPU, the model is not in this memory.
+
+    // A model that trains on a GPU is not in host memory.
     let Some((bytes, whose)) = limit.filter(|_| spec.resources.gpu == 0.0) else {
         return Ok(None);
     };
     let Some((smallest, largest)) = memory(spec, columns, rows) else {
         return Ok(None);
     };
+
     let limit = format!("{whose} {}", size_text(bytes));
     if smallest.bytes_min > bytes {
         let message = format!(
@@ -109,6 +114,7 @@ pub(super) fn check(
         );
         return Err(Problem::at_path("model", message));
     }
+
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
     Ok((peak > bytes).then(|| {
         format!(

@@ -1,5 +1,5 @@
-//! Finds the paths that the command of a program names. Whoever packs its files checks that these
-//! are among them.
+//! Finds the paths that a program's command names. The code that packs the program's files checks
+//! that these paths are included.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -9,7 +9,7 @@ pub fn script_of(command: &[String]) -> Option<PathBuf> {
         .iter()
         .flat_map(|argument| words(argument))
         .collect();
-    // The paths after it are relative to another folder.
+    // The paths after a `cd` are relative to another folder.
     if words.contains(&"cd") {
         return None;
     }
@@ -24,13 +24,13 @@ pub(super) fn is_script(name: &str) -> bool {
     ends.iter().any(|end| name.ends_with(end))
 }
 
-/// Splits a line of a shell or a configuration file.
+/// Splits a line of a shell script or a configuration file into words.
 pub fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| c.is_whitespace() || "\"'=,;[]()<>".contains(c))
 }
 
-/// A text as a path below the working directory. Of a pattern such as `data/{name}.csv`, only the
-/// folder is known.
+/// Reads a text as a path below the working directory. For a pattern such as `data/{name}.csv`,
+/// returns only the folder.
 pub fn relative_path(text: &str) -> Option<PathBuf> {
     let text = match text.split_once(['{', '*', '%', '$']) {
         Some((start, _)) => start.rsplit_once('/')?.0,

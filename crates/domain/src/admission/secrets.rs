@@ -1,22 +1,24 @@
-//! Warns about variables in `env` that look like secrets. Their values are stored with the sweep.
+//! Warns about variables in `env` that look like secrets, because the values in `env` are stored
+//! with the sweep.
 
 use crate::model::password;
 use crate::spec::Program;
 
-/// The last words in the names of secrets.
+/// Words that mark a variable as a secret when they end its name.
 const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
-/// Words before such an ending that show another meaning, as in `EOS_TOKEN`.
+/// Words that make an ending in `ENDINGS` harmless when they precede it, as in `EOS_TOKEN`.
 const HARMLESS: &str = "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
-/// Any part of the names of secrets.
+/// Substrings that mark a variable as a secret anywhere in its name.
 const PARTS: &str =
     "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
-/// Parts of values: the header for a token, and the signatures in addresses of Azure and S3.
+/// Substrings that mark a value as a secret: the HTTP header for a token, and the signatures in
+/// Azure and S3 URLs.
 const SIGNS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
-/// The last words of names that say where a secret is.
+/// Name endings which show that a variable only says where a secret is.
 const REFERENCES: &str = "DIR FILE ID NAME PATH";
 
-/// A warning for each variable whose value looks like a secret. One that is still to be taken from
-/// a shell is judged by its name.
+/// Returns a warning for each variable that looks like a secret. A variable whose value is still to
+/// be read from a shell is judged by its name.
 ///
 /// - `is_file`: whether a value is the path of a file, and so only says where a secret is. Only a
 ///   client can know that.

@@ -1,4 +1,4 @@
-//! What the specs of a token with the role `submitter` may ask for.
+//! Limits on what a token with the role `submitter` may request in a spec.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +9,8 @@ use crate::spec::{Problem, Spec};
 #[serde(default)]
 pub struct UserLimits {
     pub priority_max: i16,
-    /// How many GPUs all of the user's trials may have at a time. The leader lets further ones
-    /// wait.
+    /// How many GPUs the user's trials may hold together at any time. The leader makes further
+    /// trials wait.
     pub gpus_max: Option<u32>,
 }
 
@@ -19,6 +19,7 @@ impl UserLimits {
     pub fn problems(self, user: &str, spec: &Spec) -> Vec<Problem> {
         let resources = &spec.resources;
         let mut problems = Vec::new();
+
         let priority = resources.priority;
         let max = self.priority_max;
         if priority > max {
@@ -26,6 +27,7 @@ impl UserLimits {
                 format!("is {priority}, but the token {user} allows at most {max}: lower it");
             problems.push(Problem::at_path("resources.priority", text));
         }
+
         let gpus = resources.gpu * f64::from(resources.min_workers());
         if let Some(max) = self.gpus_max.filter(|max| gpus > f64::from(*max)) {
             let text = format!(
@@ -33,11 +35,13 @@ impl UserLimits {
             );
             problems.push(Problem::at_path("resources.gpu", text));
         }
-        // The leader would take its trials for the servers or jobs of a deployment.
+
+        // The leader would mistake the sweep's trials for the servers or jobs of a deployment.
         if spec.kind().is_of_deployment() {
             let text = "the role submitter does not allow the tags of deployments: remove them";
             problems.push(Problem::at_path("tracking.tags", text));
         }
+
         problems
     }
 }

@@ -1,4 +1,4 @@
-//! Starts and ends attempts. An attempt ends when its worker reports that, or when its worker is
+//! Starts and ends attempts. An attempt ends when its worker reports the end, or when its worker is
 //! lost.
 
 pub(super) mod event_order;
@@ -27,13 +27,13 @@ use crate::model::place::Place;
 use crate::numerics;
 use crate::placement::{QUEUE_PER_SLOT, numerics_class};
 
-/// A trial fails if this many jobs in a row are killed under it without a new checkpoint. It may be
-/// the cause, and would else get new jobs for ever.
+/// A trial fails if this many cluster jobs in a row are killed while they run the trial, without a
+/// new checkpoint. The trial may be the cause, and would otherwise get new jobs forever.
 const JOB_ENDS_MAX: u32 = 10;
 
 impl Cluster {
-    /// Starts an attempt with one member on each of these places. If one of them is taken, no
-    /// member starts.
+    /// Starts an attempt with one member on each of `places`. If any place is taken, no member
+    /// starts.
     pub(super) fn start_attempt(
         &mut self,
         AttemptId { trial: id, attempt }: AttemptId,
@@ -52,6 +52,7 @@ impl Cluster {
             .workers
             .get(&first.worker)
             .ok_or(Refusal::NoSuchWorker)?;
+
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
         let numerics = spec
             .map(|spec| numerics_class(&worker.info, spec, first.slot))
@@ -107,6 +108,7 @@ impl Cluster {
         sweep.set_state(id.number, TrialState::Running);
         sweep.running_since.get_or_insert(at); // after `Command::StopClock`
         sweep.kept.notes.remove(&id.number);
+
         let id = AttemptId { trial: id, attempt };
         for place in places {
             self.note_gpus(id, place);
@@ -138,7 +140,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends an attempt that runs on `worker`. Does nothing if a newer attempt has replaced it.
+    /// Ends an attempt that runs on `worker`. Does nothing if the attempt is no longer the trial's
+    /// current attempt.
     pub(super) fn end_attempt(
         &mut self,
         worker: WorkerId,
@@ -260,8 +263,8 @@ impl Cluster {
             }
         };
 
-        // A trial that was told to end keeps its reason, also if its worker is lost before that:
-        // sweeps with raised limits depend on it.
+        // A trial that was told to end keeps its reason, even if its worker is lost first. A sweep
+        // whose limits are raised depends on that reason.
         if end != AttemptEnd::Reached && next.is_terminal() && next != TrialState::Failed {
             trial.reason = earlier_reason;
         }
@@ -301,8 +304,8 @@ impl Cluster {
 
         effects.extend(self.transition(id, next, at));
         if waits_at_rung {
-            // In a population, others may now fork from its last checkpoint. The one before is not
-            // needed any more.
+            // In a population, other trials may now fork from this trial's last checkpoint. The
+            // previous checkpoint is no longer needed.
             self.retain_checkpoints(id);
         }
 
@@ -376,8 +379,8 @@ impl Cluster {
         effects
     }
 
-    /// The state of a trial that is stopped by a limit of its sweep: pruned if it has a value, else
-    /// cancelled.
+    /// The state of a trial that a limit of its sweep stops: pruned if the trial has a value,
+    /// otherwise cancelled.
     pub(super) fn state_at_limit(&self, id: TrialId) -> TrialState {
         let value = self.trial(id).and_then(|t| t.value);
         if value.is_some() {
@@ -387,20 +390,22 @@ impl Cluster {
         }
     }
 
-    /// Deletes the checkpoints that an ended trial need not keep, and stops its sweep if too many
+    /// Deletes the checkpoints that an ended trial no longer needs, and stops the sweep if too many
     /// trials have failed.
     fn after_end(&mut self, id: TrialId, at: WallMs) -> Vec<Effect> {
         self.retain_checkpoints(id);
         let Some(sweep) = self.sweeps.all.get(&id.sweep) else {
             return vec![];
         };
+
         let failed = sweep.count(TrialState::Failed);
         let unfinished = sweep.count(TrialState::Pending) + sweep.count(TrialState::Running);
         let finished = sweep.next.saturating_sub(unfinished);
         let limit = sweep.spec.search.as_ref().map(|search| search.limit);
-        // The trials of a job array are separate work, so only a number that the user has set ends
-        // it.
+        // The trials of a job array are independent, so only a failure limit that the user has set
+        // stops the array.
         let limit = limit.filter(|limit| !limit.majority || sweep.spec.has_objective());
+
         if sweep.state == SweepState::Running
             && let Some(reason) = sweep
                 .misspelt_objective(id.number)
@@ -413,7 +418,7 @@ impl Cluster {
 }
 
 /// The state of a trial that has reached its target epoch: completed, or paused at a rung.
-/// `last_target`: where its training ends.
+/// `last_target` is the epoch at which training ends.
 fn state_at_target(trial: &Trial, last_target: u64) -> TrialState {
     if trial.target_epoch >= last_target {
         TrialState::Completed

@@ -21,8 +21,8 @@ use crate::model::hold::Cordon;
 use crate::model::place::Place;
 use crate::model::worker::WorkerInfo;
 
-/// A worker is suspected after executors of this many different trials have crashed on it within
-/// `SUSPECT_WINDOW_MS`.
+/// A worker becomes suspect when the executors of this many different trials crash on that worker
+/// within `SUSPECT_WINDOW_MS`.
 const SUSPECT_TRIALS: usize = 3;
 const SUSPECT_WINDOW_MS: u64 = 600_000;
 
@@ -31,17 +31,18 @@ pub struct WorkerState {
     pub info: WorkerInfo,
     pub admission: Admission,
     pub joined: WallMs,
-    /// The attempts on each slot. The first one runs; the second one is next.
+    /// The queue of attempts on each slot. The first attempt is running; the second attempt runs
+    /// next.
     pub slots: BTreeMap<Slot, Vec<AttemptId>>,
-    /// Sequence number of the next event that is accepted.
+    /// The sequence number that the worker's next event must have to be accepted.
     pub next_event: u64,
-    /// Trials whose executors crashed here, newest last.
+    /// Trials whose executors crashed on this worker, newest last.
     pub crashes: Vec<(TrialId, WallMs)>,
     /// Events before `next_event` that are not applied yet.
     #[serde(skip)]
     pub postponed: Postponed,
-    /// All slots of the members whose slots are not adjacent. `slots` has a member only at its
-    /// first one.
+    /// The full list of slots for each member whose slots are not adjacent. `slots` lists a member
+    /// only under the member's first slot.
     #[serde(skip)]
     pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
     /// New fields go here.
@@ -54,17 +55,17 @@ impl WorkerState {
         self.info.worker
     }
 
-    /// Whether this attempt, or member of one, is on the worker.
+    /// Whether this attempt, or this member of an attempt, is on the worker.
     pub fn has_attempt(&self, id: AttemptId) -> bool {
         self.attempts().any(|(_, attempt)| attempt == id)
     }
 
-    /// The attempts that run, are next, or only upload.
+    /// The attempts on the worker: running, queued to run next, or only uploading.
     pub fn attempts(&self) -> impl Iterator<Item = (Slot, AttemptId)> + '_ {
         self.named.uploading.iter().copied().chain(self.holders())
     }
 
-    /// The attempts that hold slots: running and next.
+    /// The attempts that occupy slots: running, or queued to run next.
     pub(crate) fn holders(&self) -> impl Iterator<Item = (Slot, AttemptId)> + '_ {
         self.slots
             .iter()
@@ -76,10 +77,10 @@ impl WorkerState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fleet {
     pub(super) workers: BTreeMap<WorkerId, WorkerState>,
-    /// Snapshots store it in a section.
+    /// Snapshots store this field in a separate section.
     #[serde(skip)]
     pub(super) gpu_use: super::fleet::gpu_use::GpuUse,
-    /// Stored in the same way.
+    /// Snapshots store this field in a separate section.
     #[serde(skip)]
     pub(super) cordons: Vec<Cordon>,
 }
@@ -106,6 +107,7 @@ impl Fleet {
                 self.workers.insert(
                     worker,
                     WorkerState {
+
                         info,
                         admission: Admission::Open,
                         joined: at,
@@ -122,7 +124,7 @@ impl Fleet {
         vec![Effect::WorkerChanged { worker }]
     }
 
-    /// Gives slots to a member of an attempt.
+    /// Assigns slots to a member of an attempt.
     pub(super) fn occupy(&mut self, place: &Place, id: AttemptId) -> Effect {
         let slot = place.first();
         if let Some(worker) = self.workers.get_mut(&slot.worker)
@@ -140,6 +142,7 @@ impl Fleet {
     pub(super) fn free_slot(&mut self, worker: WorkerId, id: AttemptId) -> Option<SlotId> {
         let state = self.workers.get_mut(&worker)?;
         state.scattered.remove(&id);
+
         if let Some((slot, _)) = state
             .named
             .uploading
@@ -148,6 +151,7 @@ impl Fleet {
         {
             return Some(SlotId { worker, slot });
         }
+
         let mut slots = state.slots.iter_mut();
         let (slot, queue) = slots.find(|(_, queue)| queue.contains(&id))?;
         queue.retain(|other| *other != id);
@@ -155,7 +159,7 @@ impl Fleet {
         Some(SlotId { worker, slot })
     }
 
-    /// Lets other attempts use the slots of a member that only uploads.
+    /// Frees the slots of a member that is only uploading, so that other attempts can use them.
     pub(super) fn release_slot(&mut self, worker: WorkerId, id: AttemptId) -> Option<Effect> {
         let state = self.workers.get_mut(&worker)?;
         let (slot, queue) = state
@@ -167,7 +171,7 @@ impl Fleet {
         Some(Effect::WorkerChanged { worker })
     }
 
-    /// Records the crash of an executor. Returns an effect if the worker is now suspected.
+    /// Records the crash of an executor. Returns an effect if the worker has become suspect.
     pub(super) fn record_crash(
         &mut self,
         worker: WorkerId,
@@ -179,6 +183,7 @@ impl Fleet {
             .crashes
             .retain(|(t, when)| *t != trial && at.0.saturating_sub(when.0) < SUSPECT_WINDOW_MS);
         state.crashes.push((trial, at));
+
         (state.crashes.len() >= SUSPECT_TRIALS && state.admission == Admission::Open).then(|| {
             Effect::Suspect {
                 worker,
@@ -201,10 +206,12 @@ impl Cluster {
             .ok_or(Refusal::NoSuchWorker)?;
         let name = state.info.name.clone();
         let members = state.attempts().map(|(_, id)| id).collect();
-        // A job does not come back.
+
+        // A worker that ran as a batch job never comes back, so its cordons are removed.
         if state.info.labels.contains_key(JOB_LABEL) {
             self.fleet.cordons.retain(|one| one.worker != worker);
         }
+
         let mut effects = self.lose_members(worker, members, cause, at);
         self.fleet.workers.remove(&worker);
         effects.push(Effect::WorkerLost { worker, name });
@@ -230,10 +237,12 @@ impl Cluster {
             .workers
             .get_mut(&worker)
             .ok_or(Refusal::NoSuchWorker)?;
+
         state.admission = admission;
         if state.admission == Admission::Open {
             state.crashes.clear();
         }
+
         let mut effects = vec![Effect::WorkerChanged { worker }];
         if state.admission == Admission::Draining {
             let attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
@@ -242,7 +251,7 @@ impl Cluster {
         Ok(effects)
     }
 
-    /// Tells these members to save and leave their worker.
+    /// Tells the members in `leaving` to save a checkpoint and leave their worker.
     pub(super) fn evict(&mut self, worker: WorkerId, leaving: &[(Slot, AttemptId)]) -> Vec<Effect> {
         let mut effects = Vec::new();
         for &(slot, id) in leaving {
@@ -262,7 +271,7 @@ impl Cluster {
     }
 }
 
-/// The slots of a worker whose device is chosen.
+/// The slots of a worker whose device name satisfies `is_chosen`.
 pub(crate) fn slots_of(worker: &WorkerState, is_chosen: impl Fn(&str) -> bool) -> Vec<SlotId> {
     let slots = worker.slots.keys().zip(&worker.info.slots);
     let chosen = slots.filter(|(_, info)| is_chosen(&info.device));

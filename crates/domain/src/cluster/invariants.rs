@@ -1,7 +1,7 @@
 //! Checks the numbered invariants of the replicated state.
 //!
-//! [`check_touched`] checks what a command has changed, after each command in builds with debug
-//! assertions. [`check_all`] checks everything, in the simulation.
+//! In builds with debug assertions, [`check_touched`] runs after each command and checks what the
+//! command has changed. The simulation runs [`check_all`], which checks everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -40,6 +40,7 @@ pub fn check_touched(cluster: &Cluster, effects: &[Effect]) -> Result<(), Broken
             | Effect::TrialEnded { trial } => *trial,
             _ => continue,
         };
+
         let Some(sweep) = cluster.sweep(id.sweep) else {
             continue;
         };
@@ -75,6 +76,7 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
             if is_group && !is_current {
                 continue; // a member holds its slot until its worker says that it has ended
             }
+
             if !seen.insert(attempt)
                 || (occupied.insert(attempt.trial, slot).is_some() && !is_group)
             {
@@ -93,7 +95,8 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
     check_references(cluster)
 }
 
-/// Only attempts with a single slot share it, and no slots are stored for a member that has ended.
+/// Checks that attempts share a slot only if each attempt has a single slot, and that no slots are
+/// stored for a member that has ended.
 fn check_places(cluster: &Cluster, worker: &WorkerState) -> Result<(), Broken> {
     let mut is_single = BTreeMap::new();
     for (id, _, place) in cluster.places_on(worker) {
@@ -165,7 +168,8 @@ fn check_sweep(
     Ok(())
 }
 
-/// Each external client has a running trial, and no two have the same.
+/// Checks that each external client has a running trial, and that no two clients have the same
+/// trial.
 fn check_clients(sweep: &Sweep) -> Result<(), Broken> {
     if !sweep.spec.is_external() {
         return Ok(());
@@ -179,6 +183,7 @@ fn check_clients(sweep: &Sweep) -> Result<(), Broken> {
             );
         }
     }
+
     if assigned.iter().copied().eq(&sweep.running) {
         return Ok(());
     }
@@ -236,7 +241,7 @@ fn check_trial(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Result<(), Br
     Ok(())
 }
 
-/// The reference count of each blob is the number of its uses.
+/// Checks that the reference count of each blob equals the number of uses of the blob.
 fn check_references(cluster: &Cluster) -> Result<(), Broken> {
     let mut uses: BTreeMap<Digest, u32> = BTreeMap::new();
     for digest in cluster.blob_uses() {

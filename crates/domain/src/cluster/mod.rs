@@ -1,10 +1,10 @@
-//! The replicated state. Every node applies the same commands and gets the same state, also with
-//! another version of this program. So texts in the state, such as the reason of a trial, must not
-//! change.
+//! The replicated state. Every node applies the same commands and gets the same state, even if the
+//! nodes run different versions of this program. So strings that are stored in the state, such as
+//! the reason of a trial, must not be reworded.
 //!
-//! `apply` reads no clock and does no I/O. A command that is outdated or not allowed gives
-//! [`Effect::Refused`] and never panics. Effects tell the leader what follows from a command;
-//! followers ignore them.
+//! `apply` reads no clock and does no I/O. A command that is outdated or not allowed returns
+//! [`Effect::Refused`] and never panics. Effects tell the leader what to do after a command;
+//! followers ignore the effects.
 
 mod attempt;
 mod fleet;
@@ -64,7 +64,8 @@ use crate::model::fault::LostCause;
 use crate::model::origin::Origin;
 use sweep::collection::Sweeps;
 
-/// The state of the whole fleet. Snapshots have the fields of these structs in this order.
+/// The state of the whole fleet. Snapshots store the fields of this struct, and of the structs
+/// inside it, in the order of their declaration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     /// Index of the log entry that is being applied, or was applied last.
@@ -84,7 +85,7 @@ impl Cluster {
         Cluster::default()
     }
 
-    /// Applies a command of the log entry `index`. The commands of one entry have the same index.
+    /// Applies a command from the log entry `index`. All commands of one entry have the same index.
     pub fn apply(&mut self, index: LogIndex, command: Command) -> Vec<Effect> {
         match command {
             Command::By { who, command } => self.apply_by(index, who, *command),
@@ -95,6 +96,7 @@ impl Cluster {
     fn apply_one(&mut self, index: LogIndex, command: Command) -> Vec<Effect> {
         debug_assert!(index >= self.applied, "log applied out of order");
         self.applied = index;
+
         let metered = fleet::gpu_use::workers_of(&command);
         let delivered = match &command {
             Command::Deliver { delivery, .. } => Some(delivery.writer.id.trial.sweep),
@@ -347,12 +349,13 @@ impl Cluster {
         self.library.origins.get(&sweep)
     }
 
-    /// A trial, also one that is packed (see `history.rs`).
+    /// Looks up a trial, even if the trial is packed (see `history.rs`).
     pub fn trial(&self, trial: TrialId) -> Option<std::borrow::Cow<'_, Trial>> {
         self.sweeps.all.get(&trial.sweep)?.trial(trial.number)
     }
 
-    /// The trial of an attempt, if no newer attempt has replaced it and it has not ended.
+    /// The trial of an attempt, if the attempt has neither ended nor been replaced by a newer
+    /// attempt.
     pub fn current(&self, id: AttemptId) -> Option<&Trial> {
         let sweep = self.sweeps.all.get(&id.trial.sweep)?;
         let trial = sweep.live_trial(id.trial.number)?;

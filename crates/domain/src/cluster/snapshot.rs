@@ -1,11 +1,11 @@
 //! Encodes and decodes the whole state: a `u16` format number, then postcard.
 //!
 //! The stored types never change; `tests/released` has their bytes. Format 9 is format 8 without
-//! the shifts of trials, followed by sections: a list of tags with their bytes. Format 9 is written
-//! only if a section has data that earlier formats cannot hold, so that earlier versions can read
-//! snapshots during an upgrade.
+//! the trials' `shifted_ms`, followed by a list of sections, each a tag and its bytes. Format 9 is
+//! written only if a section has data that earlier formats cannot hold, so that earlier versions
+//! can read snapshots during an upgrade.
 //!
-//! Add no further section: new state is a field in `named.rs`.
+//! Do not add more sections. New state becomes a field in `snapshot/named_fields.rs`.
 
 pub(super) mod canonical_spec;
 pub(super) mod named_fields;
@@ -23,12 +23,12 @@ use crate::id::{SweepId, TrialId, WallMs};
 
 /// The newest format, with tagged sections.
 const WITH_SECTIONS: u16 = 9;
-/// Tag of the section with the shifts of trials. Formats 7 and 8 have them at their end, if there
-/// are any.
+/// Tag of the section with the trials' `shifted_ms`. Formats 7 and 8 store these values at the end
+/// of the snapshot, unless all are 0.
 const SHIFTS: u16 = 1;
 /// Tag of the section with the large files of trials, and the notes on files that were not kept.
 const KEPT: u16 = 2;
-/// Tag of the section with the warnings of sweeps, and how their programs count epochs.
+/// Tag of the section with each sweep's warnings, and how the sweep's program counts epochs.
 const FINDINGS: u16 = 6;
 /// Tag of the section with the postponed events of workers.
 const POSTPONED: u16 = 9;
@@ -36,28 +36,28 @@ const POSTPONED: u16 = 9;
 const RESTORE: u16 = 7;
 /// Tag of the section with the trials whose checkpoints `checkpoint.keep.trials` has deleted.
 const OUTRANKED: u16 = 4;
-/// Tag of the section with the owners that the recorded actions on sweeps do not show.
+/// Tag of the section with the sweep owners that cannot be derived from the audit log.
 const OWNERS: u16 = 17;
-/// Tag of the section with the slots of members, where these are not adjacent.
+/// Tag of the section with the slots of members whose slots are not adjacent.
 const SCATTERED: u16 = 15;
-/// Tag of the section with the time for which each user has had GPUs.
+/// Tag of the section with each user's GPU time.
 const GPU_USE: u16 = 18;
 /// Tag of the section with the owners of datasets.
 const DATASET_OWNERS: u16 = 19;
 /// Tag of the section with the times at which datasets were updated.
 const DATASET_TIMES: u16 = 20;
-/// Tag of the section with the workers and GPUs that users have closed.
+/// Tag of the section with the workers and GPUs that users have cordoned.
 const CORDONS: u16 = 21;
 /// Tag of the section with the GPUs of attempts, and the failures that do not count.
 const ATTEMPT_NOTES: u16 = 22;
-/// Tag of the section with the fields of `named.rs`.
+/// Tag of the section with the fields of `snapshot/named_fields.rs`.
 const NAMED: u16 = 23;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
-/// The format without edits, interruptions and repeats. It is written while there are none, so that
-/// the last release can read the snapshot.
+/// The format without edits, interruptions and repeats. This format is written while no sweep has
+/// any of these, so that the previous release can read the snapshot.
 const WITHOUT_STEERING: u16 = 7;
-/// The format of the first release, which does not record who did what.
+/// The format of the first release, which has no audit log.
 const WITHOUT_ACTS: u16 = 6;
 
 /// Fields of a sweep that snapshots store after the state, because they were added later:
@@ -110,6 +110,7 @@ impl Cluster {
         let all = (self, later, &self.library.newest, &self.sweeps.acts);
         let steered = self.sweeps().filter(|s| s.steering != Steering::default());
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
+
         let kept: Vec<(SweepId, &Kept)> = self
             .sweeps()
             .filter(|s| s.kept != Kept::default())
@@ -118,7 +119,9 @@ impl Cluster {
 
         let found = self.sweeps().filter(|s| s.findings != Findings::default());
         let findings: Vec<(SweepId, &Findings)> = found.map(|s| (s.id, &s.findings)).collect();
-        // Version 0.2.0 does not know these, so each is only written if it has data.
+
+        // Version 0.2.0 does not know these sections, so each section is written only if it has
+        // data.
         let mut newer = Vec::new();
         newer.extend(section(FINDINGS, &findings));
         newer.extend(section(POSTPONED, &self.postponed()));
@@ -147,6 +150,7 @@ impl Cluster {
         } else {
             WITH_STEERING
         };
+
         let mut bytes = format.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
         bytes.extend(postcard::to_stdvec(&all).unwrap_or_default());
@@ -162,6 +166,7 @@ impl Cluster {
                 shifted.map(move |trial| (sweep.id_of(trial.number), trial.shifted_ms))
             })
             .collect();
+
         if format == WITH_SECTIONS {
             let mut sections = vec![
                 (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
@@ -216,6 +221,7 @@ impl Cluster {
                 [] => Vec::new(),
                 rest => vec![(SHIFTS, rest)],
             };
+
             for (tag, bytes) in sections {
                 match tag {
                     SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
@@ -242,7 +248,7 @@ impl Cluster {
                 sweep.metrics = metrics;
                 sweep.sources = sources.into();
                 sweep.report_times = report_times;
-                // Trials that the scheduler has promoted meanwhile are regular ones.
+                // A speculative trial that the scheduler has promoted meanwhile is a regular trial.
                 sweep.promoted_early = promoted_early;
                 let scheduler = &sweep.scheduler;
                 sweep
@@ -285,7 +291,7 @@ impl Cluster {
     }
 }
 
-/// A section with these entries, if there are any.
+/// Encodes these entries as a section. `None` if there are no entries.
 fn section<T: serde::Serialize>(tag: u16, entries: &[T]) -> Option<(u16, Vec<u8>)> {
     (!entries.is_empty()).then(|| (tag, postcard::to_stdvec(entries).unwrap_or_default()))
 }

@@ -40,9 +40,9 @@ use crate::spec::Spec;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SweepState {
     Running,
-    /// Nothing new starts. Running trials save a checkpoint and free their slots.
+    /// No trial starts. Running trials save a checkpoint and free their slots.
     Paused,
-    /// Nothing new starts. Running trials are stopped.
+    /// No trial starts. Running trials are stopped.
     Stopping {
         cancelled: bool,
         failed: bool,
@@ -54,7 +54,7 @@ pub enum SweepState {
 }
 
 impl SweepState {
-    /// The name as documents show it.
+    /// The name of the state as users see it in documents.
     pub fn name(&self) -> &'static str {
         match self {
             SweepState::Running | SweepState::Stopping { .. } => "running",
@@ -78,7 +78,7 @@ pub struct Sweep {
     pub id: SweepId,
     pub name: String,
     pub request: u64,
-    /// Stored as its canonical text.
+    /// Snapshots store the spec as its canonical text.
     #[serde(with = "super::snapshot::canonical_spec")]
     pub spec: Arc<Spec>,
     pub spec_text: Arc<str>,
@@ -87,22 +87,22 @@ pub struct Sweep {
     pub reason: Option<String>,
     pub started: WallMs,
     pub ended: Option<WallMs>,
-    /// When it was last started or resumed; `None` while it does not run.
+    /// When the sweep was last started or resumed; `None` while the sweep does not run.
     pub running_since: Option<WallMs>,
-    /// How long it had run before that. `limit.time` only counts running time.
+    /// How long the sweep ran before `running_since`. `limit.time` counts only running time.
     pub ran_ms: u64,
     /// The next trial's number.
     pub next: u32,
-    /// Trials that the search has created: those of the sampler, and forks within a population.
-    /// Forks by users do not count towards `limit.trials`.
+    /// The number of trials that the search has created: sampled trials, and forks within a
+    /// population. Forks by users do not count towards `limit.trials`.
     pub sampled: u32,
     /// Why the sampler creates no more trials.
     pub exhausted: Option<Reason>,
-    /// The best value of the first objective, and the number of its trial, as reported. Users get
-    /// [`Sweep::best_trial`].
+    /// The best reported value of the first objective, and the number of the trial that reported
+    /// it. Users are shown [`Sweep::best_trial`] instead.
     pub best: Option<(f64, u32)>,
     pub(crate) scheduler: Scheduler,
-    /// Copies of the state share these trials. A trial is copied when it changes.
+    /// The trials that are not packed. Clones of the state share these trials, with copy-on-write.
     pub(crate) live: BTreeMap<u32, Arc<Trial>>,
     pub(crate) packed: History,
     /// Number of trials in each state, including packed ones.
@@ -111,43 +111,47 @@ pub struct Sweep {
     pub(crate) waiting: BTreeSet<u32>,
     /// Numbers of the running trials.
     pub(crate) running: BTreeSet<u32>,
-    /// The trial of each request, so that a repeated request gets the same one. Requests for forks
-    /// are kept; those of external clients only as long as the client has the trial.
+    /// The trial number for each request ID, so that a repeated request gets the same trial. The
+    /// entry of a fork is permanent. The entry of an external client lasts only while the client
+    /// runs the trial.
     pub(crate) requests: BTreeMap<u64, u32>,
     /// Log index of the last event for the sampler.
     pub(crate) last_event: LogIndex,
     /// Number of finished trials that are not packed yet.
     pub(crate) finished_live: u32,
-    /// The metrics of trials that requirements or further objectives use. Snapshots store them
-    /// after the state.
+    /// For each trial, the metrics that requirements or additional objectives use. Snapshots store
+    /// this field separately, after the main state.
     #[serde(skip)]
     pub(crate) metrics: BTreeMap<u32, TrialMetrics>,
-    /// Trials from earlier sweeps. Stored in the same way.
+    /// Trials imported from earlier sweeps. Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) sources: Arc<[EarlierSweep]>,
-    /// Trials that train ahead of their promotion. Stored in the same way.
+    /// Trials that train speculatively, before their promotion. Snapshots store this field
+    /// separately.
     #[serde(skip)]
     pub(crate) promoted_early: BTreeSet<u32>,
-    /// For external trials, the units and times of intermediate values. Stored in the same way, and
-    /// shared by copies of the state.
+    /// For external trials, the units and times of intermediate values. Clones of the state share
+    /// the lists. Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) report_times: BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
-    /// Stored in the same way.
+    /// What workers have found out about the program. Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) findings: Findings,
-    /// Stored in the same way.
+    /// The record of edits, preemptions and repeats. Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) steering: Steering,
-    /// Stored in the same way.
+    /// Artifacts above the usual size limit, and notes on files that were not kept. Snapshots store
+    /// this field separately.
     #[serde(skip)]
     pub(crate) kept: Kept,
-    /// Trials whose checkpoints `checkpoint.keep.trials` has deleted. Stored in the same way.
+    /// Trials whose checkpoints were deleted because of `checkpoint.keep.trials`. Snapshots store
+    /// this field separately.
     #[serde(skip)]
     pub(crate) outranked: BTreeSet<u32>,
-    /// Stored in the same way.
+    /// Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) attempt_notes: AttemptNotes,
-    /// See `owners.rs`.
+    /// The name of the token that submitted the sweep. See `owners.rs`.
     #[serde(skip)]
     pub(crate) owner: Option<Arc<str>>,
     /// New fields go here.
@@ -182,8 +186,8 @@ impl Sweep {
         &self.waiting
     }
 
-    /// Numbers of the trials that train ahead of their promotion because a slot was idle. For the
-    /// scheduler they wait at their last rung.
+    /// Numbers of the trials that train speculatively, before their promotion, because a slot was
+    /// idle. The sweep's scheduler treats these trials as waiting at their last rung.
     pub fn promoted_early(&self) -> &BTreeSet<u32> {
         &self.promoted_early
     }
@@ -193,7 +197,7 @@ impl Sweep {
         &self.running
     }
 
-    /// A trial that is not packed.
+    /// Looks up a trial among the trials that are not packed.
     pub fn live_trial(&self, number: u32) -> Option<&Trial> {
         self.live.get(&number).map(Arc::as_ref)
     }
@@ -223,31 +227,34 @@ impl Sweep {
         AttemptId { trial, attempt }
     }
 
-    /// Name for users, such as `digits-k2f/17`.
+    /// The name of a trial as users see it, such as `digits-k2f/17`.
     pub fn label_of(&self, number: u32) -> String {
         format!("{}/{}", self.name, number)
     }
 
-    /// The spec of a trial: that of the sweep, with more epochs if this trial is to train longer,
-    /// and with the seed of a repeat.
+    /// The spec of a trial. This is the sweep's spec, with more epochs if the trial is to train
+    /// longer, and with a different seed if the trial is a repeat.
     pub fn spec_of(&self, trial: &Trial) -> Cow<'_, Spec> {
         let epochs = u32::try_from(trial.target_epoch).unwrap_or(u32::MAX);
         let repeat = self.repeat(trial.number);
-        // Without planned epochs or a population, only a user sets a target. A Rust program trains
-        // to that target only if it is planned.
+
+        // If the sweep has neither planned epochs nor a population, only a user can set a target. A
+        // Rust program trains to that target only if the spec has the target as its planned epochs.
         let is_open = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
         let is_chosen = is_open && self.scheduler.kind().population().is_none();
         let planned = if is_chosen { 0 } else { self.spec.train.epochs };
+
         if epochs.max(planned) == self.spec.train.epochs && repeat.is_none() {
             return Cow::Borrowed(&self.spec);
         }
+
         let mut spec = Spec::clone(&self.spec);
         spec.train.epochs = epochs.max(planned);
         spec.train.seed = repeat.map_or(spec.train.seed, |repeat| repeat.seed);
         Cow::Owned(spec)
     }
 
-    /// The trials that were taken over from earlier sweeps.
+    /// The trials that were imported from earlier sweeps.
     pub fn sources(&self) -> &Arc<[EarlierSweep]> {
         &self.sources
     }
@@ -293,20 +300,20 @@ impl Sweep {
         self.ran_ms.saturating_add(since_start)
     }
 
-    /// Whether the sweep runs, and workers train its trials.
+    /// Whether the sweep is running and its trials train on workers.
     pub fn runs_on_workers(&self) -> bool {
         self.state == SweepState::Running && !self.spec.is_external() && !self.awaits_steps()
     }
 
-    /// The trial that a client got with this request, if it still has it.
+    /// The trial that a client got for this request ID, if the client still has that trial.
     pub fn trial_of_request(&self, request: u64) -> Option<&Trial> {
         self.live_trial(*self.requests.get(&request)?)
     }
 
     pub(crate) fn live_mut(&mut self, number: u32) -> Result<&mut Trial, Refusal> {
         if !self.live.contains_key(&number) {
-            // A packed trial changes, for example because it is resumed. The unpacked version
-            // replaces the packed one.
+            // A packed trial is about to change, for example because it is resumed. From now on,
+            // the unpacked copy takes precedence over the packed copy.
             let trial = self.packed.get(number).ok_or(Refusal::NoSuchTrial)?;
             self.finished_live += u32::from(trial.state.is_terminal());
             self.live.insert(number, Arc::new(trial));
@@ -324,18 +331,22 @@ impl Sweep {
         if from == next {
             return;
         }
+
         debug_assert!(from.may_become(next), "{from:?} -> {next:?}");
         trial.state = next;
         self.update_queues(number, next);
+
         if next == TrialState::Running {
             self.named.interruptions.remove(&number);
         } else if let Some(interruption) = self.named.interruptions.get_mut(&number) {
             interruption.is_paused = false;
         }
+
         if next.is_terminal() {
             self.promoted_early.remove(&number);
             self.steering.preempted.remove(&number);
         }
+
         let count = self.counts.entry(from).or_insert(0);
         *count = count.saturating_sub(1);
         *self.counts.entry(next).or_insert(0) += 1;
@@ -363,14 +374,16 @@ impl Sweep {
         self.live.insert(trial.number, Arc::new(trial));
     }
 
-    /// Packs the finished trials with the lowest numbers when there are enough of them, or when the
-    /// sweep has ended. Returns whether it has packed any; then more may be left.
+    /// Packs the finished trials with the lowest numbers, once enough trials have finished or the
+    /// sweep has ended. Returns whether any trial was packed, in which case more trials may be left
+    /// to pack.
     pub(crate) fn pack_finished_trials(&mut self) -> bool {
         let finished = self.finished_live as usize;
         let is_due = finished >= 2 * PACKED_TRIALS || (self.state.is_terminal() && finished > 0);
         if !is_due {
             return false;
         }
+
         let numbers: Vec<u32> = self
             .live
             .values()
@@ -379,6 +392,7 @@ impl Sweep {
             .take(PACKED_TRIALS)
             .collect();
         let trials: Vec<Arc<Trial>> = numbers.iter().filter_map(|n| self.live.remove(n)).collect();
+
         self.finished_live = self.finished_live.saturating_sub(trials.len() as u32);
         self.packed
             .push(PackedTrials::pack(trials.iter().map(Arc::as_ref)));

@@ -19,11 +19,11 @@ use crate::model::reason::Reason;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialState {
-    /// Waits for a slot or for an external client.
+    /// The trial waits for a slot or for an external client.
     Pending,
     /// An attempt runs or is queued on a slot, or an external client has the trial.
     Running,
-    /// Waits at a rung, or because its sweep is paused.
+    /// The trial waits at a rung, or its sweep is paused.
     Paused,
     Completed,
     Pruned,
@@ -33,8 +33,8 @@ pub enum TrialState {
 
 use TrialState::{Cancelled, Completed, Failed, Paused, Pending, Pruned, Running};
 
-/// All allowed transitions. Those out of a final state happen when a user resumes the trial or an
-/// ended sweep.
+/// All allowed transitions. A trial leaves a final state when a user resumes the trial or its ended
+/// sweep.
 const EDGES: &[(TrialState, &[TrialState])] = &[
     (Pending, &[Running, Paused, Pruned, Failed, Cancelled]),
     (
@@ -65,7 +65,7 @@ impl TrialState {
         }
     }
 
-    /// Whether it stays in this state unless a user resumes it.
+    /// Whether a trial stays in this state unless a user resumes the trial.
     pub fn is_terminal(self) -> bool {
         self.ending().is_some()
     }
@@ -116,7 +116,8 @@ impl StopRequest {
         )
     }
 
-    /// A request only replaces an earlier one with a lower rank.
+    /// The priority of the request. A new request replaces an earlier request only if the new rank
+    /// is higher.
     fn rank(&self) -> u8 {
         match self {
             StopRequest::Yield => 0,
@@ -128,10 +129,10 @@ impl StopRequest {
     }
 }
 
-/// The first objective at an evaluation.
+/// The value of the first objective at one evaluation.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Observation {
-    /// The log entry that recorded it.
+    /// The log entry that recorded the observation.
     pub index: LogIndex,
     pub step: u64,
     pub epoch: u64,
@@ -141,12 +142,14 @@ pub struct Observation {
 /// One attempt in the history of a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttemptRecord {
-    /// With several workers: the id of the member with the highest number so far.
+    /// The id of the attempt. For an attempt on several workers, the id of the member with the
+    /// highest number so far.
     pub attempt: Attempt,
-    /// Name of the worker. With several: that of the first one, and how many others there are.
+    /// The name of the worker. For an attempt on several workers, the name of the first worker and
+    /// the number of other workers.
     pub worker: String,
     pub numerics: String,
-    /// The step that it continued from.
+    /// The step that the attempt resumed from.
     pub from_step: u64,
     pub started: WallMs,
     pub ended: Option<(WallMs, AttemptEnd)>,
@@ -173,41 +176,43 @@ pub struct Trial {
     pub number: u32,
     pub parameters: Assignment,
     pub state: TrialState,
-    /// The latest attempt. It is current while the trial is running.
+    /// The latest attempt. That attempt is the current attempt while the trial is running.
     pub attempt: Attempt,
     /// Slot of the running attempt, or of its first member. External trials have none.
     pub slot: Option<SlotId>,
-    /// The epoch at which the trial ends, or pauses to be compared with others.
+    /// The epoch at which the trial ends, or pauses to be compared with other trials.
     pub target_epoch: u64,
     pub stop_request: Option<StopRequest>,
     pub created: LogIndex,
     pub observations: Vec<Observation>,
     pub ended: Option<LogIndex>,
-    /// Best objective so far. If values are results on instances: their mean, and at the end the
-    /// last reported value.
+    /// The best objective so far. If the reported values are results on instances, this field holds
+    /// their mean, and at the end the last reported value.
     pub value: Option<f64>,
     pub checkpoints: Vec<Checkpoint>,
     pub history: Vec<AttemptRecord>,
-    /// Attempts since the last new checkpoint that failed because of the trial.
+    /// The number of attempts since the last new checkpoint that failed through the trial's own
+    /// fault.
     pub faults: u32,
-    /// Other attempts that failed or were lost, for example because of their worker or a disk.
+    /// The number of attempts that failed or were lost for other causes, such as a worker or a
+    /// disk.
     pub lost: u32,
-    /// The trial and step it was forked from.
+    /// The parent trial and the step that this trial was forked from.
     pub parent: Option<(u32, u64)>,
-    /// False if it continued in another numerics class.
+    /// False if the trial has resumed in another numerics class, and so is not bit-exact.
     pub exact: bool,
-    /// Why it is in its state, if that needs an explanation.
+    /// Why the trial is in its state, if the state needs an explanation.
     pub reason: Option<Reason>,
-    /// By how many milliseconds the clock was shifted during the latest attempt. Stored at the end
-    /// of snapshots.
+    /// The total shift of the clock during the latest attempt, in milliseconds. Snapshots store
+    /// this field at their end.
     #[serde(skip)]
     pub(crate) shifted_ms: i64,
     #[serde(skip)]
     pub(super) step_bound: StepBound,
 }
 
-/// No observation of a trial on workers has a later step. This is a cache, so it is not stored, and
-/// all its values count as equal.
+/// An upper bound on the steps of the observations of a trial that runs on workers. The bound is a
+/// cache, so it is not stored, and all bounds compare as equal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StepBound(Option<u64>);
 
@@ -243,8 +248,8 @@ impl Trial {
         }
     }
 
-    /// Whether the trial has an observation at this step. Call it before each new one. Rising steps
-    /// need no search.
+    /// Whether the trial already has an observation at `step`. Call this method before adding each
+    /// observation. While steps rise, the check needs no search.
     pub(super) fn repeats_step(&mut self, step: u64) -> bool {
         let steps = || self.observations.iter().map(|o| o.step);
         let bound = self.step_bound.0.or_else(|| steps().max());
@@ -252,13 +257,13 @@ impl Trial {
         Some(step) <= bound && steps().rev().any(|known| known == step)
     }
 
-    /// Epochs at the last evaluation.
+    /// The number of epochs that the trial had trained at its last evaluation.
     pub fn epochs(&self) -> u64 {
         self.observations.iter().map(|o| o.epoch).max().unwrap_or(0)
     }
 
-    /// The reason for its state, if there is one. None is stored for trials that waited at a rung
-    /// until their sweep ended.
+    /// The reason for the trial's state, if any. A trial that waited at a rung until its sweep
+    /// ended has no stored reason, so this method supplies the text.
     pub fn why(&self) -> Option<String> {
         let target = self.target_epoch;
         let was_waiting = self.state == TrialState::Pruned && self.epochs() >= target;
@@ -267,29 +272,29 @@ impl Trial {
         reason.or_else(|| was_waiting.then(not_promoted))
     }
 
-    /// Whether the latest attempt ended at its target epoch. The value alone does not show that:
-    /// the attempt may have been lost before it could save a checkpoint.
+    /// Whether the latest attempt ended at its target epoch. A value at that epoch is no proof: the
+    /// attempt may have been lost before it could save a checkpoint.
     pub(super) fn ended_at_target(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| *end == AttemptEnd::Reached)
     }
 
-    /// Whether the latest attempt failed by itself.
+    /// Whether the latest attempt ended with a failure. A lost attempt does not count.
     pub(crate) fn has_failed(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
     }
 
-    /// For a running trial: whether a member of its attempt has failed or was lost, so that the
-    /// others only finish their uploads.
+    /// Whether a member of a running trial's attempt has failed or was lost, so that the other
+    /// members only finish their uploads.
     pub(crate) fn is_failing(&self) -> bool {
         self.history
             .last()
             .is_some_and(AttemptRecord::failed_or_lost)
     }
 
-    /// Number of attempts in a row that ended with an unexplained SIGKILL and no new checkpoint.
-    /// Trials that need too much memory end like that.
+    /// The number of attempts in a row that ended with an unexplained SIGKILL and no new
+    /// checkpoint. This pattern is typical of a trial that needs too much memory.
     pub(super) fn kills_without_progress(&self) -> u32 {
         // Losses before a user resumed the trial do not count.
         self.lost
@@ -307,8 +312,8 @@ impl Trial {
         u32::try_from(losses).unwrap_or(u32::MAX)
     }
 
-    /// Whether this is the step at which a fork began, and the fork has not evaluated the model
-    /// there itself.
+    /// Whether the trial is a fork that began at `step` and has not itself evaluated the model at
+    /// that step.
     pub(crate) fn has_inherited(&self, step: u64) -> bool {
         let is_start = self.parent.is_some_and(|(_, start)| start == step);
         is_start && !self.observations.iter().any(|o| o.step == step)
@@ -318,8 +323,8 @@ impl Trial {
         self.checkpoints.last()
     }
 
-    /// Records the objective of an evaluation. `averages`: values are results on instances, and the
-    /// trial's value is their mean.
+    /// Records the objective of an evaluation. If `averages` is set, the values are results on
+    /// instances, and the trial's value is their mean.
     pub(super) fn add_observation(&mut self, goal: Goal, averages: bool, observation: Observation) {
         self.observations.push(observation);
         if averages {
@@ -329,14 +334,15 @@ impl Trial {
             self.value = (count > 0).then_some(sum / count as f64);
             return;
         }
+
         let value = observation.value;
         if !value.is_nan() && self.value.is_none_or(|best| goal.better(value, best)) {
             self.value = Some(value);
         }
     }
 
-    /// Requests the current attempt to stop. An earlier request with a higher rank stays: a stopped
-    /// trial does not restart because its sweep is paused.
+    /// Asks the current attempt to stop. An earlier request with a higher rank stays in force, so
+    /// pausing the sweep cannot make a stopped trial run again.
     pub(super) fn request_stop(&mut self, stop_request: StopRequest) {
         let earlier = self.stop_request.as_ref();
         if earlier.is_none_or(|earlier| earlier.rank() < stop_request.rank()) {
@@ -355,14 +361,14 @@ impl Trial {
         Some((event, value))
     }
 
-    /// The time from which the limit of the latest attempt is measured: its start, plus all shifts
-    /// of the clock since then.
+    /// The time from which the time limit of the latest attempt is measured: the attempt's start,
+    /// plus all shifts of the clock since then.
     pub fn limit_start(&self) -> Option<WallMs> {
         let started = self.history.last()?.started;
         Some(WallMs(started.0.saturating_add_signed(self.shifted_ms)))
     }
 
-    /// Makes an attempt the current one.
+    /// Makes `record` the current attempt and adds it to the history.
     pub(super) fn set_attempt(&mut self, record: AttemptRecord) {
         self.attempt = record.attempt.without_member();
         self.shifted_ms = 0;
@@ -372,20 +378,20 @@ impl Trial {
         self.history.push(record);
     }
 
-    /// Records how the latest attempt ended, unless that is known already.
+    /// Records how the latest attempt ended, unless an end is already recorded.
     pub(super) fn record_end(&mut self, at: WallMs, end: AttemptEnd) {
         if let Some(record) = self.history.last_mut().filter(|r| r.ended.is_none()) {
             record.end(at, end);
         }
     }
 
-    /// Whether this is the current attempt. Reports of other attempts are ignored.
+    /// Whether `attempt` is the current attempt. Reports from other attempts are ignored.
     pub fn is_current(&self, attempt: Attempt) -> bool {
         self.state == Running && self.attempt == attempt.without_member()
     }
 
-    /// The number of consecutive failed or lost attempts, up to the latest one. It decides how long
-    /// to wait before the next attempt.
+    /// The number of consecutive failed or lost attempts, up to the latest attempt. This number
+    /// determines the backoff before the next attempt.
     pub fn tries(&self) -> u32 {
         let latest = self.history.iter().rev();
         let failures = latest.take_while(|a| a.failed_or_lost()).count();

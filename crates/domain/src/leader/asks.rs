@@ -1,6 +1,6 @@
-//! External clients that ask for trials: which ones wait, and which trial each gets.
+//! Tracks the external clients that wait for trials, and decides which trial each client gets.
 //!
-//! This is not replicated: after a change of the leader, clients repeat their requests.
+//! The waiting requests are not replicated: after a leader change, clients repeat their requests.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::messages::effect::Refusal;
 use crate::spec::SearchSpec;
 
 impl Leader {
-    /// The time by which the client of a trial has to report; `None`: there is no limit, or no
+    /// The time by which the client of a trial has to report. `None` if there is no limit, or no
     /// client has the trial.
     pub fn deadline(&self, sweep: &Sweep, trial: &Trial) -> Option<WallMs> {
         let limit = sweep
@@ -32,8 +32,8 @@ impl Leader {
         Some(WallMs(start.0.saturating_add(limit.0)))
     }
 
-    /// A client asks for a trial of an external sweep. The answer is an [`Action::Answer`], now or
-    /// later.
+    /// Handles a client's request for a trial of an external sweep. The client gets an
+    /// [`Action::Answer`], now or later.
     pub(super) fn ask(
         &mut self,
         time: Time,
@@ -48,35 +48,39 @@ impl Leader {
                 answer,
             }]
         };
+
         let Some(found) = cluster.sweep(sweep) else {
             return answer(Answer::Refused(Refusal::NoSuchSweep));
         };
         if !found.spec.is_external() {
             return answer(Answer::Refused(Refusal::NotExternal));
         }
+
         if let Some(trial) = found.trial_of_request(request) {
             return answer(Answer::Given {
                 trial: found.id_of(trial.number),
                 attempt: trial.attempt,
             });
         }
+
         if self.asks.contains(&(sweep, request)) {
             return vec![]; // the request is repeated, and will be answered once
         }
         if self.asks.len() >= self.config.asks_max {
             return answer(Answer::Busy);
         }
+
         self.asks.push((sweep, request));
         self.schedule(time, cluster)
     }
 
-    /// The client does not wait any more. If a trial was already assigned to it, another client
-    /// gets the trial after the deadline.
+    /// Removes the request of a client that has stopped waiting. If a trial was already assigned to
+    /// that client, another client gets the trial after the deadline.
     pub(super) fn withdraw_ask(&mut self, sweep: SweepId, request: u64) {
         self.asks.retain(|ask| *ask != (sweep, request));
     }
 
-    /// Tells a client which trial it got, if it still waits.
+    /// Tells a client which trial it got, if the client is still waiting.
     pub(super) fn answer_assigned(&mut self, request: u64, id: AttemptId) -> Vec<Action> {
         let AttemptId { trial, attempt } = id;
         let sweep = trial.sweep;
@@ -92,7 +96,7 @@ impl Leader {
         }]
     }
 
-    /// Answers clients whose sweep was deleted, is paused or has ended: they get no trial.
+    /// Tells clients that they get no trial, if their sweep was deleted, is paused or has ended.
     pub(super) fn answer_without_trial(&mut self, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
         self.asks.retain(|(sweep, request)| {
@@ -127,6 +131,7 @@ impl Leader {
         if asks.is_empty() {
             return asks;
         }
+
         let gives = self
             .pending
             .values()
@@ -137,8 +142,8 @@ impl Leader {
         asks.into_iter().filter(is_unassigned).collect()
     }
 
-    /// Assigns trials to waiting clients: first trials that wait, then those whose client did not
-    /// report in time, a promoted one, and new ones.
+    /// Assigns trials to waiting clients, in this order: waiting trials, trials whose client did
+    /// not report in time, one promoted trial, and new trials.
     pub(super) fn assign_trials(&mut self, time: Time, sweep: &Sweep) -> Vec<Action> {
         let waiting = self.unassigned_asks(sweep.id);
         if waiting.is_empty() {
@@ -162,7 +167,7 @@ impl Leader {
             pending.gives.push((sweep.id_of(trial.number), request));
         }
 
-        // One promotion at a time: the next one depends on it.
+        // Promote one trial at a time, because each promotion depends on the previous promotion.
         let is_here = |t: &TrialId| t.sweep == sweep.id;
         let is_promoting = self.pending.values().flat_map(|p| &p.promotes).any(is_here);
         if !is_promoting
@@ -222,8 +227,8 @@ impl Leader {
         actions
     }
 
-    /// Trials that can be assigned now: first those that wait, then those whose client did not
-    /// report in time, each ascending by number.
+    /// The trials that can be assigned now: first waiting trials, then trials whose client did not
+    /// report in time. Each group is sorted by trial number.
     fn available_trials<'a>(&self, time: Time, sweep: &'a Sweep) -> Vec<&'a Trial> {
         let assigned: BTreeSet<TrialId> = self
             .pending
@@ -236,6 +241,7 @@ impl Leader {
             let deadline = trial.and_then(|trial| self.deadline(sweep, trial));
             deadline.is_some_and(|deadline| deadline <= time.wall)
         };
+
         let numbers = sweep
             .waiting()
             .iter()
@@ -246,15 +252,15 @@ impl Leader {
             .collect()
     }
 
-    /// Whether something has been proposed that may change the answer: the end of the sweep, or new
-    /// trials.
+    /// Whether a client's answer may be about to change, because the sweep is ending or new trials
+    /// have been proposed.
     fn will_change(&self, sweep: &Sweep) -> bool {
         let ends = |p: &Pending| p.closes == Some(sweep.id) || p.creates == Some(sweep.id);
         self.pending.values().any(ends) || decide_ending(sweep).is_some()
     }
 
-    /// Asks the sampler whether it has more points, so that a sweep with a finite space can end.
-    /// Asks once for each number of trials, when no trial runs or waits.
+    /// Asks the sampler whether it has more points, so that a sweep with a finite search space can
+    /// end. Asks only when no trial runs or waits, and only once for each trial count.
     fn check_exhausted(&mut self, sweep: &Sweep) -> Vec<Action> {
         if !may_be_exhausted(sweep) || self.probed.get(&sweep.id) == Some(&sweep.next) {
             return vec![];
@@ -264,8 +270,8 @@ impl Leader {
     }
 
     /// Creates the suggested trials and assigns them to waiting clients, in one log entry.
-    /// Suggestions without a waiting client are discarded, because later ones are based on more
-    /// results.
+    /// Suggestions without a waiting client are discarded, because later suggestions are based on
+    /// more results.
     pub(super) fn create_for_clients(
         &mut self,
         time: Time,
@@ -282,6 +288,7 @@ impl Leader {
             self.suggesting.remove(&sweep.id);
             return vec![];
         }
+
         let mut pending = Pending {
             creates: Some(sweep.id),
             ..Pending::default()
@@ -295,6 +302,7 @@ impl Leader {
             exhausted,
             at: time.wall,
         }];
+
         for (number, request) in numbers.zip(waiting) {
             commands.push(give(time, sweep, number, Attempt::NONE.next(), request));
             pending.gives.push((sweep.id_of(number), request));
@@ -302,7 +310,7 @@ impl Leader {
         vec![self.propose(commands, pending)]
     }
 
-    /// What an external trial waits for.
+    /// Explains what an external trial is waiting for.
     pub(super) fn why_external(&self, time: Time, sweep: &Sweep, trial: &Trial) -> String {
         match trial.state {
             TrialState::Running => {
@@ -331,6 +339,7 @@ pub(super) fn may_be_exhausted(sweep: &Sweep) -> bool {
     if is_busy || sweep.trials_left() == 0 {
         return false;
     }
+
     // If requirements exclude points, only the sampler knows how many are left.
     let search = sweep.spec.search.as_ref();
     let has_all_points = |search: &&SearchSpec| !search.require.constrain_parameters();

@@ -1,7 +1,7 @@
-//! Decides the next step from the servers that a deployment has to those that it should have.
+//! Decides the next step that brings a deployment from its current servers to its desired servers.
 //!
-//! Each server is a trial. [`Leader::review`](crate::leader::Leader::review) finds them, and turns
-//! the step into a command.
+//! Each server is a trial. [`Leader::review`](crate::leader::Leader::review) finds the servers, and
+//! turns the step into a command.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ impl DesiredReplicas {
     /// The servers that the spec of the deployment `name` asks for.
     ///
     /// # Errors
-    /// The invalid setting, and why.
+    /// Names the invalid setting, and says why it is invalid.
     pub fn read(name: &str, deployment: &StoredDeploymentSpec) -> Result<DesiredReplicas, String> {
         Ok(DesiredReplicas {
             replicas: deployment.replicas.into(),
@@ -34,8 +34,8 @@ impl DesiredReplicas {
         })
     }
 
-    /// Whether the trials of a sweep are the wanted servers. Earlier versions wrote other specs for
-    /// the same servers.
+    /// Whether the trials of a sweep with the spec `other` are the desired servers. Only some
+    /// fields are compared, because earlier versions wrote different specs for the same servers.
     pub fn matches(&self, other: &Spec) -> bool {
         let programs = self.spec.program.as_ref().zip(other.program.as_ref());
         programs.is_some_and(|(a, b)| {
@@ -50,18 +50,18 @@ pub struct Announced {
     pub attempts: BTreeSet<AttemptId>,
     /// Attempts that were ready, and have been silent for so long that they are replaced.
     pub hanging: BTreeSet<AttemptId>,
-    /// False while a new leader has not listened for that long.
+    /// False until a new leader has listened for announcements for [`SILENCE_MS_MAX`].
     pub is_complete: bool,
 }
 
-/// What a server does, from the least to the most useful.
+/// The phases of a server, ordered from the least to the most useful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServerPhase {
-    /// It was told to end, and still has its slots.
+    /// The server was told to stop, and still has its slots.
     Stopping,
-    /// It has no slot.
+    /// The server has no slot.
     Waiting,
-    /// It has a slot, but does not answer.
+    /// The server has a slot, but does not answer.
     Starting,
     Ready,
 }
@@ -71,9 +71,9 @@ pub struct Server {
     pub trial: TrialId,
     pub slot: Option<SlotId>,
     pub phase: ServerPhase,
-    /// It has the wanted settings, and is not stopping.
+    /// The server has the desired settings, and is not stopping.
     pub is_new: bool,
-    /// A new server finds no free slot, and would get those of this one.
+    /// A new server finds no free slot, and would get this server's slots.
     pub is_in_the_way: bool,
 }
 
@@ -86,8 +86,8 @@ pub enum DeploymentStep {
 /// Decides what to do next; `None` if there is nothing to do now.
 ///
 /// A start never leads to more than `replicas + 1` servers. A ready server is only stopped if
-/// `replicas` others are ready, or one fewer if it is in the way. `may_stop` is false while the
-/// phases are uncertain.
+/// `replicas` other servers are ready, or `replicas - 1` if the server blocks a new server.
+/// `may_stop` is false while the servers' phases are uncertain.
 pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<DeploymentStep> {
     let in_use = servers.iter().filter(|s| s.phase != ServerPhase::Stopping);
     let (new, old): (Vec<Server>, Vec<Server>) = in_use.partition(|s| s.is_new);
@@ -101,15 +101,15 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Dep
     let usefulness = |s: &&Server| {
         let worker = |server: &Server| server.slot.map(|slot| slot.worker);
         let beside = new.iter().filter(|n| worker(n) == worker(s)).count() as i64;
-        // The new servers stay spread: one too many ends where most of them are, and an old one
-        // makes room where fewest are.
+        // Keep the new servers spread out: stop a surplus new server on the worker with the most
+        // new servers, and stop an old server on the worker with the fewest new servers.
         let spread = if s.is_new { -beside } else { beside };
-        // Going by slots frees adjacent ones, which a larger server needs.
+        // Stopping servers in slot order frees adjacent slots, which a larger server needs.
         (s.phase, spread, Reverse(s.slot), Reverse(s.trial))
     };
 
-    // Old servers that are not ready count, because they may come back while the new ones never
-    // start.
+    // Old servers count as usable even if they are not ready, because they may recover while the
+    // new servers never start.
     let usable = old.len() + ready(&new);
     let victim = if new.len() > replicas {
         new.iter().min_by_key(usefulness)
@@ -131,17 +131,18 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Dep
     stop.or((new.len() < replicas && servers.len() <= replicas).then_some(DeploymentStep::Start))
 }
 
-/// How far a deployment is from what is wanted. Part of its document.
+/// How far a deployment is from its desired state. This status is part of the deployment's
+/// document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Exactly the wanted servers exist, and all are ready.
+    /// Exactly the desired servers exist, and all are ready.
     pub done: bool,
     /// Number of new servers that are ready.
     pub ready: usize,
-    /// Number of servers that have other settings or are stopping.
+    /// Number of servers that have outdated settings or are stopping.
     pub old: usize,
-    /// The trial of a new server that is not ready, how often it has failed, and what is wrong, if
-    /// that is known.
+    /// The trial of a new server that is not ready. `failures` says how often that server has
+    /// failed, and `problem` says what is wrong, if known.
     pub next: Option<String>,
     pub failures: u32,
     pub problem: Option<String>,

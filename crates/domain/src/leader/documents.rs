@@ -20,7 +20,7 @@ pub struct HoldDocument {
     pub by: Option<String>,
     pub since: Option<String>,
     pub until: Option<String>,
-    /// The trials that still run there.
+    /// The trials that still run on the held worker or device.
     pub running: Vec<String>,
 }
 
@@ -35,6 +35,7 @@ impl HoldDocument {
                 }
             }
         }
+
         let sweep = hold.sweep.and_then(|id| cluster.sweep(id));
         HoldDocument {
             state: hold.kind.name().to_owned(),
@@ -48,7 +49,7 @@ impl HoldDocument {
         }
     }
 
-    /// Such as `cuda:1 of node7 is closed by ann: new fan`.
+    /// Describes the hold in one line, such as `cuda:1 of node7 is closed by ann: new fan`.
     pub fn line(&self, worker: &str) -> String {
         let mut line = match &self.device {
             Some(device) => format!("{device} of {worker}"),
@@ -60,6 +61,7 @@ impl HoldDocument {
             "checking" => " is being checked".to_owned(),
             state => format!(" is {state}"),
         };
+
         match (
             self.by.as_ref().or(self.sweep.as_ref()),
             self.state.as_str(),
@@ -68,12 +70,14 @@ impl HoldDocument {
             (Some(by), _) => line += &format!(" by {by}"),
             (None, _) => {}
         }
+
         if let Some(time) = self.until.as_ref().and_then(|time| time.get(11..16)) {
             line += &format!(" until {time} UTC");
         }
         if let Some(reason) = &self.reason {
             line += &format!(": {reason}");
         }
+
         line
     }
 }
@@ -85,7 +89,7 @@ pub struct LoadingDocument {
     /// Such as `downloading_data`.
     pub activity: String,
     pub done: u64,
-    /// `None` while it is not known.
+    /// `None` while the total is not known.
     pub total: Option<u64>,
     /// `bytes`, `rows`, `files` or `parts`.
     pub unit: String,

@@ -1,6 +1,6 @@
-//! Brings the reason of an eviction to the trials. A pool learns it only after the worker has gone,
-//! so the leader remembers which attempts have ended with which job. A new leader does not know
-//! those of the last one.
+//! Passes the reason for a job's eviction on to the affected trials. A pool learns the reason only
+//! after the worker has gone, so the leader remembers which attempts ended with which job. A new
+//! leader does not know the attempts that the previous leader remembered.
 
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Trial};
@@ -8,12 +8,14 @@ use crate::id::{AttemptId, Now, TrialId, WorkerId};
 use crate::messages::command::Command;
 use crate::model::allocation::{Eviction, JOB_LABEL};
 
-/// A pool asks for the state of a job for 30 seconds after its worker has gone.
+/// How long the reason for an eviction may take to arrive. A pool polls the state of a job for 30
+/// seconds after the job's worker has gone.
 const REASON_MS_MAX: u64 = 45_000;
-/// The other trials of a worker, or the other members of an attempt, may need long to save.
+/// How long the leader remembers a [`CutShort`] attempt. The worker's other trials, or the
+/// attempt's other members, may need a long time to save.
 const REMEMBERED_MS: u64 = 900_000;
 
-/// An attempt that has ended because the job of a worker did.
+/// An attempt that has ended because its worker's job ended.
 #[derive(Clone, Debug)]
 pub(super) struct CutShort {
     job: String,
@@ -24,8 +26,8 @@ pub(super) struct CutShort {
 }
 
 impl Leader {
-    /// Notes that an attempt ends together with this worker, if that is a job. Servers have their
-    /// own rules.
+    /// Records that an attempt ends together with this worker, if the worker runs as a job. Servers
+    /// are skipped, because they have their own rules.
     pub(super) fn record_cut_short(
         &mut self,
         time: Time,
@@ -69,8 +71,8 @@ impl Leader {
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
     }
 
-    /// How long a trial must wait before it starts again, because it would fail if its last job
-    /// turns out to be evicted.
+    /// How long a trial must wait before it starts again. A trial waits if it would have to fail
+    /// should its last job turn out to have been evicted.
     pub(super) fn eviction_wait_ms(&self, cluster: &Cluster, id: TrialId) -> u64 {
         let is_at_risk = |trial: &&Trial| {
             let is_last = |one: &CutShort| one.id.trial == id && one.id.attempt == trial.attempt;

@@ -1,8 +1,8 @@
 //! Deletes blobs that nothing refers to, unless an upload has claimed them.
 //!
-//! The workers of a shared checkpoint keep no copies of their parts, so they could not send a
-//! deleted blob again. They claim each blob instead. A claim lasts until a checkpoint of the
-//! attempt refers to the blob, or the attempt ends. A new leader knows no claims.
+//! The workers that write a shared checkpoint keep no copies of their parts, so they could not send
+//! a deleted blob again. These workers claim each blob instead. A claim lasts until a checkpoint of
+//! the attempt refers to the blob, or the attempt ends. A new leader starts without claims.
 
 use std::collections::BTreeMap;
 
@@ -45,24 +45,27 @@ impl Leader {
         let Some(trial) = cluster.current(id) else {
             return;
         };
-        // The command that condemns garbage may be proposed already.
+
+        // The command that marks this garbage for deletion may already have been proposed.
         let blobs = cluster.library().blobs();
         if blobs.garbage().contains(&digest) && !self.is_claimed(&digest) {
             return;
         }
+
         let claims = self.claims.entry(id.without_member()).or_default();
         if claims.len() < CLAIMS_MAX {
             claims.insert(digest, trial.last_checkpoint().map(|last| last.step));
         }
     }
 
-    /// Ends the claims of the checkpoints that a log entry has published.
+    /// Releases the claims on the blobs of the checkpoints that a log entry has published.
     pub(super) fn release_claims(&mut self, cluster: &Cluster, published: &[PublishedBlobs]) {
         for checkpoint in published {
             let last = cluster
                 .current(checkpoint.id)
                 .and_then(|trial| trial.last_checkpoint());
-            // Otherwise the event was postponed, and comes again.
+            // If the trial does not have this checkpoint yet, the event was postponed and will be
+            // sent again.
             if last.is_some_and(|last| last.step >= checkpoint.step)
                 && let Some(claims) = self.claims.get_mut(&checkpoint.id)
             {
@@ -79,7 +82,7 @@ impl Leader {
         }
     }
 
-    /// What an event would publish, if its attempt has claims.
+    /// The blobs that an event would publish, if the event's attempt has claims.
     pub(super) fn published_blobs(&self, event: &WorkerEvent) -> Option<PublishedBlobs> {
         let WorkerEvent::Checkpointed { id, checkpoint } = event else {
             return None;
@@ -105,6 +108,7 @@ impl Leader {
         if is_busy || chunks.is_empty() {
             return vec![];
         }
+
         let pending = Pending {
             condemns: true,
             ..Pending::default()

@@ -1,8 +1,8 @@
-//! Attempts on several workers: tells the members each other's addresses, adds members on idle
-//! slots, and takes such slots back.
+//! Manages attempts that run on several workers: tells the members each other's addresses, adds
+//! members on idle slots, and takes those slots back.
 //!
-//! Built-in models change their members while they train. A program starts again from its
-//! checkpoint.
+//! A built-in model gains and loses members while it trains. A program has to restart from its
+//! checkpoint instead.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,8 @@ impl Leader {
             .collect()
     }
 
-    /// Sends the addresses of all members of an attempt to each of them, when all are ready, and
-    /// again when the members change.
+    /// Sends each member of an attempt the addresses of all members. This happens once all members
+    /// are ready, and again whenever the members change.
     pub(super) fn connect_members(&self, cluster: &Cluster, id: AttemptId) -> Vec<Action> {
         let is_current = cluster.current(id).is_some();
         let members = cluster.fleet().members(id);
@@ -67,9 +67,9 @@ impl Leader {
         outdated.map(order).collect()
     }
 
-    /// Decides when an attempt that has lost a member may get a new one. The more members were
-    /// replaced, the longer this takes: one that always fails, for example for lack of memory,
-    /// would otherwise keep the others from training.
+    /// Decides when an attempt that has lost a member may get a new member. The delay grows with
+    /// the number of members replaced so far. Otherwise a member that always fails, for example for
+    /// lack of memory, would keep the other members from training.
     pub(super) fn delay_joins(&mut self, time: Time, cluster: &Cluster, id: AttemptId) {
         let last = cluster.current(id).and_then(|trial| trial.history.last());
         if let (Some(sweep), Some(last)) = (cluster.sweep(id.trial.sweep), last) {
@@ -82,7 +82,8 @@ impl Leader {
     /// Adds a member to an attempt that can use one more worker, on an idle slot that no other
     /// trial waits for.
     ///
-    /// - `open`: the sweeps that have had a turn. They include the first one of each queue.
+    /// - `open`: the sweeps that the scheduling pass has considered, including the first sweep of
+    ///   each queue.
     pub(super) fn add_member(
         &mut self,
         time: Time,
@@ -125,6 +126,7 @@ impl Leader {
                 else {
                     continue;
                 };
+
                 let start = self.not_before.get(&id.trial);
                 let last = trial.history.last()?.attempt.member();
                 if start.is_some_and(|start| *start > time.now) || last + 1 >= MEMBERS_MAX {
@@ -153,12 +155,14 @@ impl Leader {
                     *first,
                     reachable,
                 );
+
                 if let Some(place) = free.into_iter().find(|place| !is_needed(&place.first())) {
                     if sweep.spec.program.is_some() {
                         return Some(
                             self.propose(vec![Command::Resize { id }], Pending::default()),
                         );
                     }
+
                     // A member of a built-in model has one slot or one GPU, so its slots are
                     // adjacent.
                     let slot = place.first();
@@ -176,8 +180,8 @@ impl Leader {
         None
     }
 
-    /// Takes a slot back that this sweep could use, from a trial with lower priority that can
-    /// continue with one member less.
+    /// Frees a slot that this sweep could use, by taking the slot from a lower-priority trial that
+    /// can continue with one member less.
     pub(super) fn remove_member(
         &mut self,
         time: Time,
@@ -240,12 +244,13 @@ impl Leader {
     }
 }
 
-/// Whether the number of members may change now. A program must have saved a checkpoint since its
-/// start, so that it gets further between two restarts, and one that never saves is not restarted.
-/// Neither is one that is finishing: a program may end before its target, so only the end of a
-/// member shows that.
+/// Whether the number of members may change now. A resize restarts a program, so the program must
+/// have saved a checkpoint since its start. That way a program makes progress between two restarts,
+/// and a program that never saves is not restarted. A program that is finishing is not restarted
+/// either. A program may end before its target, so the only sign of finishing is that a member has
+/// ended.
 ///
-/// - `members`: how many still run.
+/// - `members`: the number of members that still run.
 fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
     let last = trial.last_checkpoint();
     let has_saved = last.is_some_and(|saved| saved.attempt == trial.attempt);
@@ -254,8 +259,8 @@ fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
     sweep.spec.program.is_none() || (has_saved && !is_finishing)
 }
 
-/// Whether a program with a variable number of members should wait for the slots of its last
-/// attempt. Otherwise it would start with fewer.
+/// Whether a program with a variable number of members should wait for its last attempt to free its
+/// slots. Without the wait, the program would start with fewer members.
 pub(super) fn awaits_old_members(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
     let resources = &sweep.spec.resources;
     sweep.spec.program.is_some()

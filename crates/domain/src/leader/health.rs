@@ -1,6 +1,6 @@
 //! Finds out which workers and GPUs can be trusted with trials.
 //!
-//! `liveness` follows the heartbeats of workers. `judge` and `blame` find the machines that cause
+//! `liveness` tracks the heartbeats of workers. `failures` and `blame` find the machines that cause
 //! failures, and `holds` keeps trials away from these machines.
 
 pub(super) mod blame;

@@ -1,8 +1,9 @@
-//! Tells the log what is known about interrupted trials in place.
-//! `cluster/attempt/in_place_restart.rs` decides from that whether they may start again.
+//! Records in the log what the leader knows about interrupted in-place trials.
+//! `cluster/attempt/in_place_restart.rs` uses these records to decide whether such a trial may
+//! start again.
 //!
-//! Older coordinators stop at these commands, so the leader proposes them only where they can
-//! change the result.
+//! Older coordinators stop when they read these commands, so the leader proposes a command only
+//! where it can change the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::messages::order::WorkerStatus;
 use crate::model::fault::{AttemptEnd, Blame};
 
 impl Leader {
-    /// The command that must come before the removal of a worker with trials in place.
+    /// The command that must come before the removal of a worker that runs in-place trials.
     pub(super) fn guard_loss(&mut self, cluster: &Cluster, worker: WorkerId) -> Option<Command> {
         let started = cluster
             .worker(worker)
@@ -33,12 +34,13 @@ impl Leader {
         if sweeps.is_empty() {
             return None;
         }
+
         self.unconfirmed.entry(worker).or_default().extend(sweeps);
         Some(Command::StrandInPlace { worker })
     }
 
-    /// The command that must come before the reported end of a member, if its trial would otherwise
-    /// start again unasked.
+    /// The command that must come before the reported end of a member, if the member's trial would
+    /// otherwise restart without a user asking for that.
     ///
     /// - `before`: the earlier commands of the log entry.
     pub(super) fn guard_end(
@@ -55,6 +57,7 @@ impl Leader {
         let trial = cluster.current(member)?;
         let id = member.without_member();
         let is_excuse = |command: &Command| matches!(command, Command::Excuse { id: other, .. } if *other == id);
+
         let is_interrupted = match end {
             AttemptEnd::Reached => false,
             // After a pause, the sweep continues only when a user says so.
@@ -65,20 +68,23 @@ impl Leader {
                     && matches!(trial.stop_request, None | Some(StopRequest::Yield))
             }
             AttemptEnd::Lost(_) => sweep.would_overwrite(trial),
-            // The failure may take the last checkpoint away. Other failures are repeated only as
-            // far as `retry.attempts` asks for that.
+            // A failure may cost the trial its last checkpoint. Only infrastructure failures and
+            // excused failures count here: other failures are retried only as often as
+            // `retry.attempts` asks.
             AttemptEnd::Failed { failure, .. } => {
                 failure.fault().blame == Blame::Infra || before.iter().any(is_excuse)
             }
         };
+
         let is_unstarted = self
             .contact(worker)
             .is_some_and(|contact| contact.status.unstarted.contains(&member));
         (is_interrupted && !is_unstarted).then_some(Command::InterruptInPlace { id })
     }
 
-    /// Confirms the ends that a heartbeat proves: of attempts that a lost worker no longer has, and
-    /// of all attempts of the worker's predecessor, whose leftover processes the worker has killed.
+    /// Confirms the end of the attempts that a heartbeat proves to have ended. These are the
+    /// attempts that a lost worker no longer has, and all attempts of the worker's predecessor,
+    /// whose leftover processes the worker has killed.
     pub(super) fn confirm_ends(
         &mut self,
         time: Time,
@@ -86,7 +92,7 @@ impl Leader {
         sender: WorkerId,
         status: &WorkerStatus,
     ) -> Option<Action> {
-        // A predecessor that still answers shows that the data directory is a copy.
+        // If the predecessor still answers, the sender's data directory is only a copy.
         let predecessor = status
             .replaces
             .filter(|id| self.contact(*id).is_none_or(|contact| !contact.answers()));
@@ -143,12 +149,14 @@ impl Leader {
             .iter()
             .filter_map(|id| cluster.sweep(*id));
         let stranded = sweeps.flat_map(Sweep::stranded_in_place).map(|(_, id)| id);
+
         // The worker's removal may be proposed, but not applied yet.
         let running = cluster
             .worker(worker)
             .into_iter()
             .flat_map(WorkerState::attempts)
             .map(|(_, id)| id.without_member());
+
         let commands = stranded
             .chain(running)
             .map(|id| Command::ConfirmEnd {

@@ -11,10 +11,10 @@ use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
 use crate::model::capability::Capabilities;
 use crate::model::worker::WorkerInfo;
 
-/// Two clocks, which are read once outside and passed in.
+/// The readings of two clocks. The caller reads the clocks once and passes the readings in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Time {
-    /// Monotonic, for timeouts.
+    /// Monotonic time, for timeouts.
     pub now: Now,
     /// Wall-clock time, which commands record.
     pub wall: WallMs,
@@ -23,7 +23,7 @@ pub struct Time {
 /// Inputs of the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
-    /// About every 100 ms.
+    /// A timer tick, sent about every 100 ms.
     Tick,
     /// A worker opened its control stream.
     Connected {
@@ -35,38 +35,39 @@ pub enum Input {
         worker: WorkerId,
         status: WorkerStatus,
     },
-    /// Events with ascending sequence numbers.
+    /// A worker has sent events, with ascending sequence numbers.
     Events {
         worker: WorkerId,
         events: Vec<(u64, WorkerEvent)>,
     },
-    /// In place of an event whose blobs cannot be confirmed now.
+    /// Sent instead of an event whose blobs cannot be confirmed now.
     EventWaits {
         worker: WorkerId,
         sequence: u64,
         event: WorkerEvent,
     },
-    /// The checkpoint in the event with this number lacks blobs.
+    /// Blobs are missing from the checkpoint in the event with this sequence number.
     BlobsMissing {
         worker: WorkerId,
         sequence: u64,
         id: AttemptId,
         chunks: Vec<Digest>,
     },
-    /// A worker of this machine has ended, and has left no process behind.
+    /// A worker on this machine has exited, and has left no process behind.
     WorkerEnded { worker: WorkerId },
-    /// The control stream ended.
+    /// A worker's control stream ended.
     Disconnected { worker: WorkerId },
-    /// An operator ends the wait for a worker, if it is silent.
+    /// An operator tells the leader to stop waiting for a worker. This only affects a silent
+    /// worker.
     GiveUp { worker: WorkerId },
-    /// A log entry was applied to the cluster. `tag` is set if this leader has proposed it.
+    /// A log entry was applied to the cluster. `tag` is set if this leader proposed the entry.
     Applied {
         tag: Option<u64>,
         effects: Vec<Effect>,
     },
     /// An entry that the leader has proposed will not be applied.
     Dropped { tag: u64 },
-    /// The sampler answered [`Action::Suggest`]. `exhausted`: why there will be no more points.
+    /// The sampler answered [`Action::Suggest`]. `exhausted` says why there will be no more points.
     Suggested {
         sweep: SweepId,
         first: u32,
@@ -74,15 +75,16 @@ pub enum Input {
         parameters: Vec<Assignment>,
         exhausted: Option<String>,
     },
-    /// A client asks for a trial of an external sweep. Repeating it with the same `request` returns
+    /// A client asks for a trial of an external sweep. Asking again with the same `request` returns
     /// the same trial.
     Asked { sweep: SweepId, request: u64 },
-    /// The client does not wait any more.
+    /// A client has stopped waiting for a trial.
     AskWithdrawn { sweep: SweepId, request: u64 },
-    /// An attempt uploads a blob of which it keeps no copy. The claim holds unless
-    /// [`Leader::is_deleting`](super::Leader::is_deleting).
+    /// An attempt uploads a blob and keeps no copy, so the attempt claims the blob against garbage
+    /// collection. The claim is valid unless [`Leader::is_deleting`](super::Leader::is_deleting)
+    /// returns true.
     BlobClaimed { id: AttemptId, digest: Digest },
-    /// An attempt has reported metrics up to here.
+    /// An attempt has reported metrics up to this point of its training.
     Progress {
         id: AttemptId,
         progress: crate::model::observation::Progress,
@@ -94,23 +96,24 @@ pub enum Input {
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no
     /// limit.
     GpuLimits(BTreeMap<String, u32>),
-    /// See [`JobState::Evicted`](crate::leader::pool::JobState::Evicted). May be repeated.
+    /// A worker's job was evicted. This input may be repeated. See
+    /// [`JobState::Evicted`](crate::leader::pool::JobState::Evicted).
     JobEvicted {
         job: String,
         eviction: crate::model::allocation::Eviction,
     },
 }
 
-/// What the leader wants to be done.
+/// What the leader asks its caller to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Propose these commands as one log entry. The answer is `Applied` or `Dropped` with the tag.
     Propose { tag: u64, commands: Vec<Command> },
-    /// Send an order to a worker. It is lost if the worker is not connected; its next heartbeat
-    /// shows what is missing.
+    /// Send an order to a worker. The order is lost if the worker is not connected; the worker's
+    /// next heartbeat shows which orders it has missed.
     Order { worker: WorkerId, order: Order },
     /// Ask the sampler of the sweep for `count` points, the first of which becomes trial `first`.
-    /// `seen`: the last log index that it must know.
+    /// `seen` is the last log index that the sampler must know.
     Suggest {
         sweep: SweepId,
         first: u32,
@@ -119,7 +122,7 @@ pub enum Action {
     },
     /// Delete these blobs on all nodes. The answer is `BlobsDeleted`.
     DeleteBlobs { chunks: Vec<Digest> },
-    /// Answer the client with this request.
+    /// Answer the client that sent this request.
     Answer {
         sweep: SweepId,
         request: u64,
@@ -134,7 +137,7 @@ pub enum Answer {
         trial: TrialId,
         attempt: Attempt,
     },
-    /// There is none now: the state of the sweep, and the reason.
+    /// No trial is available now. The fields give the state of the sweep and the reason.
     Nothing {
         state: &'static str,
         reason: String,

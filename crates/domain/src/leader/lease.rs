@@ -1,11 +1,11 @@
 //! Leases on preparing data, so that workers do not repeat each other's work.
 //!
-//! They are only in the leader's memory. Results do not depend on who computes them, so a lost
-//! lease or leader only repeats work.
+//! Leases exist only in the leader's memory. A result does not depend on which worker computes it,
+//! so losing a lease or the leader only causes repeated work.
 //!
-//! The work has steps, and each step has parts. Step [`WHOLE`] has one part: its holder reports the
-//! manifest. Workers that share the work first go through the other steps, in each of which they
-//! need the results of all earlier parts.
+//! The work has steps, and each step has parts. Step [`WHOLE`] has one part, whose lease holder
+//! reports the manifest. Workers that share the work first go through the other steps. In each of
+//! these steps, a worker needs the results of all earlier parts.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ pub const PARTS_MAX: usize = 1_024;
 pub const RESULT_BYTES_MAX: usize = 16 << 10;
 /// A part is given to another worker if its lease is not renewed for this time.
 const LEASE_MS: u64 = 10_000;
-/// Work that nobody asks about for this time is forgotten. The files of its parts are deleted
-/// later, as orphans.
+/// The leader forgets a preparation that gets no request for this time. The files of the
+/// preparation's parts are deleted later, as orphans.
 const IDLE_MS_MAX: u64 = 600_000;
 /// Maximum number of preparations, and the maximum size of all their results.
 const PREPARATIONS_MAX: usize = 1_024;
@@ -28,11 +28,11 @@ const RESULTS_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRequest {
-    /// That of the prepared data.
+    /// The key of the prepared data.
     pub key: Digest,
-    /// The version from which it is made.
+    /// The dataset version from which the data is prepared.
     pub dataset: Digest,
-    /// A random number for each lease.
+    /// Identifies the lease holder: a random number, new for each lease.
     pub holder: u64,
     pub step: u32,
     /// The number of parts of this step.
@@ -44,7 +44,7 @@ pub struct LeaseRequest {
 pub enum LeaseAction {
     /// Asks for a free part.
     Take,
-    /// `rows`: those that are done, and all.
+    /// Renews the lease on a part. `rows` has the number of finished rows and the total.
     Renew {
         part: u32,
         rows: (u64, u64),
@@ -63,19 +63,20 @@ pub struct LeaseReply {
     pub answer: LeaseAnswer,
     /// Whether several workers need the data. Otherwise it is not worth dividing the work.
     pub is_shared: bool,
-    /// The holder's rows in step [`WHOLE`], otherwise parts.
+    /// The progress: the lease holder's finished rows in step [`WHOLE`], or the finished parts in
+    /// any other step.
     pub done: u64,
     pub total: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseAnswer {
-    /// The fleet has the data.
+    /// The fleet already has the prepared data.
     Prepared,
     Granted {
         part: u32,
     },
-    /// Those of all parts of the step.
+    /// The results of all parts of the step.
     Results(Vec<String>),
     Wait,
 }
@@ -105,7 +106,7 @@ impl LeaseDemand {
     }
 }
 
-/// A worker that gets one of these prepares its data without a lease.
+/// Why a lease request was refused. The worker then prepares its data without a lease.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum LeaseError {
     #[error("too many datasets are being prepared")]
@@ -157,7 +158,7 @@ impl Part {
 }
 
 impl Leases {
-    /// Handles a request. It may be repeated.
+    /// Handles a lease request. Repeating a request is safe.
     ///
     /// # Errors
     /// A limit is reached, or the request does not fit earlier ones.
@@ -169,6 +170,7 @@ impl Leases {
     ) -> Result<LeaseReply, LeaseError> {
         self.0
             .retain(|_, work| now.since(work.last_request) < IDLE_MS_MAX);
+
         if demand.is_prepared {
             self.0.remove(&request.key);
             return Ok(LeaseReply {
@@ -178,6 +180,7 @@ impl Leases {
                 total: 0,
             });
         }
+
         let is_full = match request.action {
             _ if !self.0.contains_key(&request.key) => self.0.len() >= PREPARATIONS_MAX,
             LeaseAction::Finish { .. } => {
@@ -189,6 +192,7 @@ impl Leases {
         if is_full {
             return Err(LeaseError::TooMany);
         }
+
         let work = self.0.entry(request.key).or_default();
         work.last_request = now;
         work.handle(now, demand, request)
@@ -219,13 +223,13 @@ impl Work {
 
         match request.action {
             LeaseAction::Take => {
-                // The reply to an earlier request may be lost.
+                // The worker may already hold a part, if the reply to its earlier request was lost.
                 let own = parts.iter().position(|part| part.is_held_by(holder));
                 if let Some(at) = own.or_else(|| parts.iter().position(|part| part.is_free(now))) {
                     parts[at] = leased;
                     answer = LeaseAnswer::Granted { part: at as u32 };
-                    // Only at a grant: while one worker prepares everything, those that come later
-                    // must wait for it.
+                    // Update `is_shared` only when granting a lease: while one worker prepares
+                    // everything, workers that come later must wait for that worker.
                     self.is_shared |= demand.has_several;
                     self.rows = (0, 0);
                 } else if parts.iter().all(|part| part.result().is_some()) {
@@ -235,13 +239,13 @@ impl Work {
             }
             LeaseAction::Renew { part, rows } => {
                 let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
-                // It is free for a new leader.
+                // A new leader knows no leases, so the part that is being renewed may be free.
                 if part.is_held_by(holder) || part.is_free(now) {
                     *part = leased;
                     self.rows = rows;
                 }
             }
-            // Also from a holder that has lost its lease.
+            // A result is accepted even from a holder that has lost its lease.
             LeaseAction::Finish { part, result } => {
                 let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
                 if part.result().is_none() {

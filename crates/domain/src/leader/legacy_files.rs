@@ -1,16 +1,16 @@
-//! For workers up to version 0.3.0: lets the files that an earlier attempt has kept stay, if a
-//! later one writes the same names.
+//! Preserves the files of an earlier attempt when a later attempt writes files with the same names.
+//! This is for workers up to version 0.3.0.
 //!
-//! The leader adds them to the event under new names. `Cluster` still replaces a file by its name,
-//! as earlier logs expect.
+//! The leader adds the earlier files to the event under new names. `Cluster` still replaces a file
+//! that has the same name, as earlier logs expect.
 
 use crate::cluster::{ARTIFACTS_MAX, Cluster, check_artifact_name, not_kept_note};
 use crate::messages::order::WorkerEvent;
 
-/// Adds each file that the event would replace, as `attempt-N/NAME`, and a note on the files that
-/// do not fit.
+/// Adds to the event each file that the event would replace, renamed to `attempt-N/NAME`. Also adds
+/// a note about the files that exceed the limits.
 pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
-    // Without an objective, no trial is better than another, so all keep their large files.
+    // Without an objective, no trial is better than another, so all trials keep their large files.
     if let WorkerEvent::KeptLarge { id, large, .. } = event
         && cluster
             .sweep(id.trial.sweep)
@@ -40,7 +40,9 @@ pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
 
     let mut room = ARTIFACTS_MAX.saturating_sub(known.len());
     let mut take_room = || room.checked_sub(1).map(|rest| room = rest).is_some();
-    // New names come first: the last attempt has written the result.
+
+    // Files with new names get the free entries first, because the last attempt has written the
+    // result.
     let too_many = files.extract_if(.., |(name, _)| !known.contains_key(name) && !take_room());
     let mut lost: Vec<String> = too_many.map(|(name, _)| name).collect();
     let mut earlier = Vec::new();
@@ -49,6 +51,7 @@ pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
         let Some(old) = known.get(name).filter(|old| old.blob != *blob) else {
             continue;
         };
+
         let writer = trial.history.iter().rfind(|record| {
             let attempt = record.attempt.without_member();
             record.started <= old.added && attempt != id.attempt.without_member()
@@ -58,10 +61,12 @@ pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
         let new_name = names
             .find(|name| !known.contains_key(name))
             .unwrap_or_default();
+
         if check_artifact_name(&new_name).is_err() || !take_room() {
             lost.push(new_name);
             continue;
         }
+
         if sweep.is_large_file(trial.number, name, old.blob.digest) {
             large.push(new_name.clone());
         }

@@ -1,4 +1,4 @@
-//! Shows how far trials are with their downloads, and with preparing their data.
+//! Reports the progress of trials that download or prepare their data.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use crate::leader::{LoadingDocument, RUNNING_MAX};
 use crate::messages::order::{Activity, Loading};
 
 impl Leader {
-    /// The attempts and members that load, each with the name of its worker, from the last
-    /// heartbeats. Those that only wait come last.
+    /// The attempts and members that are loading data according to the last heartbeats, each with
+    /// the name of its worker. Attempts and members that only wait for rows come last.
     pub(super) fn loading<'a>(&self, cluster: &'a Cluster) -> Vec<(Loading, &'a str)> {
         let mut found = Vec::new();
         for worker in cluster.workers() {
@@ -23,7 +23,8 @@ impl Leader {
         found
     }
 
-    /// A line for each of the first members of a trial that load.
+    /// One line of text for each member of a trial that is loading data, up to [`RUNNING_MAX`]
+    /// lines.
     pub(super) fn describe_loading(&self, cluster: &Cluster, id: TrialId) -> Vec<String> {
         let sweep = cluster.sweep(id.sweep);
         let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
@@ -39,7 +40,7 @@ impl Leader {
         members.take(RUNNING_MAX).map(describe).collect()
     }
 
-    /// All members of a trial that load.
+    /// All members of a trial that are loading data.
     pub fn loading_of_trial(&self, cluster: &Cluster, id: TrialId) -> Vec<LoadingDocument> {
         let all = self.loading(cluster).into_iter();
         all.filter(|(loading, _)| loading.id.trial == id)
@@ -47,7 +48,7 @@ impl Leader {
             .collect()
     }
 
-    /// For each sweep, the first attempts and members that load.
+    /// For each sweep, the first [`RUNNING_MAX`] attempts and members that are loading data.
     pub fn loading_of_sweeps(&self, cluster: &Cluster) -> BTreeMap<SweepId, Vec<LoadingDocument>> {
         let mut sweeps = BTreeMap::<SweepId, Vec<LoadingDocument>>::new();
         for (loading, worker) in self.loading(cluster) {

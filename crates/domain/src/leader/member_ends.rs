@@ -5,8 +5,8 @@ use crate::id::{AttemptId, WallMs, WorkerId};
 use crate::messages::command::Command;
 use crate::model::fault::AttemptEnd;
 
-/// Returns the command that must come before the report of this end, and corrects a failure that is
-/// none.
+/// Returns the command that must come before the report of this member's end. Also corrects `end`
+/// if a reported failure is not a real failure.
 pub(super) fn judge_member_end(
     cluster: &Cluster,
     member: AttemptId,
@@ -16,13 +16,16 @@ pub(super) fn judge_member_end(
     let trial = cluster.current(member)?;
     let sweep = cluster.sweep(member.trial.sweep)?;
     sweep.spec.program.as_ref()?;
+
     let id = member.without_member();
     let is_first = member.attempt.member() == 0;
     let is_at_rung =
         trial.epochs() >= trial.target_epoch && trial.target_epoch < sweep.last_target();
+
     match end {
-        // Only the first member knows of the rung. When it ends its program, the others fail in
-        // their next exchange, perhaps long before its checkpoint is uploaded. So its end decides.
+        // Only the first member knows about the rung. When the first member stops its program, the
+        // other members fail in their next exchange, perhaps long before the checkpoint is
+        // uploaded. So the first member's end decides the outcome.
         AttemptEnd::Failed { .. } if !is_first && is_at_rung => {
             *end = AttemptEnd::Reached;
             None
@@ -34,8 +37,9 @@ pub(super) fn judge_member_end(
             Some(Command::FailMember { id, end, at })
         }
         AttemptEnd::Yielded | AttemptEnd::Stopped if !is_first => {
-            // A member without a slot has already ended, perhaps complete. A heartbeat that still
-            // lists the member gets an order to stop, and this second end only answers that order.
+            // A member without a slot has already ended, perhaps successfully. If a heartbeat still
+            // lists the member, the leader sends a stop order, and this second end is only the
+            // answer to that order.
             let members = cluster.fleet().members(id);
             let has_slot = members.iter().any(|(other, _)| *other == member);
             has_slot.then_some(Command::Interrupt { id, at })
@@ -44,9 +48,9 @@ pub(super) fn judge_member_end(
     }
 }
 
-/// Returns the commands that must come before the loss of these members. Without them the attempts
-/// would end at once, and the checkpoints that their other members are uploading would no longer
-/// count.
+/// Returns the commands that must come before the loss of these members. Without these commands the
+/// attempts would end at once, and the checkpoints that the surviving members are uploading would
+/// no longer count.
 pub(super) fn judge_loss(
     cluster: &Cluster,
     worker: WorkerId,

@@ -1,9 +1,9 @@
-//! The leader: heartbeats, timeouts and placement. It changes the state only by proposing commands,
-//! and its own data is not replicated.
+//! The leader handles heartbeats, timeouts and placement. It changes the replicated state only by
+//! proposing commands. The leader's own data is not replicated.
 //!
-//! `pending` contains the proposals that are not applied yet, so that decisions take them into
-//! account. A new leader starts from the replicated state and finds out from heartbeats which
-//! orders are missing.
+//! `pending` contains the proposals that are not applied yet, so that the leader's decisions take
+//! these proposals into account. A new leader starts from the replicated state and finds out from
+//! heartbeats which orders the workers have missed.
 
 mod asks;
 pub mod deployment;
@@ -48,16 +48,16 @@ use crate::model::worker::WorkerInfo;
 use crate::model::worker_timeouts::WorkerTimeouts;
 use scheduler::queues::SweepQueues;
 
-/// Limits and times of the leader.
+/// The leader's limits and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
     pub timeouts: WorkerTimeouts,
     /// Additional time for workers to connect to a new leader, or after an outage.
     pub start_grace_ms: u64,
-    /// The workers of the last leader have exited, so there is no need to wait for them.
+    /// True if the previous leader's workers have exited, so there is no need to wait for them.
     pub workers_gone: bool,
-    /// Wait before a failed or lost trial starts again. It doubles with each attempt up to
-    /// `backoff_ms_max`.
+    /// The delay before a failed or lost trial starts again. The delay doubles with each attempt,
+    /// up to `backoff_ms_max`.
     pub backoff_ms: u64,
     pub backoff_ms_max: u64,
     /// Maximum number of blobs that are deleted at a time.
@@ -66,17 +66,18 @@ pub struct LeaderConfig {
     pub suggest_max: u32,
     /// Maximum number of external clients that wait at a time.
     pub asks_max: usize,
-    /// Time without a coordinator does not count towards the deadlines of external trials. False if
-    /// clients need no running coordinator, because their commands open the data directory
+    /// True if coordinator downtime does not count towards the deadlines of external trials. False
+    /// if clients need no running coordinator, because their commands open the data directory
     /// themselves.
     pub outages_move_deadlines: bool,
-    /// Right after a save, a trial makes way for one that is ahead of it in the order.
+    /// Whether a trial that has just saved a checkpoint is preempted for a trial that is ahead of
+    /// it in the queue.
     pub interrupts: bool,
-    /// A job that runs for less is short. Not 0. The other times of the order and of reservations
-    /// are multiples of it.
+    /// A job counts as short if it runs for less than this time. Must not be 0. The other durations
+    /// for queue order and reservations are multiples of this time.
     pub short_ms: u64,
-    /// A trial that fails early may be tried on another machine. False where machines cannot be the
-    /// cause.
+    /// Whether a trial that fails early may be retried on another machine. False where a machine
+    /// cannot be the cause of a failure.
     pub blames_machines: bool,
 }
 
@@ -100,23 +101,25 @@ impl Default for LeaderConfig {
 }
 
 impl LeaderConfig {
-    /// For how long others may overtake a reservation, or a long sweep of their user: by default a
-    /// day.
+    /// How long other sweeps may overtake a reservation, or a long sweep of the same user. The
+    /// default is one day.
     fn patience_ms(&self) -> u64 {
         self.short_ms.saturating_mul(48)
     }
 
-    /// For how long a save or a start counts as just now: by default 5 s. The log and the sampler
-    /// always need some time.
+    /// How long a checkpoint or a start counts as having just happened. The default is 5 s. There
+    /// is a minimum, because the log and the sampler always need some time.
     fn moment_ms(&self) -> u64 {
         (self.short_ms / 360).max(250)
     }
 }
 
-/// What a proposal changes when it is applied. Decisions treat that as done.
+/// What a proposal will change when it is applied. The leader's decisions treat these changes as
+/// already made.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Pending {
-    /// Trials that start, and their slots. With several workers, a trial has one entry for each.
+    /// Trials that start, and their slots. A trial on several workers has one entry for each
+    /// member.
     starts: Vec<(TrialId, Place)>,
     /// Trials whose attempt ends, and the slots that become free.
     ends: Vec<(TrialId, SlotId)>,
@@ -131,39 +134,41 @@ struct Pending {
     /// The worker that this proposal adds, removes or drains.
     worker: Option<WorkerId>,
     condemns: bool,
-    /// It interrupts trials for others.
+    /// Whether this proposal preempts trials.
     preempts: bool,
-    /// Blobs that it reports as deleted.
+    /// The blobs that this proposal reports as deleted.
     deleted: Vec<Digest>,
     published: Vec<garbage_collection::PublishedBlobs>,
 }
 
-/// See the description of this module.
+/// The leader's in-memory state. See the description of this module.
 #[derive(Clone, Debug)]
 pub struct Leader {
     config: LeaderConfig,
     next_tag: u64,
     pending: BTreeMap<u64, Pending>,
     contacts: BTreeMap<WorkerId, Contact>,
-    /// Until when the last outage counts, and whether it did at the last tick. See
-    /// [`WorkerTimeouts::outage_ms`].
+    /// When the last outage stops counting, and whether the outage still counted at the last tick.
+    /// See [`WorkerTimeouts::outage_ms`].
     outage_end: Now,
     is_outage: bool,
-    /// The sweeps in place of which a lost worker may still run a trial.
+    /// For each lost worker, the in-place sweeps of which the worker may still be running a trial.
     unconfirmed: BTreeMap<WorkerId, BTreeSet<SweepId>>,
     /// Workers that were lost recently, oldest first.
     lost: VecDeque<LostWorker>,
-    /// Workers that were lost or have left, and since when, oldest first.
+    /// Workers that were lost or have left, each with the time when that happened, oldest first.
     away: VecDeque<(WorkerInfo, Now)>,
     /// The attempts that lost workers may still run.
     stranded: BTreeMap<WorkerId, Vec<health::rejoin::Stranded>>,
     health: health::failures::Health,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
-    /// Open sweeps that have had a turn, and whether their sampler uses results.
+    /// The open sweeps that a scheduling pass has considered, each with whether its sampler uses
+    /// results.
     uses_results: BTreeMap<SweepId, bool>,
     sweep_queues: SweepQueues,
-    /// Idle slots that are kept for a trial that needs several, and its sweep.
+    /// Idle slots that are reserved for a trial that needs several slots, each with that trial's
+    /// sweep.
     reserved: BTreeMap<SlotId, SweepId>,
     /// By whether they need GPUs.
     reservation_holders: BTreeMap<bool, scheduler::pass::ReservationHolder>,
@@ -171,26 +176,28 @@ pub struct Leader {
     saves: BTreeMap<AttemptId, scheduler::preemption::Save>,
     /// Trials that were told to make way and have not started again, and for which sweep.
     made_way: BTreeMap<TrialId, SweepId>,
-    /// When a trial that failed or was lost may start again, or a running one may get a new member.
+    /// The earliest time at which a failed or lost trial may start again, or a running trial may
+    /// get a new member.
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
     cut_short: Vec<evictions::CutShort>,
     claims: BTreeMap<AttemptId, garbage_collection::BlobClaims>,
     /// Whether blobs are being deleted.
     deleting: bool,
-    /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them
-    /// again.
+    /// Deleted blobs whose deletion report the log did not accept. Nobody can upload these blobs
+    /// again until the log accepts the report.
     unreported: Vec<Digest>,
     /// Requests of waiting external clients, oldest first, each with its sweep.
     asks: Vec<(SweepId, u64)>,
-    /// External sweeps whose sampler was asked whether any points are left, and `Sweep::next` at
-    /// that time. While that has not changed, the sampler is not asked again.
+    /// External sweeps whose sampler was asked whether any points are left, each with `Sweep::next`
+    /// at that time. The sampler is not asked again until `Sweep::next` changes.
     probed: BTreeMap<SweepId, u32>,
     /// Attempts and members that were ordered to give back their slot, and when.
     taken_back: BTreeMap<AttemptId, Now>,
-    /// Attempts that are ended because they wait for a disk, and so cannot save a checkpoint.
+    /// Attempts that are being stopped because they wait for a disk. Such an attempt cannot save a
+    /// checkpoint.
     moving: BTreeSet<AttemptId>,
-    /// Attempts on several workers that only have to evaluate and save.
+    /// Attempts on several workers that have finished training, and only have to evaluate and save.
     finishing: BTreeSet<AttemptId>,
     /// See [`Input::GpuLimits`].
     gpu_limits: BTreeMap<String, u32>,
@@ -320,6 +327,7 @@ impl Leader {
                         self.suggesting.remove(&sweep);
                     }
                 }
+
                 let mut actions = Vec::new();
                 for effect in effects {
                     actions.extend(self.handle_effect(time, cluster, effect));
@@ -349,16 +357,19 @@ impl Leader {
                     self.suggesting.remove(&sweep);
                     return self.schedule(time, cluster);
                 }
+
                 if parameters.is_empty() && exhausted.is_none() {
-                    // The sampler does not know the sweep yet. It is asked again with the next
-                    // input.
+                    // The sampler does not know the sweep yet. The leader asks the sampler again on
+                    // the next input.
                     self.suggesting.remove(&sweep);
                     self.probed.remove(&sweep);
                     return vec![];
                 }
+
                 if let Some(sweep) = found.filter(|s| s.spec.is_external()) {
                     return self.create_for_clients(time, sweep, seen, parameters, exhausted);
                 }
+
                 let command = Command::CreateTrials {
                     sweep,
                     first,
@@ -399,7 +410,7 @@ impl Leader {
         }
     }
 
-    /// How many GPUs the trials of this owner of sweeps may have at a time, if there is a limit.
+    /// The maximum number of GPUs that this user's trials may use at a time, if there is a limit.
     pub fn gpu_limit(&self, owner: Option<&str>) -> Option<u32> {
         self.gpu_limits.get(owner?).copied()
     }
@@ -494,6 +505,7 @@ impl Leader {
             self.not_before.remove(&trial);
             return;
         }
+
         let doubled = self
             .config
             .backoff_ms

@@ -1,4 +1,5 @@
-//! Orders for workers. They follow from the replicated state and can be repeated safely.
+//! Builds the orders for workers. An order follows from the replicated state and can be repeated
+//! safely.
 
 use std::borrow::Cow;
 
@@ -13,10 +14,11 @@ use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Action> {
     let sweep = cluster.sweep(id.trial.sweep)?;
     let trial = cluster.current(id)?;
+
     // A trial that trains longer than its sweep has a spec of its own.
     let spec = match sweep.spec_of(trial) {
-        // Only a named token has an account. The coordinator's own sweeps have specs from
-        // deployments, which users can write.
+        // Only a sweep that was submitted with a named token may have an account. The coordinator's
+        // own sweeps get their specs from deployments, which users can write.
         own if sweep.owner().is_none()
             && own.program.iter().any(|program| program.account.is_some()) =>
         {
@@ -62,8 +64,9 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
     })
 }
 
-/// The order to send missing blobs again, unless their event no longer matters. An event is
-/// repeated if its acknowledgement was lost, and retention may have deleted its checkpoint by then.
+/// The order to upload missing blobs again, unless their event no longer matters. A worker repeats
+/// an event whose acknowledgement was lost, and retention may have deleted the event's checkpoint
+/// by then.
 pub(super) fn upload_again(
     cluster: &Cluster,
     worker: WorkerId,
@@ -90,7 +93,7 @@ impl Leader {
         self.capabilities()(worker).has(crate::model::capability::ATTACH)
     }
 
-    /// Warns if running trials of a sweep would not take these limits from an edit.
+    /// Returns a warning if an edit to these limits would not reach the running trials of a sweep.
     pub fn why_limits_stay(
         &self,
         cluster: &Cluster,
@@ -102,6 +105,7 @@ impl Leader {
             |worker: &&WorkerState| worker.attempts().any(|(_, one)| one.trial.sweep == id);
         let mut workers = cluster.workers().filter(runs_it).peekable();
         workers.peek().filter(|_| new != old)?;
+
         let ms = |limit: Option<Millis>| limit.map_or(u64::MAX, |limit| limit.0);
         if ms(new.time) < ms(old.time) || ms(new.no_progress) < ms(old.no_progress) {
             return Some(
@@ -109,6 +113,7 @@ impl Leader {
                     .to_owned(),
             );
         }
+
         let older = workers.find(|worker| !self.capabilities()(worker.id()).has(RAISED_LIMITS))?;
         Some(format!(
             "running trials on {} keep their old limits, because that worker is an older version of bonfire; \
@@ -117,8 +122,9 @@ impl Leader {
         ))
     }
 
-    /// Tells the attempts on a worker the limits of their sweeps, if those were edited. A worker
-    /// does not say which limits it has, so each heartbeat is answered with these orders.
+    /// Sends the attempts on a worker the limits of their sweeps, if the sweeps were edited. A
+    /// worker does not report which limits it has, so the leader answers each heartbeat with these
+    /// orders.
     pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
         if !self.capabilities()(worker.id()).has(RAISED_LIMITS) {
             return vec![];
@@ -155,6 +161,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             if !status.attempts.contains(&id) {
                 actions.extend(start(cluster, SlotId { worker, slot }, id));
             }
+
             let is_draining = cluster.is_drained(state, id);
             let save = match cluster.current(id) {
                 Some(_) if cluster.has_only_idle_members(id) => Some(false),
@@ -163,7 +170,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
                     .sweep(id.trial.sweep)
                     .and_then(|sweep| sweep.saves_at_stop(trial))
                     .or(is_draining.then_some(true)),
-                // Another member failed. This one keeps its slot until it reports its own end.
+                // Another member failed. This member keeps its slot until it reports its own end.
                 None => Some(false),
             };
             if let Some(save) = save {
@@ -177,8 +184,8 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
     for id in status.attempts.iter().copied() {
         let slot = cluster.current(id).and_then(|trial| trial.slot);
         let has_slot = cluster.worker(worker).is_some_and(|w| w.has_attempt(id));
-        // A member that has just ended has no slot any more. It needs no order if the first member
-        // of its attempt runs here, too.
+        // A member that has just ended no longer has a slot. That member needs no stop order if the
+        // first member of its attempt runs on this worker, too.
         if !has_slot && !slot.is_some_and(is_here) {
             let order = Order::Stop { id, save: false };
             actions.push(Action::Order { worker, order });

@@ -1,9 +1,9 @@
-//! Chooses the slots of the fleet on which an attempt can start now, or explains why there are
-//! none.
+//! Chooses the slots of the fleet on which an attempt can start now, or explains why there are no
+//! such slots.
 //!
-//! A member of an attempt gets any free slots of one worker that has the memory for it. All GPUs of
-//! an attempt are of one model. Of the workers with free capacity, the one with the fewest idle
-//! GPUs comes first.
+//! A member of an attempt gets any free slots of one worker that has enough memory for the member.
+//! All GPUs of an attempt are of one model. Among the workers with free capacity, the worker with
+//! the fewest idle GPUs is preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,21 +24,21 @@ use crate::spec::Spec;
 
 /// The places that are free for the members of a spec.
 struct Found<'a> {
-    /// The best one first.
+    /// The free places, best first.
     free: Vec<Free<'a>>,
-    /// For how many members each worker has memory left.
+    /// For each worker, the number of members that fit into its free memory.
     memory: BTreeMap<WorkerId, usize>,
 }
 
-/// Where attempts of this spec can start now, the best first: for each attempt, a place for each
-/// member. They all fit at once.
+/// Finds where attempts of this spec can start now, best first. The result has one list for each
+/// attempt, with one place for each member. All of these attempts fit at the same time.
 ///
-/// - `may_queue`: an attempt may wait behind a running one.
-/// - `usable`: other workers are skipped.
+/// - `may_queue`: whether an attempt may wait behind a running attempt.
+/// - `usable`: selects the workers to consider.
 ///
 /// # Errors
-/// If there is none: the most informative [`Unschedulable`]. Only with [`Unschedulable::AllBusy`]
-/// and [`Unschedulable::TooFew`] can the end of an attempt help.
+/// If no attempt can start, returns the most informative [`Unschedulable`]. Waiting for an attempt
+/// to end can only help with [`Unschedulable::AllBusy`] and [`Unschedulable::TooFew`].
 pub fn decide_starts(
     cluster: &Cluster,
     capabilities: impl Fn(WorkerId) -> Capabilities,
@@ -71,7 +71,8 @@ pub fn decide_starts(
         let mut alike = within_memory(alike, memory.clone());
         most = most.max(alike.len());
         in_all += alike.len();
-        // Fewer members are possible if the spec allows it.
+
+        // A group may have fewer members than `workers` if the spec allows that.
         loop {
             let size = alike.len().clamp(members_min, workers);
             let Some(group) = take_group(&mut alike, size) else {
@@ -112,6 +113,7 @@ pub fn decide_joins(
     else {
         return Vec::new();
     };
+
     let slot = worker.info.slots.get(usize::from(beside.slot.0));
     let model = slot.map_or("", |slot| gpu::model(&worker.info.labels, &slot.device));
     free.retain(|other| {
@@ -124,7 +126,7 @@ pub fn decide_joins(
 /// The free places for one member.
 ///
 /// # Errors
-/// If there is none: the most informative [`Unschedulable`].
+/// If no place is free, returns the most informative [`Unschedulable`].
 fn find_free<'a>(
     cluster: &'a Cluster,
     capabilities: impl Fn(WorkerId) -> Capabilities,
@@ -140,6 +142,7 @@ fn find_free<'a>(
     };
     let by_model =
         has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));
+
     let mut free = Vec::new();
     let mut memory = BTreeMap::new();
     let mut skip = Unschedulable::NoWorkers;
@@ -206,7 +209,7 @@ fn find_free<'a>(
     })
 }
 
-/// The best places of each worker, as many as it has memory for.
+/// Keeps the best places of each worker, as many as fit into the worker's free memory.
 fn within_memory(free: Vec<Free<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> Vec<Place> {
     let mut places: Vec<Place> = free.into_iter().map(|free| free.place).collect();
     places.retain(|place| {
@@ -216,7 +219,8 @@ fn within_memory(free: Vec<Free<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> 
     places
 }
 
-/// Built-in models only train together within a numerics class, for bit-identical results.
+/// Whether members on these two slots may train together. The members of a built-in model must be
+/// in one numerics class, so that results are bit-identical.
 fn has_same_numerics(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
     let class = |id: SlotId| {
         let worker = cluster.worker(id.worker)?;
@@ -230,18 +234,21 @@ fn has_same_numerics(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId)
 }
 
 /// Chooses free places for a group. Programs expect the same number of members on each machine, so
-/// this uses as few machines as possible with equal numbers, or else those with the most free
-/// places. Places of one machine are consecutive.
+/// this function spreads the members evenly over as few machines as possible. If no even spread
+/// exists, it uses the machines with the most free places. The places of one machine are
+/// consecutive in the result.
 fn take_group(free: &mut Vec<Place>, wanted: usize) -> Option<Vec<Place>> {
     if free.len() < wanted {
         return None;
     }
+
     let mut by_worker: BTreeMap<WorkerId, Vec<usize>> = BTreeMap::new();
     for (index, place) in free.iter().enumerate() {
         by_worker.entry(place.worker).or_default().push(index);
     }
     let mut machines: Vec<Vec<usize>> = by_worker.into_values().collect();
     machines.sort_unstable(); // by their best places
+
     let divisors = (1..=wanted).filter(|count| wanted.is_multiple_of(*count));
     let mut even = divisors.filter_map(|count| {
         let each = wanted / count;
@@ -254,6 +261,7 @@ fn take_group(free: &mut Vec<Place>, wanted: usize) -> Option<Vec<Place>> {
         machines.sort_by_key(|places| Reverse(places.len()));
         machines.concat().into_iter().take(wanted).collect()
     });
+
     let group: Vec<Place> = chosen.iter().map(|index| free[*index].clone()).collect();
     free.retain(|place| !group.contains(place));
     Some(group)

@@ -1,9 +1,9 @@
-//! Pools: asks a cluster for workers when trials wait, and gives back what is not needed. The
-//! cluster does the scheduling.
+//! A pool asks an external cluster for workers when trials wait, and cancels the jobs that are not
+//! needed. The cluster schedules the jobs.
 //!
-//! A job has one worker. Workers end by themselves when they are idle, so a pool never ends a job
-//! whose worker is connected. The caller stores the name of a job before it asks for it. So a new
-//! leader knows all jobs, and finds them in the cluster by their names.
+//! Each job runs one worker. Workers exit by themselves when they are idle, so a pool never stops a
+//! job whose worker is connected. The caller stores the name of a job before it submits the job. So
+//! a new leader knows all jobs, and finds them in the cluster by name.
 
 mod documents;
 mod jobs;
@@ -26,24 +26,25 @@ pub use documents::{JobDocument, PoolDocument};
 pub use offer::Offer;
 use state::Pool;
 
-/// What decisions use of the configuration of a pool.
+/// The part of a pool's configuration that the pool's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolSettings {
     pub name: String,
     pub kind: &'static str,
-    /// Whether the cluster can list its jobs. If not, only their workers show how they are.
+    /// Whether the cluster can list its jobs. If not, only a job's worker shows the state of the
+    /// job.
     pub can_list: bool,
     pub offer: Offer,
-    /// Maximum number of jobs, waiting ones included.
+    /// Maximum number of jobs, including queued jobs.
     pub max: usize,
-    /// How long a worker stays without work.
+    /// How long an idle worker waits for work before it exits.
     pub idle_ms: u64,
 }
 
-/// Waiting trials and present workers.
+/// The input of the pools' decisions: the waiting trials and the current workers.
 #[derive(Clone, Debug, Default)]
 pub struct PoolSituation {
-    /// In the order in which sweeps get slots.
+    /// What each sweep could start, in the order in which sweeps get slots.
     pub demands: Vec<SweepDemand>,
     pub machines: Vec<Machine>,
     /// The jobs whose workers were lost, and may come back.
@@ -55,11 +56,11 @@ pub struct PoolSituation {
 pub struct SweepDemand {
     pub sweep: String,
     pub spec: Arc<Spec>,
-    /// Of all its trials together.
+    /// The number of members of all the trials that the sweep could start.
     pub members: usize,
     /// Minimum and maximum number of members that start together.
     pub group: (usize, usize),
-    /// The time that a trial needs until its work is safe.
+    /// The time that a trial needs until its work is saved.
     pub save_ms: u64,
 }
 
@@ -68,7 +69,8 @@ pub struct SweepDemand {
 pub struct Machine {
     pub info: WorkerInfo,
     pub capabilities: Capabilities,
-    /// What is taken of it. All slots are, if no trial can start there.
+    /// The worker's resources that are in use. If no trial can start on the worker, all slots count
+    /// as in use.
     pub load: Load,
     pub time: Option<JobTime>,
 }
@@ -84,18 +86,19 @@ impl Machine {
 pub enum Request {
     /// Ask the cluster for its jobs. The answer is [`Reply::Listed`].
     List,
-    /// Store the name, and then ask the cluster for the job. The answer is [`Reply::Started`].
+    /// Store the job's name, and then submit the job to the cluster. The answer is
+    /// [`Reply::Started`].
     Start { job: String },
-    /// End the job if it still exists, and remove what it has left. The answer is
+    /// Stop the job if it still exists, and remove whatever the job has left behind. The answer is
     /// [`Reply::Stopped`].
     Stop { job: String, has_failed: bool },
     /// Store that the worker of the job has joined.
     MarkJoined { job: String },
-    /// Remove the stored name.
+    /// Remove the job's stored name.
     Forget { job: String },
 }
 
-/// The answer to a [`Request`]. Errors are texts for users.
+/// The answer to a [`Request`]. The errors are messages for users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Listed(Result<BTreeMap<String, JobState>, ClusterError>),
@@ -103,7 +106,7 @@ pub enum Reply {
         job: String,
         result: Result<(), ClusterError>,
     },
-    /// `last_lines`: the output of a job that has failed.
+    /// `last_lines` is the end of the job's output, if the job has failed.
     Stopped {
         job: String,
         last_lines: String,
@@ -111,16 +114,16 @@ pub enum Reply {
     },
 }
 
-/// Why a cluster has not done what it was asked.
+/// Why a request to a cluster has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
-    /// It takes no further job until another one has ended.
+    /// The cluster accepts no further job until another job has ended.
     #[error("{0}")]
     Full(String),
-    /// It does not answer for now. It may have carried out the request all the same.
+    /// The cluster does not answer for now, but may still have carried out the request.
     #[error("{0}")]
     Busy(String),
-    /// Nothing suggests that waiting helps.
+    /// Any other error: nothing suggests that waiting helps.
     #[error("{0}")]
     Broken(String),
 }
@@ -128,14 +131,14 @@ pub enum ClusterError {
 /// What the cluster says about a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// With the cluster's reason, if it gives one.
+    /// The job is queued, with the cluster's reason if the cluster gives one.
     Queued(Option<String>),
     Running,
-    /// It has ended by itself, or was cancelled or preempted.
+    /// The job has ended by itself, or was cancelled or preempted.
     Ended,
     Failed(String),
-    /// The cluster has ended it for lack of disk or memory, or at its deadline. Its trials get the
-    /// reason.
+    /// The cluster has ended the job for lack of disk or memory, or at the job's deadline. The
+    /// reason is passed on to the job's trials.
     Evicted(crate::model::allocation::Eviction),
 }
 
@@ -148,10 +151,10 @@ impl JobState {
 /// The result of [`Pools::decide`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolDecision {
-    /// Each with the position of its pool.
+    /// The requests for the caller, each with the index of its pool.
     pub requests: Vec<(usize, Request)>,
-    /// Workers that wait for the other members of a group. They get
-    /// [`Order::Stay`](crate::messages::order::Order::Stay).
+    /// Idle workers that must not exit, because they wait for the other members of a group. These
+    /// workers get [`Order::Stay`](crate::messages::order::Order::Stay).
     pub keep: BTreeSet<WorkerId>,
 }
 
@@ -164,7 +167,7 @@ pub struct Pools {
 }
 
 impl Pools {
-    /// `seed`: for the names of jobs. It must differ from those of earlier leaders.
+    /// Job names are derived from `seed`, which must differ from the seeds of earlier leaders.
     pub fn new(settings: impl IntoIterator<Item = PoolSettings>, seed: u64) -> Pools {
         Pools {
             pools: settings.into_iter().map(Pool::new).collect(),
@@ -173,7 +176,7 @@ impl Pools {
         }
     }
 
-    /// Takes over a stored job, unless it is known or its pool is not configured.
+    /// Takes over a stored job, unless the job is already known or its pool is not configured.
     pub fn adopt(&mut self, now: Now, job: &str, has_joined: bool) {
         let name = job.rsplit_once('-').map(|(pool, _)| pool);
         let mut pools = self.pools.iter_mut();
@@ -182,13 +185,13 @@ impl Pools {
         }
     }
 
-    /// Takes in the answer to a request for the pool at this position. Returns what went wrong, for
-    /// the log.
+    /// Handles the reply to a request of the pool with this index. Returns an error message for the
+    /// log, if something went wrong.
     pub fn receive(&mut self, now: Now, pool: usize, reply: Reply) -> Option<String> {
         self.pools.get_mut(pool)?.receive(now, reply)
     }
 
-    /// Lets the pool with this name ask for jobs again, whatever has failed before.
+    /// Lets the pool with this name submit jobs again, regardless of earlier failures.
     pub fn resume(&mut self, name: &str) {
         let pools = self.pools.iter_mut();
         pools
@@ -196,13 +199,13 @@ impl Pools {
             .for_each(Pool::resume);
     }
 
-    /// From now on, ends all jobs and asks for none.
+    /// From now on, all pools stop their jobs and submit no new jobs.
     pub fn release(&mut self) {
         self.pools.iter_mut().for_each(Pool::release);
     }
 
-    /// Decides what to ask for and what to give back. Call this regularly. Never blocks and reads
-    /// no clock.
+    /// Decides which jobs to submit and which jobs to stop. Call this regularly. Never blocks and
+    /// reads no clock.
     pub fn decide(&mut self, now: Now, situation: &PoolSituation) -> PoolDecision {
         let machines = situation.machines.iter();
         let by_job: BTreeMap<&str, &Machine> = machines
@@ -211,8 +214,10 @@ impl Pools {
         for pool in &mut self.pools {
             pool.observe(now, situation, &by_job);
         }
+
         let supplies: Vec<_> = self.pools.iter().map(Pool::supply).collect();
         let plan = plan::decide_jobs(situation, &supplies);
+
         let mut requests = Vec::new();
         for (index, (pool, wanted)) in self.pools.iter_mut().zip(plan.jobs).enumerate() {
             let new_name = |pool: &str| {
@@ -223,6 +228,7 @@ impl Pools {
             let of_pool = pool.act(now, wanted, new_name);
             requests.extend(of_pool.into_iter().map(|request| (index, request)));
         }
+
         PoolDecision {
             requests,
             keep: plan.keep,

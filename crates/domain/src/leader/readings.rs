@@ -1,4 +1,4 @@
-//! Collects the load of GPUs and the progress of jobs, and writes both to the log now and then. No
+//! Collects the load of GPUs and the progress of jobs, and periodically writes both to the log. No
 //! decision depends on these readings.
 
 use std::collections::BTreeMap;
@@ -14,20 +14,22 @@ use crate::placement::gpu_share;
 
 const LOADS_EVERY_MS: u64 = 60_000;
 const PROGRESS_EVERY_MS: u64 = 3_000;
-/// A heartbeat says nothing about a longer silence before it.
+/// The longest period that one reading covers. A heartbeat says nothing about a longer silence
+/// before that heartbeat.
 const READING_MS_MAX: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readings {
     /// When each worker has last sent the loads of its GPUs.
     heard: BTreeMap<WorkerId, Now>,
-    /// Since when each held GPU is idle, by its device and its holder.
+    /// When each allocated GPU became idle, by the GPU's device and the attempt that holds the GPU.
     idle: BTreeMap<WorkerId, BTreeMap<(String, AttemptId), Now>>,
     loads: BTreeMap<(Day, Option<String>), GpuTime>,
     loads_written: Now,
     progress: BTreeMap<AttemptId, Progress>,
     progress_written: Now,
-    /// How far built-in models have come. This is only shown, and never written to the log.
+    /// The epochs that built-in models have trained. These are only displayed, and never written to
+    /// the log.
     epochs: BTreeMap<AttemptId, f64>,
     /// The length of `epochs` after ended attempts were last removed.
     epochs_kept: usize,
@@ -45,8 +47,10 @@ impl Readings {
         let Some(worker) = cluster.worker(id).filter(|_| !gpus.is_empty()) else {
             return;
         };
+
         let last = self.heard.insert(id, time.now).unwrap_or(time.now);
         let ms = time.now.since(last).min(READING_MS_MAX);
+
         for (attempt, sweep, place) in cluster.running_on(worker) {
             let devices = place.devices(&worker.info);
             let measured = ms * u64::from(gpu_share(&sweep.spec).min(100));
@@ -61,6 +65,7 @@ impl Readings {
                     measured,
                     busy,
                 });
+
                 if gpu.is_idle() {
                     let key = (gpu.device.clone(), attempt);
                     let since = earlier.get(&key).copied().unwrap_or(time.now);
@@ -76,7 +81,7 @@ impl Readings {
     }
 
     pub(super) fn add_epochs(&mut self, cluster: &Cluster, id: AttemptId, epochs: f64) {
-        // Programs number their epochs in their own ways.
+        // Skip programs, because each program numbers its epochs in its own way.
         let sweep = cluster.sweep(id.trial.sweep);
         if !epochs.is_finite() || sweep.is_none_or(|sweep| sweep.spec.program.is_some()) {
             return;
@@ -89,16 +94,19 @@ impl Readings {
         }
     }
 
-    /// Trials of a search for an objective show their evaluations instead.
+    /// Records the progress of a job. Trials that search for an objective are skipped, because they
+    /// show their evaluations instead.
     pub(super) fn add_progress(&mut self, cluster: &Cluster, id: AttemptId, progress: Progress) {
         let Some(sweep) = cluster.sweep(id.trial.sweep) else {
             return;
         };
+
         let spec = &sweep.spec;
         let is_job = spec.program.is_some() && (spec.search.is_none() || !spec.has_objective());
         let Some(trial) = is_job.then(|| sweep.trial(id.trial.number)).flatten() else {
             return;
         };
+
         // Steps are only shown before the first epoch, and for a program that counts steps.
         let shows_steps =
             progress.epoch == 0 || spec.program.iter().any(|program| program.by_steps);
@@ -122,7 +130,7 @@ impl Leader {
             .collect()
     }
 
-    /// For how long an attempt has held a GPU without work, as far as this leader has seen.
+    /// How long an attempt has held an idle GPU, as far as this leader has seen.
     pub fn idle_ms(
         &self,
         now: Now,
@@ -150,8 +158,8 @@ impl Leader {
             .collect()
     }
 
-    /// The readings of work that has ended are written at once, because the coordinator of
-    /// `bonfire run` ends with that work.
+    /// Proposes the readings that are due for the log. The readings of work that has ended are
+    /// written at once, because the coordinator of `bonfire run` exits when that work ends.
     pub(crate) fn write_readings(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
         let mut commands = Vec::new();
         let is_due = time.now.since(self.readings.loads_written) >= LOADS_EVERY_MS;
@@ -163,6 +171,7 @@ impl Leader {
             self.readings.loads.clear();
             self.readings.loads_written = time.now;
         }
+
         let readings = &mut self.readings;
         let is_due = time.now.since(readings.progress_written) >= PROGRESS_EVERY_MS;
         if readings
@@ -175,6 +184,7 @@ impl Leader {
             ));
             readings.progress_written = time.now;
         }
+
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the servers of a deployment, and the command for its next step
+//! Finds the servers of a deployment, and builds the command for the deployment's next step
 //! ([`crate::leader::deployment`]).
 
 use super::{Leader, Time};
@@ -12,29 +12,32 @@ use crate::model::fault::AttemptEnd;
 use crate::model::place::Place;
 use crate::placement::Load;
 
-/// After a server has failed and is not restarted, the next one starts this much later.
+/// After a server has failed and is not restarted, the next server starts this much later.
 const FAILED_PAUSE_MS: u64 = 30_000;
-/// No server moves to a worker on which one of this many newest ones has failed.
+/// No server moves to a worker on which one of the sweep's newest servers has failed. This is the
+/// number of servers that are checked.
 const REMEMBERED_SERVERS: u32 = 16;
 
 /// What the leader has found out about a deployment.
 #[derive(Clone, Debug, Default)]
 pub struct Review {
-    /// It must be applied or refused before the next review.
+    /// The command for the next step. The command must be applied or refused before the next
+    /// review.
     pub command: Option<Command>,
-    /// The newest sweep with wanted servers; empty if there is none.
+    /// The name of the newest sweep with desired servers. Empty if there is no such sweep.
     pub sweep: String,
     pub status: Status,
 }
 
 impl Leader {
-    /// The deployments that may have servers, also deleted ones. A name may appear twice.
+    /// The deployments that may have servers, including deleted deployments. A name may appear
+    /// twice.
     pub fn deployments(&self) -> impl Iterator<Item = &String> {
         self.sweep_queues.deployments.values()
     }
 
-    /// Compares the servers of a deployment with the wanted ones. `wanted` is `None` if it was
-    /// deleted.
+    /// Compares the current servers of a deployment with the desired servers. `wanted` is `None` if
+    /// the deployment was deleted.
     pub fn review(
         &self,
         time: Time,
@@ -62,13 +65,15 @@ impl Leader {
         let replicas = wanted.map_or(0, |wanted| wanted.replicas);
         let at = time.wall;
         let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
+
         let step = step.or_else(|| {
             let hangs = |server: &&Server| {
                 let attempt = cluster
                     .sweep(server.trial.sweep)
                     .zip(cluster.trial(server.trial))
                     .map(|(sweep, trial)| sweep.attempt_of(&trial));
-                // An old one stays until its successor is ready, like any other that may come back.
+                // A hanging old server stays until its successor is ready, like any other old
+                // server that may recover.
                 let is_awaited = server.is_new && server.phase == ServerPhase::Starting;
                 is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
             };
@@ -77,17 +82,20 @@ impl Leader {
                 .find(hangs)
                 .map(|one| DeploymentStep::Stop(one.trial))
         });
+
         let step = step.or_else(|| {
             let is_settled = announced.is_complete && servers.len() == replicas;
             let sweep = target.filter(|_| is_settled)?;
             self.server_to_move(cluster, sweep, &servers)
                 .map(DeploymentStep::Stop)
         });
+
         let command = step.and_then(|step| match step {
             DeploymentStep::Stop(trial) => Some(Command::StopServer { trial, at }),
             DeploymentStep::Start if failed.is_some() => None,
             DeploymentStep::Start => Some(start_command(cluster, wanted?, target, at)),
         });
+
         let newest = servers
             .iter()
             .rfind(|server| server.is_new)
@@ -102,8 +110,9 @@ impl Leader {
         }
     }
 
-    /// A server to stop, if all are ready on one worker, and its successor would start on another
-    /// one. They end up like that if that worker was the first to connect, or the others were away.
+    /// Picks a server to stop if all servers are ready on a single worker, and a replacement would
+    /// start on another worker. Servers end up on a single worker if that worker was the first to
+    /// connect, or the other workers were unreachable.
     fn server_to_move(
         &self,
         cluster: &Cluster,
@@ -113,19 +122,22 @@ impl Leader {
         let [_, .., last] = servers else {
             return None;
         };
+
         let shared = last.slot?.worker;
         let is_there = |server: &Server| {
             let is_ready = server.trial.sweep == sweep.id && server.phase == ServerPhase::Ready;
             is_ready && server.slot.is_some_and(|slot| slot.worker == shared)
         };
-        // A sweep that waits might get the slots first.
+        // Do not move a server while a sweep waits, because that sweep might get the slots first.
         if !servers.iter().all(is_there) || self.sweep_queues.heads().next().is_some() {
             return None;
         }
+
         let free = self.free_slots(cluster, sweep, &self.load(cluster)).ok()?;
         let mut others = free.iter().flatten().filter(|slot| slot.worker != shared);
         let is_suitable = |slot: &Place| {
-            // The worker of a pool would be kept for the server alone, until its job ends.
+            // Avoid pool workers: the server alone would keep such a worker alive until its job
+            // ends.
             let stays = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
             let worker = cluster.worker(slot.worker);
             stays && worker.is_some_and(|worker| !has_failed_on(sweep, &worker.info.name))
@@ -133,8 +145,8 @@ impl Leader {
         others.any(is_suitable).then_some(last.trial)
     }
 
-    /// If a new server finds no free slot, marks the old ones whose slots it would get. Marks none
-    /// if another sweep would get them first.
+    /// If a new server finds no free slot, marks the old servers whose slots the new server would
+    /// get. Marks no server if another sweep would get these slots first.
     fn mark_in_the_way(&self, cluster: &Cluster, servers: &mut [Server]) -> Option<()> {
         let is_waiting = |server: &&Server| server.is_new && server.phase == ServerPhase::Waiting;
         let waiting = servers.iter().find(is_waiting)?.trial;
@@ -195,6 +207,7 @@ impl Leader {
             old: servers.len() - new().count(),
             ..Status::default()
         };
+
         let next = new().find(|server| server.phase != ServerPhase::Ready);
         if let Some(id) = next.map(|server| server.trial).or(failed)
             && let (Some(sweep), Some(trial)) = (cluster.sweep(id.sweep), cluster.trial(id))
@@ -212,6 +225,7 @@ impl Leader {
                 .flatten()
                 .or(last_failure.map(|(_, end)| end.to_string()));
         }
+
         status
     }
 }
@@ -247,7 +261,7 @@ fn has_failed_on(sweep: &Sweep, worker: &str) -> bool {
         })
 }
 
-/// The newest server of a sweep, if it has failed within [`FAILED_PAUSE_MS`].
+/// The newest server of a sweep, if that server has failed within [`FAILED_PAUSE_MS`].
 fn just_failed(sweep: &Sweep, now: WallMs) -> Option<TrialId> {
     let trial = sweep.trial(sweep.next.checked_sub(1)?)?;
     let (ended, _) = trial.history.last()?.ended.as_ref()?;
@@ -255,7 +269,7 @@ fn just_failed(sweep: &Sweep, now: WallMs) -> Option<TrialId> {
     (trial.state == TrialState::Failed && is_recent).then(|| sweep.id_of(trial.number))
 }
 
-/// Adds a server to `target`, or else to a new sweep.
+/// The command that adds a server to `target`, or to a new sweep if `target` is `None`.
 fn start_command(
     cluster: &Cluster,
     wanted: &DesiredReplicas,
@@ -274,8 +288,8 @@ fn start_command(
     }
 }
 
-/// Ends a paused sweep, and keeps one of an earlier version from creating further servers by
-/// itself.
+/// The command that cancels a paused sweep, or that keeps a sweep from an earlier bonfire version
+/// from creating further servers by itself.
 fn take_over(cluster: &Cluster, sweep: &Sweep, at: WallMs) -> Option<Command> {
     if sweep.state == SweepState::Paused {
         let sweep = sweep.id;

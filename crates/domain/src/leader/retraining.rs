@@ -20,8 +20,8 @@ use crate::search::Goal;
 /// Number of retrainings that a deployment remembers.
 const KEPT_MAX: usize = 20;
 
-/// The states in their order. Without a comparison and a refit, `Packaging` follows `Searching`.
-/// Each state may lead to `Ended`.
+/// The states of a retraining, in order. Without a comparison and a refit, `Packaging` follows
+/// `Searching`. Any state may lead to `Ended`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -44,7 +44,7 @@ pub enum State {
 pub enum RetrainingTask {
     /// Chooses the rows and columns, and holds out rows for the comparison.
     Choose,
-    /// Evaluates the served and the new model on these rows.
+    /// Evaluates the served and the new model on the held-out rows.
     Judge,
     /// Stores the files of the new version.
     Package,
@@ -56,16 +56,17 @@ pub struct Data {
     /// The newest version of the dataset in the spec.
     pub dataset: String,
     pub rows: u64,
-    /// The same rows with the features of `data.join`.
+    /// The rows of `dataset` with the features of `data.join`.
     pub all: String,
-    /// The newest labelled rows, which the search does not get.
+    /// The newest labelled rows, which are withheld from the search.
     pub held_out: Option<String>,
     pub held_out_rows: u64,
-    /// The same rows with the features of the served version, if it has other views.
+    /// The held-out rows with the features of the served version, if that version uses different
+    /// views.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_out_of_served: Option<String>,
-    /// Whether the served version was trained on all its rows. Then the new one is refitted too,
-    /// even if no rows are held out.
+    /// Whether the served version was trained on all its rows. If so, the new version is refitted
+    /// too, even if no rows are held out.
     #[serde(default)]
     pub served_is_refitted: bool,
 }
@@ -77,20 +78,21 @@ pub struct Comparison {
     pub goal: Goal,
     pub served: f64,
     pub new: f64,
-    /// The largest difference that the choice of the rows could explain. 0 if it is not known.
+    /// The largest difference that the choice of rows could explain. 0 if that difference is not
+    /// known.
     #[serde(default)]
     pub margin: f64,
 }
 
 impl Comparison {
-    /// For the margin, the rows are divided into this many parts.
+    /// The number of parts into which the rows are divided to estimate the margin.
     pub const PARTS: usize = 20;
 
     /// Sets the margin to half the width of the difference's 95 % confidence interval, by the
     /// delete-a-group jackknife (Kott 2001).
     ///
-    /// - `differences`: for each of the [`Comparison::PARTS`], that between the two models on all
-    ///   other rows.
+    /// - `differences`: for each of the [`Comparison::PARTS`] parts, the difference between the two
+    ///   models on all rows outside that part.
     #[must_use]
     pub fn with_margin(self, differences: &[f64]) -> Comparison {
         /// The quantile 0.975 of Student's t with 19 degrees of freedom.
@@ -103,7 +105,7 @@ impl Comparison {
             Comparison::PARTS if squares.is_finite() => {
                 QUANTILE * (squares * (parts - 1.0) / parts).sqrt()
             }
-            // The metric rests on a single part, such as the one with the only positive row.
+            // The metric depends on a single part, such as the part with the only positive row.
             _ => (self.new - self.served).abs(),
         };
         Comparison { margin, ..self }
@@ -138,7 +140,7 @@ pub struct Package {
     pub other_classes: Option<String>,
 }
 
-/// What a job sends to the leader. In a `Result`, the error says why the models are not compared.
+/// What a job sends to the leader. The error in `comparison` says why the models were not compared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobResult {
@@ -155,34 +157,34 @@ pub enum JobResult {
     Failed(String),
 }
 
-/// Part of the document of a deployment. Times are in milliseconds since 1970.
+/// One retraining, as stored in the document of a deployment. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Retraining {
-    /// Counts the retrainings of a deployment, from 1.
+    /// The number of this retraining within its deployment, starting at 1.
     pub number: u32,
     pub started: i64,
     /// `drift` or `quality` for an alert, or `command`.
     pub cause: String,
     pub state: State,
-    /// The version that it is to replace.
+    /// The version that this retraining is meant to replace.
     pub served: Option<i64>,
     pub data: Option<Data>,
-    /// The sweeps that search, and that train the best trial on all rows.
+    /// The sweep that searches. `refit` is the sweep that trains the best trial on all rows.
     pub sweep: Option<String>,
     pub refit: Option<String>,
     pub comparison: Option<Comparison>,
     /// Why there is no comparison.
     pub not_compared: Option<String>,
-    /// How the classes of the new model differ from those of the served one, if they do.
+    /// How the new model's classes differ from the served model's classes, if they differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_classes: Option<String>,
-    /// The version that it has registered.
+    /// The version that this retraining has registered.
     pub version: Option<i64>,
-    /// Whether this version has taken over.
+    /// Whether the registered version has replaced the served version.
     pub replaced: bool,
     pub ended: Option<i64>,
-    /// Why it has ended.
+    /// Why the retraining has ended.
     pub reason: Option<String>,
     /// What a job has prepared for the next step.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -192,14 +194,15 @@ pub struct Retraining {
 }
 
 impl Retraining {
-    /// Reads the retrainings of a deployment, the oldest first. Leaves out those of a later version
-    /// that cannot be read.
+    /// Reads the retrainings of a deployment, oldest first. Skips unreadable records, which a later
+    /// version of bonfire has written.
     pub fn read_all(stored: &[Value]) -> Vec<Retraining> {
         let read = |one| Retraining::deserialize(one).ok();
         stored.iter().filter_map(read).collect()
     }
 
-    /// A new retraining after `earlier` ones. `None` if the last one has not ended.
+    /// Creates the retraining that follows the `earlier` retrainings. `None` if the last of those
+    /// has not ended.
     pub fn wanted(
         earlier: &[Retraining],
         cause: &str,
@@ -227,7 +230,7 @@ impl Retraining {
         }
     }
 
-    /// The retrainings of a deployment after this one was added or changed.
+    /// The retrainings of a deployment after this retraining was added or changed.
     pub fn after(self, earlier: &[Retraining]) -> Vec<Retraining> {
         let others = earlier.iter().filter(|other| other.number != self.number);
         let mut all: Vec<Retraining> = others.cloned().collect();
@@ -240,7 +243,7 @@ impl Retraining {
         self.state == State::Ended
     }
 
-    /// The job for whose result it waits.
+    /// The job whose result this retraining is waiting for.
     pub fn job(&self) -> Option<RetrainingTask> {
         match self.state {
             State::Wanted => Some(RetrainingTask::Choose),
@@ -255,8 +258,8 @@ impl Retraining {
         self.refit.as_deref().or(self.sweep.as_deref())
     }
 
-    /// Why the new model must not take over by itself. `None` if labels have shown that it is
-    /// better, and clients know its classes.
+    /// Why the new model must not replace the served model automatically. `None` if labels have
+    /// shown that the new model is better, and clients know its classes.
     fn doubt(&self) -> Option<String> {
         match (&self.other_classes, &self.comparison) {
             (Some(other), _) => Some(format!("has other classes ({other})")),
@@ -266,8 +269,8 @@ impl Retraining {
         }
     }
 
-    /// The record with the result of a job. `None` if it does not wait for such a result, for
-    /// example because that was sent twice.
+    /// This record, updated with the result of a job. `None` if the retraining is not waiting for
+    /// such a result, for example because the result was sent twice.
     pub fn accept(&self, result: JobResult, time: i64) -> Option<Retraining> {
         let mut next = self.clone();
         match (self.job()?, result) {
@@ -311,7 +314,8 @@ impl Retraining {
         }
     }
 
-    /// What a job has prepared is only for the step out of one state.
+    /// This record in another state. Drops what a job has prepared, because that is only valid for
+    /// the step out of one state.
     fn in_state(&self, state: State) -> Retraining {
         Retraining {
             state,

@@ -1,9 +1,10 @@
 //! Decides which trials get which slots. The schedulers that stop weak trials early are in the
 //! crate `search`.
 //!
-//! Sweeps that need slots wait in `queues`. In each `round`, the sweeps take turns in the order of
-//! `fair_share`, and `fill` the slots that they get. A trial that does not fit gets a reservation,
-//! around which `backfill` lets short trials run. `preempt` interrupts trials.
+//! Sweeps that need slots wait in `queues`. In each scheduling `pass`, the sweeps take turns in the
+//! order that `fair_share` defines, and `sweep_turn` fills the slots that a sweep gets. A trial
+//! that does not fit gets a reservation, and `backfill` lets short trials use the reserved slots in
+//! the meantime. `preemption` interrupts running trials to free their slots.
 
 pub(super) mod backfill;
 pub(super) mod demand;

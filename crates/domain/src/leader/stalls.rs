@@ -1,5 +1,5 @@
-//! Fails a trial that the time limits of jobs end again and again before it saves. Pools would
-//! otherwise ask for jobs for ever.
+//! Fails a trial whose jobs repeatedly reach their time limit before the trial saves a checkpoint.
+//! Pools would otherwise submit jobs for that trial forever.
 
 use super::{Leader, Time};
 use crate::cluster::{Cluster, StopRequest, Trial};
@@ -8,11 +8,11 @@ use crate::messages::order::WorkerEvent;
 use crate::model::fault::{AttemptEnd, Failure, failed};
 
 /// A trial fails when this many of its jobs have run out of time since its last new checkpoint. The
-/// first of them may have saved that.
+/// first of these jobs may be the job that saved the checkpoint.
 const JOBS_MAX: u32 = 4;
 
-/// The attempts of a trial that have run out of time since its last new checkpoint. A new leader
-/// counts from 0.
+/// Counts the attempts of a trial that have run out of time since the trial's last new checkpoint.
+/// A new leader counts from 0.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stall {
     count: u32,
@@ -20,8 +20,8 @@ pub(super) struct Stall {
 }
 
 impl Leader {
-    /// Counts an event of a worker, and turns the end of an attempt into a failure if its trial
-    /// does not get any further.
+    /// Updates the stall count from a worker's event. Turns the end of an attempt into a failure if
+    /// the attempt's trial makes no progress.
     pub(super) fn check_progress(
         &mut self,
         time: Time,
@@ -41,14 +41,17 @@ impl Leader {
                 let Some(job_ms) = self.used_up_job(time, cluster, worker, *id) else {
                     return;
                 };
+
                 let stall = self.stalls.entry(id.trial).or_insert(Stall {
                     count: 0,
                     last: Attempt::NONE,
                 });
+
                 // Each member reports its end, and events may be repeated.
                 let attempt = id.attempt.without_member();
                 stall.count += u32::from(stall.last != attempt);
                 stall.last = attempt;
+
                 if stall.count >= JOBS_MAX {
                     let detail = format!(
                         "{} jobs in a row reached their time limit before it saved a new checkpoint, each after about {} s: ask for longer jobs, or save more often",
@@ -62,8 +65,8 @@ impl Leader {
         }
     }
 
-    /// The length of a worker's job, if its time is over and this attempt has had at least half of
-    /// it.
+    /// The length of a worker's job, if the job has run out of time and this attempt ran for at
+    /// least half of the job's length.
     fn used_up_job(
         &self,
         time: Time,
@@ -73,7 +76,8 @@ impl Leader {
     ) -> Option<u64> {
         let job = self.job_time(worker).filter(|job| job.left_ms == 0)?;
         let sweep = cluster.sweep(id.trial.sweep)?;
-        // The trials of a worker that leaves are told to yield.
+        // The trials on a departing worker are told to yield, so a request to yield is expected
+        // here.
         let may_go_on =
             |trial: &&Trial| matches!(trial.stop_request, None | Some(StopRequest::Yield));
         let trial = cluster.current(id).filter(may_go_on)?;

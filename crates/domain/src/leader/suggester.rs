@@ -1,8 +1,8 @@
 //! Runs the samplers of all open sweeps.
 //!
-//! The coordinator has one instance for each sweep, on its own thread; the simulation has one for
-//! all. Suggestions depend only on the log: after a restart, the same trial number gets the same
-//! suggestion.
+//! The coordinator has one [`Suggester`] for each sweep, on its own thread. The simulation has one
+//! `Suggester` for all sweeps. Suggestions depend only on the log: after a restart, the same trial
+//! number gets the same suggestion.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ enum TrialSource {
     Sampler(Box<Sampler>),
 }
 
-/// See the description of this module.
+/// The samplers of open sweeps. See the description of this module.
 #[derive(Clone, Debug, Default)]
 pub struct Suggester {
     sources: BTreeMap<SweepId, TrialSource>,
@@ -52,8 +52,8 @@ impl Suggester {
         }
     }
 
-    /// Creates the sampler of a sweep, unless there is one. `prior`: trials of earlier sweeps, from
-    /// which the sampler learns.
+    /// Creates the sampler of a sweep, unless the sampler exists already. `prior` has the trials of
+    /// earlier sweeps, from which the sampler learns.
     pub fn add_sweep(&mut self, sweep: SweepId, spec: &Spec, prior: &[cluster::EarlierSweep]) {
         let source = match &spec.search {
             None => Some(TrialSource::Single),
@@ -79,11 +79,11 @@ impl Suggester {
         }
     }
 
-    /// Suggests up to `count` points, starting with trial `first`, and says why there will be no
-    /// more, if that is known.
+    /// Suggests up to `count` points, starting with trial `first`. If the sampler is known to be
+    /// exhausted, also returns the reason.
     ///
-    /// Each suggestion takes the earlier ones into account. An unknown sweep gets none, and no
-    /// reason.
+    /// Each suggestion takes the earlier suggestions into account. For an unknown sweep, returns no
+    /// points and no reason.
     pub fn suggest(
         &self,
         sweep: SweepId,
@@ -99,6 +99,7 @@ impl Suggester {
             }
             Some(TrialSource::Sampler(sampler)) => sampler,
         };
+
         let mut suggested = Vec::with_capacity(count as usize);
         for suggestion in sampler.suggest_many(first, count) {
             match suggestion {
@@ -110,7 +111,8 @@ impl Suggester {
     }
 }
 
-/// What the sampler would suggest next, and why, and why there will be no more, if that is known.
+/// Explains what the sampler would suggest next, and why. If the sampler is known to be exhausted,
+/// also returns the reason.
 pub fn explain(cluster: &Cluster, sweep: &Sweep, count: u32) -> (Vec<Explanation>, Option<String>) {
     let mut suggester = Suggester::new();
     suggester.rebuild_sweep(cluster, sweep.id);
@@ -123,8 +125,8 @@ pub fn explain(cluster: &Cluster, sweep: &Sweep, count: u32) -> (Vec<Explanation
     }
 }
 
-/// A sampler that can predict values, with the same events, if that of the sweep does not use
-/// results.
+/// If the sweep's own sampler does not use results, builds a sampler that can predict values from
+/// the same events.
 fn predictor(sweep: &Sweep, sampler: &Sampler) -> Option<Sampler> {
     let search = sweep
         .spec
@@ -146,8 +148,8 @@ pub fn events(sweep: &Sweep) -> Vec<(LogIndex, Event)> {
     for trial in sweep.trials().iter().filter(|t| sweep.is_searched(t)) {
         all.extend(trial_events(sweep, trial));
     }
-    // Within an entry, events are applied in the order of the trials. The order of results does not
-    // matter.
+    // Within a log entry, events are applied in the order of the trials. The order of results does
+    // not matter.
     all.sort_by_key(|(index, number, _)| (*index, *number));
     all.into_iter().map(|(i, _, e)| (i, e)).collect()
 }

@@ -20,7 +20,7 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     let completed = sweep.count(TrialState::Completed);
     let failed = sweep.count(TrialState::Failed);
 
-    // Each trial of a job array does a part of the work, so none may be missing.
+    // Each trial of a job array does a part of the work, so every trial must complete.
     let is_done = !has_objective && completed > 0 && (!is_array || completed == sweep.next);
     let has_winner = failed < sweep.next && sweep.best_of_search().is_some();
     let ending = if has_winner || is_done {
@@ -79,16 +79,16 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     Some((ending, reason))
 }
 
-/// When the leader must act on the `search.limit.time` of a sweep: when that is over, or at once if
-/// the time counts while nothing runs.
+/// When the leader must act on the `search.limit.time` of a sweep: when the limit expires, or at
+/// once if the sweep's clock is running while no trial runs.
 pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
     let end = end_of_time(sweep)?;
     let is_idle = sweep.runs_on_workers() && sweep.running().is_empty();
     Some(if is_idle { WallMs(0) } else { end })
 }
 
-/// When `search.limit.time` of a running sweep is over. Trials for which a user has reopened a
-/// sweep may take any time, and so may repeats.
+/// When the `search.limit.time` of a running sweep expires. The limit does not apply to repeats, or
+/// to trials for which a user has reopened the sweep.
 fn end_of_time(sweep: &Sweep) -> Option<WallMs> {
     let limit = sweep.spec.search.as_ref()?.limit.time?;
     let is_reopened = sweep.exhausted == Some(Reason::Reopened);
@@ -102,8 +102,8 @@ fn end_of_time(sweep: &Sweep) -> Option<WallMs> {
 }
 
 impl Leader {
-    /// Proposes the end of a sweep, or first the repeats of `search.confirm`, if it has ended and
-    /// no proposal may change that.
+    /// If a sweep is over and no pending proposal may change that, proposes the end of the sweep.
+    /// The repeats of `search.confirm`, if any, are proposed first.
     pub(super) fn finish_if_over(
         &mut self,
         time: Time,
@@ -119,12 +119,14 @@ impl Leader {
         if may_change {
             return None;
         }
+
         // Other members of a failed attempt may still be stopping. If the sweep were deleted before
-        // they end, their slots would stay taken.
+        // these members end, their slots would stay allocated.
         let mut attempts = cluster.workers().flat_map(|worker| worker.attempts());
         if attempts.any(|(_, id)| id.trial.sweep == sweep.id) {
             return None;
         }
+
         let repeats = (ending == SweepEnding::Completed).then(|| sweep.next_repeats());
         let command = repeats.flatten().unwrap_or(Command::Finish {
             sweep: sweep.id,
@@ -132,6 +134,7 @@ impl Leader {
             reason,
             at: time.wall,
         });
+
         let pending = Pending {
             closes: Some(sweep.id),
             ..Pending::default()
@@ -139,8 +142,8 @@ impl Leader {
         Some(self.propose(vec![command], pending))
     }
 
-    /// Stops sweeps that have run for longer than `search.limit.time`, and the clocks of those that
-    /// wait.
+    /// Stops sweeps that have run for longer than `search.limit.time`, and stops the clocks of
+    /// sweeps that are waiting.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
         self.update_agenda(time, cluster);
@@ -152,6 +155,7 @@ impl Leader {
             let Some(limit) = limit.filter(|_| !is_closing) else {
                 continue;
             };
+
             let at = time.wall;
             let command = if end_of_time(sweep).is_some_and(|end| end <= at) {
                 let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
@@ -164,6 +168,7 @@ impl Leader {
                 let sweep = sweep.id;
                 Command::StopClock { sweep, at }
             };
+
             let pending = Pending {
                 closes: Some(sweep.id),
                 ..Pending::default()

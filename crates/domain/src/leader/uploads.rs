@@ -1,4 +1,4 @@
-//! Shows the uploads for which trials wait before they end.
+//! Reports the uploads that trials must finish before they end.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use crate::cluster::{Cluster, SweepState};
 use crate::id::{SweepId, TrialId};
 
 impl Leader {
-    /// For each sweep with such uploads: why it stops, if it does, and how much is left.
+    /// A status text for each sweep with such uploads: why the sweep is stopping, if it is, and how
+    /// much is left to upload.
     pub fn describe_uploads(&self, cluster: &Cluster) -> BTreeMap<SweepId, String> {
         let mut sweeps = BTreeMap::<SweepId, (Vec<u32>, u64)>::new();
         for (trial, bytes) in self.uploads(cluster) {
@@ -15,6 +16,7 @@ impl Leader {
             numbers.push(trial.number);
             *left = left.saturating_add(bytes);
         }
+
         let describe = |(id, (numbers, left)): (SweepId, (Vec<u32>, u64))| {
             let upload = match numbers.as_slice() {
                 [number] => format!("trial {number} uploads its files{}", left_text(left)),
@@ -34,7 +36,7 @@ impl Leader {
         Some(format!("uploads its files{}", left_text(left)))
     }
 
-    /// The bytes that are left, from the last heartbeats.
+    /// The bytes that each trial still has to upload, according to the last heartbeats.
     fn uploads(&self, cluster: &Cluster) -> BTreeMap<TrialId, u64> {
         let contacts = self.contacts.values().filter(|contact| contact.connected);
         let uploads = contacts.flat_map(|contact| &contact.status.uploading);

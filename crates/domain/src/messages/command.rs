@@ -1,6 +1,6 @@
 //! The commands of the replicated log.
 //!
-//! To change a command, add a new variant at the end of the enum. The old one stays, and is
+//! To change a command, add a new variant at the end of the enum. The old variant stays, and is
 //! converted when it is read.
 
 mod entry;
@@ -27,8 +27,8 @@ pub use entry::{COMMAND_FORMAT, DecodeError, decode, encode};
 /// A change of the replicated state. `at` is the time of the leader's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// A worker registers with its slots, or comes back after it was lost. `first_unacknowledged`:
-    /// as in [`WorkerStatus`](crate::messages::order::WorkerStatus).
+    /// A worker registers with its slots, or comes back after it was lost. For
+    /// `first_unacknowledged`, see [`WorkerStatus`](crate::messages::order::WorkerStatus).
     Join {
         info: WorkerInfo,
         first_unacknowledged: u64,
@@ -51,8 +51,8 @@ pub enum Command {
         dataset: Option<Digest>,
         at: WallMs,
     },
-    /// Creates trials. Refused unless `first` is the next number of the sweep. `seen`: the sampler
-    /// knew the results up to this log index. `exhausted`: why there will be no more trials.
+    /// Creates trials. Refused unless `first` is the sweep's next trial number. The sampler knew
+    /// the results up to the log index `seen`. `exhausted` says why there will be no more trials.
     CreateTrials {
         sweep: SweepId,
         first: u32,
@@ -112,12 +112,12 @@ pub enum Command {
         step: u64,
         at: WallMs,
     },
-    /// Marks blobs that nothing refers to for deletion. Until they are deleted, commands that refer
-    /// to them are refused.
+    /// Marks unreferenced blobs for deletion. Until the blobs are deleted, commands that refer to
+    /// them are refused.
     MarkForDeletion { chunks: Vec<Digest> },
     /// These blobs have been deleted from all disks and may be uploaded again.
     Deleted { chunks: Vec<Digest> },
-    /// The metrics of the journal with this number are now stored as a segment, in this blob.
+    /// The metrics of the journal with this number are now stored as a segment in `blob`.
     SealSegment { journal: u64, blob: BlobRef },
     /// Assigns an external trial to the client with this `request`. The trial was waiting, or its
     /// last client did not report in time.
@@ -141,7 +141,7 @@ pub enum Command {
         origin: Origin,
         at: WallMs,
     },
-    /// Attaches a file to a trial. It replaces one with the same name.
+    /// Attaches a file to a trial, and replaces any artifact with the same name.
     AddArtifact {
         trial: TrialId,
         name: String,
@@ -149,7 +149,7 @@ pub enum Command {
         at: WallMs,
     },
     /// Replaces `trial`, a member of a population, by the new trial `number`, which starts from a
-    /// checkpoint of `parent`. Refused unless `number` is the next number of the sweep.
+    /// checkpoint of `parent`. Refused unless `number` is the sweep's next trial number.
     Exploit {
         trial: TrialId,
         number: u32,
@@ -160,24 +160,25 @@ pub enum Command {
         parameters: Assignment,
         at: WallMs,
     },
-    /// Like `Tell`, with metrics that requirements or objectives use. They must be finite.
+    /// Like `Tell`, with the metrics that requirements or objectives use. The metrics must be
+    /// finite.
     TellMeasured {
         id: AttemptId,
         report: ClientReport,
         metrics: BTreeMap<String, f64>,
         at: WallMs,
     },
-    /// Trains a trial ahead of its promotion, because a slot is idle. For the scheduler it still
-    /// waits.
+    /// Speculation: trains a trial before its promotion, because a slot is idle. The scheduler
+    /// still treats the trial as waiting.
     PromoteEarly { trial: TrialId, at: WallMs },
-    /// Stops the trials that train ahead of their promotion. They wait again, or end if nothing
-    /// else is left of the sweep.
+    /// Stops the sweep's speculative trials. These trials wait for promotion again, or end if the
+    /// sweep has no other work left.
     Recall { sweep: SweepId, at: WallMs },
-    /// The leader's clock was changed, or no leader ran for a while. The times from which time
-    /// limits are measured move by this many milliseconds.
+    /// The leader's clock was changed, or no leader ran for a while. Shifts the start times of all
+    /// time limits by this many milliseconds.
     ShiftTimes { by_ms: i64 },
-    /// Starts an attempt on several workers at once; if one of the slots is taken, on none. The
-    /// slots are in the order of the members' numbers.
+    /// Starts an attempt on several workers at once, or on none if any of the slots is taken. The
+    /// slots are ordered by member number.
     StartGroup {
         id: AttemptId,
         slots: Vec<SlotId>,
@@ -189,32 +190,32 @@ pub enum Command {
         slot: SlotId,
         at: WallMs,
     },
-    /// A command of a caller with a named token. `who`: the name of the token.
+    /// Wraps a command from a caller with a named token. `who` is the name of the token.
     By { who: String, command: Box<Command> },
     /// Tells an attempt to save and end, so that it starts again with another number of members or
     /// on other workers.
     Resize { id: AttemptId },
-    /// A member of a program has ended on an order. The trial is not complete then, even if the
-    /// first member ends without an error.
+    /// A member of a program has ended because it was ordered to. The trial then does not count as
+    /// complete, even if the first member ends without an error.
     Interrupt { id: AttemptId, at: WallMs },
-    /// Like `Lose`, for a worker that ran as a job of a cluster. The loss does not count against
-    /// its trials.
+    /// Like `Lose`, for a worker that ran as a cluster job. The loss does not count against the
+    /// worker's trials.
     EndJob { worker: WorkerId, at: WallMs },
     /// Replaces the spec of a sweep that has not ended. Refused unless `before` is the digest of
-    /// its current spec.
+    /// the sweep's current spec.
     EditSweep {
         sweep: SweepId,
         before: Digest,
         /// The new canonical spec.
         spec: String,
-        /// The changes in words, for the history of the sweep.
+        /// A description of the changes, for the sweep's history.
         what: String,
         at: WallMs,
     },
     /// Tells an attempt to save and free its slots for the sweep `by`, which has a higher priority.
     Preempt { id: AttemptId, by: SweepId },
-    /// Creates trials that repeat the best ones with other seeds. Refused unless `first` is the
-    /// next number of the sweep.
+    /// Creates trials that repeat the best trials with other seeds. Refused unless `first` is the
+    /// sweep's next trial number.
     Confirm {
         sweep: SweepId,
         first: u32,
@@ -222,22 +223,22 @@ pub enum Command {
         candidates: Vec<u32>,
         repeats: Vec<Repeat>,
     },
-    /// Adds a server of a deployment. Refused unless `trial` is the next one of a sweep with this
-    /// canonical `spec`, or the first one of the next sweep, which is then created. The name of
-    /// that sweep begins with `name`.
+    /// Adds a server to a deployment. `trial` must be the next trial of a sweep with this canonical
+    /// `spec`, or the first trial of the next sweep; otherwise the command is refused. In the
+    /// second case that sweep is created, with a name that begins with `name`.
     StartServer {
         trial: TrialId,
         name: String,
         spec: String,
         at: WallMs,
     },
-    /// Ends a server of a deployment, with as much time as a trial has to save. Its sweep ends with
-    /// the last server.
+    /// Stops a server of a deployment, with the same grace period that a trial gets for saving. The
+    /// server's sweep ends when its last server ends.
     StopServer { trial: TrialId, at: WallMs },
-    /// Deletes versions of a dataset, and the dataset with its last version. Refused if a sweep
-    /// uses one of them.
+    /// Deletes versions of a dataset, and the dataset itself if no version is left. Refused if a
+    /// sweep uses any of these versions.
     DeleteDataset { name: String, versions: Vec<Digest> },
-    /// Like `EditSweep`, for a sweep that has ended. It runs again.
+    /// Like `EditSweep`, for a sweep that has ended. The sweep runs again.
     ContinueSweep {
         sweep: SweepId,
         before: Digest,
@@ -245,60 +246,63 @@ pub enum Command {
         what: String,
         at: WallMs,
     },
-    /// Lets the later events of a worker go on without this one, whose blobs cannot be confirmed
-    /// now. The worker sends it again.
+    /// Skips an event whose blobs cannot be confirmed now, so that it does not block the worker's
+    /// later events. The worker sends the skipped event again.
     PostponeEvent {
         worker: WorkerId,
         sequence: u64,
         attempt: Option<AttemptId>,
     },
-    /// A member has failed or is lost. The attempt ends in this way, but only with its last member.
+    /// A member has failed or is lost. The attempt ends with `end`, but only when its last member
+    /// has ended.
     FailMember {
         id: AttemptId,
         end: AttemptEnd,
         at: WallMs,
     },
-    /// Deletes prepared data that no sweep up to `newest` needs. That of a dataset which a later
-    /// sweep or a running search uses stays.
+    /// Deletes prepared data that no sweep up to `newest` needs. Prepared data stays if a later
+    /// sweep or a running search uses its dataset.
     DeletePrepared {
         keys: Vec<Digest>,
         newest: Option<SweepId>,
     },
-    /// Replaces the segment of a journal by one without the reports of deleted sweeps, unless it is
-    /// no longer `before`.
+    /// Replaces the segment of a journal by a segment without the reports of deleted sweeps, unless
+    /// the current segment is no longer `before`.
     ReplaceSegment {
         journal: u64,
         before: Digest,
         blob: BlobRef,
     },
-    /// Like `StartGroup`, also for one member, if the slots of a member are not adjacent.
+    /// Like `StartGroup`, but used when the slots of a member are not adjacent. The attempt may
+    /// have a single member.
     StartScattered {
         id: AttemptId,
         places: Vec<Place>,
         at: WallMs,
     },
-    /// No trial of a sweep runs, so the time until the next one starts does not count towards
-    /// `search.limit.time`.
+    /// No trial of the sweep is running, so the time until the next trial starts does not count
+    /// towards `search.limit.time`.
     StopClock { sweep: SweepId, at: WallMs },
-    /// Closes or drains a worker or a GPU, also one that is away. Replaces its earlier closure.
+    /// Cordons or drains a worker or a GPU, even if it is unreachable. Replaces any earlier cordon
+    /// of that worker or GPU.
     Close(Cordon),
-    /// Ends the closure or quarantine of a worker or a GPU. The GPUs of a worker keep closures of
-    /// their own.
+    /// Lifts the cordon or quarantine of a worker or a GPU. Reopening a worker does not lift the
+    /// cordons of its individual GPUs.
     Reopen {
         worker: WorkerId,
         device: Option<String>,
     },
-    /// A worker that was started again takes over the closures of its earlier process.
+    /// A restarted worker inherits the cordons of its earlier process.
     KeepClosed {
         from: WorkerId,
         to: WorkerId,
         name: String,
     },
-    /// The failure of this attempt does not count against `retry.attempts`. Comes before its end,
-    /// or when a later attempt has run well.
+    /// The failure of this attempt does not count against `retry.attempts`. The command is logged
+    /// before the attempt's end, or when a later attempt has run well.
     Excuse { id: AttemptId, reason: String },
-    /// A lost worker is back, and still runs these members, which are a whole attempt. Refused if
-    /// the trial has started again.
+    /// A lost worker is back and still runs these members, which make up a whole attempt. Refused
+    /// if the trial has been restarted since.
     ResumeAttempt {
         members: Vec<(AttemptId, Place)>,
         at: WallMs,
@@ -315,8 +319,8 @@ pub enum Command {
         delivery: Box<crate::model::outputs::Delivery>,
         at: WallMs,
     },
-    /// A member only uploads, so other attempts may use its slots. Its attempt goes on until it
-    /// reports its end.
+    /// A member has only uploads left, so other attempts may use its slots. The member's attempt
+    /// continues until it reports its end.
     ReleaseSlot {
         worker: WorkerId,
         id: AttemptId,
@@ -328,30 +332,30 @@ pub enum Command {
         members: Vec<AttemptId>,
         at: WallMs,
     },
-    /// Comes before the loss of a worker. Its trials in place may still run, and must not start
-    /// again until their ends are confirmed.
+    /// Logged before the loss of a worker. The worker's in-place trials may still be running, and
+    /// must not restart until their ends are confirmed.
     StrandInPlace { worker: WorkerId },
-    /// Comes before the end of an attempt in place that has begun. Without a checkpoint, its trial
-    /// then waits for its owner.
+    /// Logged before the end of an in-place attempt that has begun to run. If the trial has no
+    /// checkpoint, it then waits for its owner.
     InterruptInPlace { id: AttemptId },
-    /// An attempt in place no longer runs on this lost worker.
+    /// Confirms that an in-place attempt no longer runs on this lost worker.
     ConfirmEnd {
         id: AttemptId,
         worker: WorkerId,
         at: WallMs,
     },
-    /// Adds loads that the leader has measured to the GPU hours of their days, and reads the meters
-    /// of all workers.
+    /// Adds the GPU loads that the leader has measured to the GPU hours of each load's day, and
+    /// reads the usage meters of all workers.
     RecordGpuLoads {
         loads: Vec<MeasuredLoad>,
         at: WallMs,
     },
-    /// How far jobs have come that have reported no objective.
+    /// Records the progress of jobs that have reported no objective.
     RecordProgress(Vec<(AttemptId, Progress)>),
-    /// Submits all of these sweeps, or none. Each comes after its predecessors.
+    /// Submits all of these pipeline steps, or none. Each step is listed after its upstream steps.
     SubmitSteps { steps: Vec<NewStep>, at: WallMs },
-    /// Gives a waiting step its imported rows, and the spec that was completed from them. Refused
-    /// unless `before` is its current spec.
+    /// Gives a waiting step its imported rows, and the spec that was completed from those rows.
+    /// Refused unless `before` is the digest of the step's current spec.
     SetStepRows {
         sweep: SweepId,
         before: Digest,
@@ -368,14 +372,15 @@ pub struct NewStep {
     pub spec: String,
     pub dataset: Option<Digest>,
     pub origin: Origin,
-    /// The canonical spec of the job that imports its rows, or exports the models among its inputs.
+    /// The canonical spec of the job that imports the step's rows, or exports the models among the
+    /// step's inputs.
     pub hand_over: Option<String>,
 }
 
-/// A trial that has the parameters of another one, and a new seed.
+/// A trial that repeats the parameters of another trial with a new seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repeat {
-    /// The number of the other trial.
+    /// The number of the trial that is repeated.
     pub of: u32,
     pub seed: u64,
 }
@@ -387,18 +392,19 @@ pub enum ClientReport {
     Value { value: f64 },
     /// An intermediate value after `at` units, which the client defines.
     Intermediate { at: u64, value: f64 },
-    /// The trial failed and is not given out again.
+    /// The trial failed and is not assigned to a client again.
     Failed { reason: String },
 }
 
-/// Whether the process of a worker gets new work. What users decide is a [`Cordon`], except in
-/// earlier logs.
+/// Whether a worker process gets new work. A user's decision is recorded as a [`Cordon`] instead,
+/// except in older logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Admission {
     Open,
-    /// Finishes or saves what it runs, and gets nothing new.
+    /// The worker finishes or saves its running attempts, and gets no new work.
     Draining,
-    /// Until it is resumed. The quarantines that the leader decides are not in the log.
+    /// The worker gets no work until it is resumed. Quarantines that the leader imposes are not in
+    /// the log.
     Quarantined {
         reason: String,
     },
@@ -420,13 +426,13 @@ pub enum SweepAction {
     Delete,
     /// Like `Pause`, because another sweep needs the slots.
     SetAside,
-    /// Raises the given limits. A sweep that has ended continues; one that has failed also if no
-    /// limits are given.
+    /// Raises the given limits. A sweep that has ended continues. A failed sweep continues even if
+    /// no limits are given.
     Extend {
         limits: Limits,
     },
-    /// Runs the failed trials again. `spec`: a canonical spec whose program replaces that of the
-    /// sweep.
+    /// Runs the failed trials again. `spec` is a canonical spec whose program replaces the sweep's
+    /// program.
     Retry {
         spec: Option<String>,
     },

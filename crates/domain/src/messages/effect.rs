@@ -1,4 +1,4 @@
-//! Effects: what follows from a command. The leader acts on them; followers ignore them.
+//! Effects are the consequences of a command. The leader acts on effects; followers ignore them.
 
 use bonfire_search::Event;
 
@@ -17,7 +17,7 @@ pub enum Effect {
     SweepDeleted {
         sweep: SweepId,
     },
-    /// The reports of this journal are in another blob from now on.
+    /// From now on, the reports of this journal are in `blob`.
     SegmentReplaced {
         journal: u64,
         blob: BlobRef,
@@ -25,7 +25,7 @@ pub enum Effect {
     SweepEnded {
         sweep: SweepId,
     },
-    /// The times from which time limits are measured have moved.
+    /// The start times of all time limits have been shifted.
     TimesShifted {
         by_ms: i64,
     },
@@ -42,8 +42,8 @@ pub enum Effect {
     TrialCreated {
         trial: TrialId,
     },
-    /// A trial may start, possibly again. `tries`: the number of consecutive failed or lost
-    /// attempts, which decides how long to wait.
+    /// A trial may start or restart. `tries` is the number of consecutive failed or lost attempts,
+    /// which decides the backoff delay.
     TrialReady {
         trial: TrialId,
         tries: u32,
@@ -71,7 +71,8 @@ pub enum Effect {
     MembersChanged {
         id: AttemptId,
     },
-    /// A member has taken the last step of an attempt, so a new one would have nothing to do.
+    /// A member has taken the last training step of an attempt, so a new member would have nothing
+    /// to do.
     LastStepTaken {
         id: AttemptId,
     },
@@ -96,7 +97,7 @@ pub enum Effect {
     MarkedForDeletion {
         chunks: Vec<Digest>,
     },
-    /// `changed`: this was not already the newest version of the dataset.
+    /// `changed` is false if this version already was the newest version of the dataset.
     DatasetAdded {
         name: String,
         version: Digest,
@@ -107,9 +108,9 @@ pub enum Effect {
         request: u64,
         id: AttemptId,
     },
-    /// The report is recorded; `repeated`: it already was. `proceed`: the client should continue
-    /// with the trial. `kept`: false if the reported value was not stored, because the trial had
-    /// been stopped before.
+    /// A client's report is recorded. `repeated`: the report had been recorded before. `proceed`:
+    /// the client should continue with the trial. `kept`: false if the reported value was not
+    /// stored, because the trial had already been stopped.
     TrialReported {
         trial: TrialId,
         repeated: bool,
@@ -135,7 +136,7 @@ pub enum Refusal {
     NameTaken { name: String },
     #[error("the spec cannot be read: {problem}")]
     SpecUnreadable { problem: String },
-    /// `first` is not the next number of the sweep.
+    /// `first` is not the sweep's next trial number.
     #[error("the next trial has number {next}")]
     NotNext { next: u32 },
     #[error("this is not the current attempt of the trial: attempt {} is current", current.0)]
@@ -189,10 +190,10 @@ pub enum Refusal {
         "search.from: there is no sweep {name} to learn from; see bonfire sweep list for the full names"
     )]
     NoSuchSource { name: String },
-    /// The new sweep cannot use the trials of that one.
+    /// The new sweep cannot use the trials of the sweep `name`.
     #[error("search.from: nothing can be learned from {name}: {problem}")]
     NoSource { name: String, problem: String },
-    /// The sweep or trial cannot continue like this.
+    /// The sweep or trial cannot be continued as requested.
     #[error("{problem}")]
     NotExtended { problem: String },
     #[error("invalid artifact name: {problem}")]
@@ -200,7 +201,7 @@ pub enum Refusal {
     /// The command was prepared for an earlier spec.
     #[error("the sweep was changed at the same time: try again")]
     SpecChanged,
-    /// `sweeps`: their names.
+    /// `sweeps` has the names of the sweeps that use the dataset.
     #[error("the dataset is used by the sweeps {}", sweeps.join(", "))]
     DatasetInUse { sweeps: Vec<String> },
     #[error(

@@ -20,18 +20,19 @@ use crate::spec::AttemptLimits;
 pub use health_condition::{HealthCondition, HealthConditionKind};
 pub use loading::{Activity, Loading};
 
-/// Starts an attempt, or one member of it. If the order arrives twice, the attempt runs once.
+/// Starts an attempt, or one member of an attempt. If the order arrives twice, the attempt runs
+/// once.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StartOrder {
     pub id: AttemptId,
     /// `digits-k2f/17`, for logs and paths.
     pub label: String,
-    /// The first one, if the member has several.
+    /// The member's slot, or its first slot if it has several.
     pub slot: Slot,
-    /// For each member on this worker whose slots are not adjacent: all of them. Only for workers
-    /// with [`ANY_SLOTS`](crate::model::capability::ANY_SLOTS).
+    /// The full list of slots of each member on this worker whose slots are not adjacent. Only sent
+    /// to workers with [`ANY_SLOTS`](crate::model::capability::ANY_SLOTS).
     pub scattered: Vec<Vec<Slot>>,
-    /// The canonical spec of the sweep. With `parameters` filled in, it is that of the trial.
+    /// The canonical spec of the sweep. Filling in `parameters` gives the spec of the trial.
     pub spec: String,
     pub parameters: Assignment,
     /// Train up to this epoch.
@@ -42,25 +43,26 @@ pub struct StartOrder {
     pub dataset: Option<Digest>,
     /// All members in ascending order, if the attempt runs on several workers.
     pub members: Vec<Member>,
-    /// A program also keeps its files beyond the usual limit if it reports a value that is at least
-    /// this good. Infinite: in any case.
+    /// If a program reports a value at least this good, its files beyond the usual size limit are
+    /// kept too. An infinite threshold means that they are always kept.
     pub large_files_from: Option<f64>,
     pub first_epoch: FirstEpoch,
-    /// If `from` is the checkpoint of another trial: the parameters that this one has changed.
+    /// If `from` is the checkpoint of another trial: the parameters in which this trial differs
+    /// from that trial.
     pub changed_parameters: Vec<String>,
-    /// The trial is no fork, and no earlier attempt has reported the objective. Earlier
-    /// coordinators never say so.
+    /// True if the trial is not a fork, and no earlier attempt has reported the objective. Older
+    /// coordinators never set this.
     pub lacks_value: bool,
 }
 
-/// What a program calls its first epoch in its output or its event files.
+/// The number that a program gives its first epoch in its output or its event files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FirstEpoch {
-    /// Its epochs are taken as they are.
+    /// The program's epoch numbers are used unchanged.
     #[default]
     One,
     Zero,
-    /// The worker finds that out, and reports [`WorkerEvent::CountsEpochs`].
+    /// The worker detects the numbering, and reports [`WorkerEvent::CountsEpochs`].
     Unknown,
 }
 
@@ -72,7 +74,7 @@ pub struct Member {
     pub slot: SlotId,
 }
 
-/// From the leader to a worker.
+/// A message from the leader to a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Order {
     Start(Box<StartOrder>),
@@ -96,7 +98,8 @@ pub enum Order {
     TakeBack {
         id: AttemptId,
     },
-    /// The current members, ordered by number. Connect to them, then start or continue.
+    /// Lists the attempt's current members, ordered by number. Connect to these members, then start
+    /// or continue.
     Meet {
         id: AttemptId,
         peers: Vec<Peer>,
@@ -106,20 +109,21 @@ pub enum Order {
         id: AttemptId,
         request: u64,
     },
-    /// A group that waits for further members needs this worker, so it must not end for lack of
-    /// work.
+    /// A group that waits for further members needs this worker, so the worker must not exit for
+    /// being idle.
     Stay,
-    /// Give up the checkpoints of a stopped attempt that are not stored yet: a user has cancelled
-    /// it, or the fleet would refuse them.
+    /// Discard the checkpoints of a stopped attempt that are not stored yet: a user has cancelled
+    /// the attempt, or the fleet would refuse the checkpoints.
     Discard {
         id: AttemptId,
     },
-    /// Like `Stop` without a checkpoint, because another member has failed. This one keeps its
-    /// files as if it had failed itself.
+    /// Like `Stop` without a checkpoint, because another member has failed. The stopped member
+    /// keeps its files as if it had failed itself.
     StopAfterFailure {
         id: AttemptId,
     },
-    /// The limits of its sweep after an edit. The attempt takes those that are higher than its own.
+    /// The limits of the attempt's sweep after an edit. The attempt adopts each limit that is
+    /// higher than its current limit.
     RaiseLimits {
         id: AttemptId,
         limits: AttemptLimits,
@@ -131,18 +135,18 @@ pub enum Order {
     },
 }
 
-/// A member of an attempt, and how the others connect to it.
+/// A member of an attempt, and how the other members connect to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub number: u16,
     /// `HOST:PORT` and the key that identifies the member.
     pub address: String,
-    /// Those of its worker. None if the coordinator is too old to send them.
+    /// The capabilities of the member's worker. Empty if the coordinator is too old to send them.
     pub capabilities: Capabilities,
 }
 
-/// From a worker to the leader. Events have consecutive numbers, are accepted in this order, and
-/// are sent again until they are acknowledged. Repeated events change nothing.
+/// A message from a worker to the leader. Events have consecutive numbers, are accepted in this
+/// order, and are sent again until they are acknowledged. Repeated events change nothing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum WorkerEvent {
     /// The objective at an evaluation after `epoch` epochs.
@@ -184,8 +188,8 @@ pub enum WorkerEvent {
         id: AttemptId,
         digest: String,
     },
-    /// Like `Measured`, but first removes the trial's evaluations at `steps`: earlier ones of the
-    /// same epoch, or those of a start that was discarded.
+    /// Like `Measured`, but first removes the trial's evaluations at `steps`. These are earlier
+    /// evaluations of the same epoch, or evaluations from a start that was discarded.
     Replaced {
         id: AttemptId,
         step: u64,
@@ -194,8 +198,8 @@ pub enum WorkerEvent {
         metrics: BTreeMap<String, f64>,
         steps: RangeInclusive<u64>,
     },
-    /// Like `Kept`, with the names of the files that are beyond the usual limit, and notes on those
-    /// that were not kept.
+    /// Like `Kept`, with the names of the files that exceed the usual size limit, and notes on the
+    /// files that were not kept.
     KeptLarge {
         id: AttemptId,
         files: Vec<(String, BlobRef)>,
@@ -208,13 +212,14 @@ pub enum WorkerEvent {
         topic: String,
         text: String,
     },
-    /// Whether the program calls its first epoch 0. Without this event, it does not.
+    /// Whether the program numbers its epochs from 0. Without this event, the program is assumed
+    /// not to.
     CountsEpochs {
         id: AttemptId,
         from_zero: bool,
     },
     /// The evaluation at `step` no longer counts, because it is from a validation that was cut
-    /// short. Coordinators before version 0.3.0 record `value` instead, the last one of that
+    /// short. Coordinators before version 0.3.0 instead record `value`, the last value of that
     /// validation.
     Withdrawn {
         id: AttemptId,
@@ -227,7 +232,7 @@ pub enum WorkerEvent {
         id: AttemptId,
         packages: Vec<String>,
     },
-    /// What a program in place starts with.
+    /// The files that an in-place program finds when it starts.
     SawFiles {
         id: AttemptId,
         seen: crate::model::observation::SeenFiles,
@@ -235,7 +240,7 @@ pub enum WorkerEvent {
 }
 
 impl WorkerEvent {
-    /// The attempt that reports this. Prepared data belongs to none.
+    /// The attempt that reports this event. Prepared data belongs to no attempt.
     pub fn attempt(&self) -> Option<AttemptId> {
         match self {
             WorkerEvent::Observed { id, .. }
@@ -273,7 +278,7 @@ impl WorkerEvent {
         }
     }
 
-    /// The event for an evaluation. `metrics`: those that requirements or objectives use.
+    /// The event for an evaluation. `metrics` has the metrics that requirements or objectives use.
     pub fn evaluation(
         id: AttemptId,
         step: u64,
@@ -292,6 +297,7 @@ impl WorkerEvent {
                 steps,
             };
         }
+
         if metrics.is_empty() {
             WorkerEvent::Observed {
                 id,
@@ -320,15 +326,15 @@ pub struct WorkerStatus {
     pub leaving: bool,
     /// Sequence number of the next event that the leader will get.
     pub first_unacknowledged: u64,
-    /// An earlier worker with the same data directory, which has ended. It is named so that the
-    /// leader need not wait for its timeout.
+    /// An earlier worker that used the same data directory and has ended. The new worker names it
+    /// so that the leader need not wait for the earlier worker's timeout.
     pub replaces: Option<WorkerId>,
     /// Attempts that download or prepare something before they begin.
     pub loading: Vec<Loading>,
     /// The data directory cannot be written, because its disk is full or read-only.
     pub disk_full: bool,
-    /// Why the data directory cannot be written: its path and the system's error. Empty if it can,
-    /// and for older workers.
+    /// Why the data directory cannot be written: its path and the system's error. Empty if the
+    /// directory is writable, and for older workers.
     pub disk_error: String,
     /// The attempts that cannot go on until the disk can be written.
     pub waiting_for_disk: Vec<AttemptId>,
@@ -338,13 +344,13 @@ pub struct WorkerStatus {
     pub listening: Vec<Listening>,
     /// The GPUs whose load can be read.
     pub gpus: Vec<GpuLoad>,
-    /// If it runs as a job with a time limit.
+    /// The remaining time, if the worker runs as a cluster job with a time limit.
     pub job_time: Option<JobTime>,
-    /// Attempts that only wait until what they have written is stored.
+    /// Attempts that only wait for their uploads to be stored.
     pub uploading: Vec<Uploading>,
     pub health_conditions: Vec<HealthCondition>,
-    /// Attempts that end without having begun, and so have touched no files. Older workers name
-    /// none.
+    /// Attempts that end without having begun, and so have touched no files. Older workers leave
+    /// this list empty.
     pub unstarted: Vec<AttemptId>,
 }
 
@@ -354,21 +360,21 @@ pub struct Uploading {
     pub id: AttemptId,
     /// 0 while the files are being read.
     pub left_bytes: u64,
-    /// Whether other attempts may use its slots.
+    /// Whether other attempts may use this attempt's slots.
     pub has_released_slot: bool,
 }
 
-/// A member of an attempt cannot connect to another one.
+/// A member of an attempt cannot connect to another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unreachable {
     /// The member that tries to connect.
     pub id: AttemptId,
-    /// `HOST:PORT` of the other one.
+    /// `HOST:PORT` of the member that cannot be reached.
     pub address: String,
     pub error: String,
 }
 
-/// How busy a GPU is, with all processes that use it.
+/// How busy a GPU is, summed over all processes that use it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuLoad {
     /// As in [`SlotInfo`].
@@ -391,6 +397,6 @@ pub struct Listening {
     pub id: AttemptId,
     /// `HOST:PORT` and the key that identifies the member.
     pub address: String,
-    /// Numbers of the members in the last `Meet` that it received.
+    /// The member numbers in the last `Meet` that this member received.
     pub known_members: Vec<u16>,
 }

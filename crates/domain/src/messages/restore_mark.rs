@@ -1,19 +1,19 @@
-//! Keeps the numbers of a restored fleet apart from those that workers and clients got before
-//! (decision 0039).
+//! Keeps the ids of a restored fleet distinct from the ids that workers and clients got before the
+//! restore (decision 0039).
 //!
-//! A restored fleet counts sweeps, trials and attempts on from its backup, so it uses numbers that
-//! the lost fleet has given out. So the numbers that leave the coordinator are combined with a
-//! random [`RestoreMark`], which is taken off when they come back. What a survivor sends then
-//! belongs to no attempt of this fleet. The state, the log and the documents have the plain
-//! numbers.
+//! A restored fleet continues numbering sweeps, trials and attempts from its backup, so it reuses
+//! numbers that the lost fleet has already given out. Therefore each number that leaves the
+//! coordinator is combined with a random [`RestoreMark`], which is removed when the number comes
+//! back. A message from a worker or client of the lost fleet then matches no attempt of the
+//! restored fleet. The state, the log and the documents have the plain numbers.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Attempt, AttemptId, SweepId, TrialId};
 use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
 
-/// A random number that each restore replaces. It is 0, and changes nothing, in a fleet that was
-/// never restored.
+/// A random number that each restore replaces. In a fleet that was never restored, the mark is 0
+/// and changes no id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RestoreMark(pub u32);
@@ -66,7 +66,7 @@ impl RestoreMark {
             | WorkerEvent::Imported { id, .. }
             | WorkerEvent::SawFiles { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
-            // Its key is a digest, which means the same in every fleet.
+            // The key of prepared data is a digest, which means the same in every fleet.
             WorkerEvent::Prepared { .. } => return,
         };
         *id = self.attempt(*id);
@@ -74,8 +74,8 @@ impl RestoreMark {
 
     /// Converts the status of a worker.
     pub fn status(self, status: &mut WorkerStatus) {
-        // Without `..`, so that a new field does not compile until it is decided here whether it
-        // has ids.
+        // The pattern has no `..`, so that a new field does not compile until someone decides here
+        // whether the field contains ids.
         let WorkerStatus {
             attempts,
             loading,
@@ -93,6 +93,7 @@ impl RestoreMark {
             job_time: _,
             health_conditions: _,
         } = status;
+
         let ids = attempts.iter_mut().chain(waiting_for_disk).chain(unstarted);
         let ids = ids
             .chain(loading.iter_mut().map(|entry| &mut entry.id))
@@ -103,20 +104,21 @@ impl RestoreMark {
         }
     }
 
-    /// The number that the client of an external trial gets. It names the trial in words, so only
-    /// this number can carry the mark.
+    /// The attempt number that the client of an external trial gets. The client refers to the trial
+    /// by name, so only this number can carry the mark.
     pub fn for_client(self, attempt: Attempt) -> u32 {
         attempt.0 + self.client_offset()
     }
 
-    /// The attempt for which a client has this number. `None` if this fleet cannot have given it
-    /// out.
+    /// The attempt for which a client has this number. `None` if this fleet cannot have given out
+    /// the number.
     pub fn of_client(self, number: u32) -> Option<Attempt> {
         let attempt = number.checked_sub(self.client_offset())?;
         (attempt > 0).then_some(Attempt(attempt))
     }
 
-    /// The last three digits stay those of the attempt, and the sum fits into 31 bits.
+    /// The offset preserves the last three digits of the attempt number, and the sum fits into 31
+    /// bits.
     fn client_offset(self) -> u32 {
         match self.0 {
             0 => 0,

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::AttemptId;
 
-/// Where one process is.
+/// The stack traces of one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessStack {
     pub pid: u32,
-    /// `RANK` in its environment.
+    /// `RANK` in the environment of the process.
     pub rank: Option<u32>,
     pub command: String,
-    /// The stacks of all its threads, or why there are none. It has no ids or addresses, so that
-    /// equal stacks are equal texts.
+    /// The stacks of all threads of the process, or why there are none. The text has no ids or
+    /// addresses, so that equal stacks have equal texts.
     pub stack: String,
 }
 
@@ -42,11 +42,12 @@ pub struct MemberStacks {
     pub processes: Option<Vec<ProcessStack>>,
 }
 
-/// Shows each different stack once, below the processes that have it. Each process comes with the
-/// name of its worker, which may be empty.
+/// Shows each distinct stack once, below the processes that have that stack. Each process comes
+/// with the name of its worker, which may be empty.
 pub fn describe(processes: &[(&str, &ProcessStack)]) -> String {
     let mut sorted = processes.to_vec();
     sorted.sort_by_key(|(worker, process)| (process.rank, *worker, process.pid));
+
     let mut groups: Vec<(&str, String)> = Vec::new();
     for (worker, process) in sorted {
         let stack = process.stack.trim_end();
@@ -56,6 +57,7 @@ pub fn describe(processes: &[(&str, &ProcessStack)]) -> String {
             None => groups.push((stack, line)),
         }
     }
+
     let mut text = String::new();
     for (stack, headings) in groups {
         let separator = if text.is_empty() { "" } else { "\n" };

@@ -1,16 +1,16 @@
-//! Workers that run as jobs of a cluster: how much time they have, and when they end by themselves.
+//! Workers that run as cluster jobs: how much time they have, and when they exit by themselves.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::Now;
 use crate::model::worker_timeouts::WorkerTimeouts;
 
-/// The label of a worker that runs as a job. Its value names the job.
+/// The label of a worker that runs as a cluster job. The label's value names the job.
 pub const JOB_LABEL: &str = "cluster-job";
 /// The label with the name of the pool that has asked for a worker.
 pub const POOL_LABEL: &str = "pool";
-/// Variables with the cores, and the memory in bytes, that the pod of a worker has asked for; 0 if
-/// it has asked for none.
+/// Environment variables with the cores, and the memory in bytes, that a worker's pod has
+/// requested; 0 if the pod has no such request.
 pub const POD_CPUS: &str = "BONFIRE_POD_CPUS";
 pub const POD_MEMORY: &str = "BONFIRE_POD_MEMORY";
 /// The variable with a folder of shared memory that only the trials of this worker use.
@@ -20,12 +20,12 @@ pub const POD_SHM: &str = "BONFIRE_POD_SHM";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
     pub reason: String,
-    /// Whether the job exceeded its own limit of disk or memory. Otherwise its trials may be
-    /// innocent, as when others fill its node.
+    /// Whether the job exceeded its own disk or memory limit. Otherwise the job's trials may not be
+    /// at fault, as when other workloads fill its node.
     pub is_over_limit: bool,
 }
 
-/// A worker with less time than this takes no trial, unless its whole job is short.
+/// A worker with less time left than this takes no trial, unless its whole job is short.
 const START_MS: u64 = 30_000;
 /// While trials run, a worker waits at least this long for its coordinator, so that a restart or an
 /// outage costs no work.
@@ -35,18 +35,18 @@ const AWAY_MS_MIN: u64 = WorkerTimeouts::DEFAULT.outage_ms;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTime {
     pub left_ms: u64,
-    /// What was left at its start.
+    /// The time that was left when the worker started.
     pub total_ms: u64,
 }
 
 impl JobTime {
-    /// Whether a trial may start that needs `save_ms` until its work is safe.
+    /// Whether there is enough time to start a trial that needs `save_ms` until its work is saved.
     pub fn is_enough(self, save_ms: u64) -> bool {
         self.left_ms >= save_ms.max(START_MS.min(self.total_ms / 10))
     }
 }
 
-/// Why a worker ends by itself.
+/// Why a worker exits by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Departure {
     #[error("there is no work")]
@@ -57,7 +57,7 @@ pub enum Departure {
     TimeOver,
 }
 
-/// Decides when a worker ends by itself. Its clock is 0 at the start of the worker.
+/// Decides when a worker exits by itself. All times count from the start of the worker.
 #[derive(Clone, Copy, Debug)]
 pub struct Lifetime {
     idle_ms: Option<u64>,
@@ -67,10 +67,10 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// - `idle_ms`: how long it stays without work; `None`: for ever.
-    /// - `job_ms`: the time until its job is ended, if that is known.
-    /// - `drain_ms`: the time that it may need to save its trials. A short job gets a quarter of
-    ///   its time for that.
+    /// - `idle_ms`: how long the worker stays without work; `None` means for ever.
+    /// - `job_ms`: the time until the cluster ends the worker's job, if that is known.
+    /// - `drain_ms`: the time that the worker may need to save its trials. A short job gets a
+    ///   quarter of its time for saving.
     pub fn new(idle_ms: Option<u64>, job_ms: Option<u64>, drain_ms: u64) -> Lifetime {
         Lifetime {
             idle_ms,
@@ -87,12 +87,12 @@ impl Lifetime {
         })
     }
 
-    /// The worker is needed, so its idle time begins again.
+    /// Restarts the idle timer, because the worker is needed.
     pub fn keep(&mut self, now: Now) {
         self.last_needed = now;
     }
 
-    /// Whether the worker must end now. Call this whenever one of the arguments may have changed.
+    /// Whether the worker must exit now. Call this whenever one of the arguments may have changed.
     pub fn check(&mut self, now: Now, is_connected: bool, is_busy: bool) -> Option<Departure> {
         if is_busy {
             self.last_needed = now;
@@ -100,9 +100,11 @@ impl Lifetime {
         if is_connected {
             self.last_connected = now;
         }
+
         if self.hand_over.is_some_and(|at| now >= at) {
             return Some(Departure::TimeOver);
         }
+
         let idle_ms = self.idle_ms?;
         let is_idle = !is_busy && now.since(self.last_needed) >= idle_ms;
         let is_away = now.since(self.last_connected) >= idle_ms.max(AWAY_MS_MIN);

@@ -15,9 +15,10 @@ pub use warnings::argument_warnings;
 
 /// The program and its arguments for a trial.
 ///
-/// - `spec`: that of the sweep, with its search.
+/// - `spec`: the spec of the sweep, including its search.
 /// - `resume`: the checkpoint from which the trial continues.
-/// - `inputs`: the folder of all inputs. `None` shows the variable for that folder.
+/// - `inputs`: the folder of all inputs. With `None`, the command shows the environment variable
+///   for that folder.
 pub fn command_of(
     program: &Program,
     spec: &Spec,
@@ -54,8 +55,8 @@ pub fn command_of(
     let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
     command.drain(port); // each trial gets a port of its own
     if spec.resources.min_workers() < spec.resources.workers {
-        // With a range, torchrun would wait for more nodes by itself. It gets their number from a
-        // variable.
+        // Given a range, torchrun would wait for more nodes by itself. It gets the number of nodes
+        // from an environment variable instead.
         let nodes = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.nodes_arguments());
         command.drain(nodes);
     }
@@ -63,8 +64,8 @@ pub fn command_of(
     command
 }
 
-/// Gives a program in place the name of its trial, and fills the parameters into its patterns as
-/// into its command.
+/// Gives an in-place program the name of its trial, and fills the parameters into the program's
+/// file patterns, as they are filled into its command.
 pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment) {
     if program.here.is_none() {
         return;
@@ -78,8 +79,8 @@ pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment)
     }
 }
 
-/// `names`: all parameters of the search. `values`: those that this trial has, and the other
-/// placeholders.
+/// Fills in all arguments. `names` has all parameters of the search. `values` has the parameters of
+/// this trial, and the other placeholders.
 fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> Vec<String> {
     let mut others = names.clone();
     for argument in &program.command {
@@ -89,6 +90,7 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
             }
         }
     }
+
     let fill = |argument: &String| match prefix_of_all(argument) {
         Some(prefix) => {
             let pair = |name: &&str| {
@@ -101,6 +103,7 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
         }
         None => fill(program, argument, names, values).map(|argument| vec![argument]),
     };
+
     let items = program.items().into_iter().filter_map(|item| {
         program.command[item]
             .iter()
@@ -110,7 +113,8 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
     items.flatten().flatten().collect()
 }
 
-/// `None` if the argument is left out: a value is missing, or it is only a flag that is off.
+/// Fills in one argument. `None` if the argument is left out: a value is missing, or the argument
+/// is only a flag that is off.
 fn fill(
     program: &Program,
     argument: &str,
@@ -134,10 +138,12 @@ fn fill(
             }
         }
     }
+
     (!has_flag || !text.is_empty()).then_some(text)
 }
 
-/// JSON that PyYAML reads alike. A number with an exponent needs a dot and a sign there.
+/// JSON that PyYAML reads as the same value. In PyYAML, a number with an exponent needs a dot and a
+/// signed exponent.
 pub fn json_for_yaml(value: &serde_json::Value) -> String {
     let text = value.to_string();
     match (value, text.split_once('e')) {
@@ -199,8 +205,8 @@ pub fn python_text(value: &serde_json::Value) -> String {
             "[{}]",
             items.iter().map(item).collect::<Vec<_>>().join(", ")
         ),
-        // Rust changes to an exponent at the same sizes, but Python gives the exponent a sign and
-        // two digits.
+        // Rust switches to an exponent at the same magnitudes as Python, but Python gives the
+        // exponent a sign and two digits.
         real if real.is_f64() => {
             let text = format!("{:?}", real.as_f64().unwrap_or_default());
             match text.split_once('e') {
@@ -215,7 +221,7 @@ pub fn python_text(value: &serde_json::Value) -> String {
     }
 }
 
-/// Words as a shell reads them, in quotes where that is necessary.
+/// Joins words into a shell command line, with quotes where they are necessary.
 pub fn shell_line(words: &[impl AsRef<str>]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
     let quoted = |word: &str| {

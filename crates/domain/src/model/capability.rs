@@ -1,9 +1,9 @@
-//! What workers can do that those of earlier releases cannot. A worker names its abilities in its
-//! greeting.
+//! Capabilities: what a worker can do that workers of earlier releases cannot. A worker lists its
+//! capabilities in its greeting.
 //!
-//! Only the leader knows them, because it gives work only to workers that have greeted it. They are
-//! not in the log, so a new ability changes no stored format. What differs between workers of the
-//! same release, such as their GPUs, is in their labels.
+//! Only the leader knows the capabilities, because it gives work only to workers that have greeted
+//! it. Capabilities are not in the log, so a new capability changes no stored format. Differences
+//! between workers of the same release, such as their GPUs, are in their labels.
 
 use std::fmt;
 
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::model::unschedulable::Unschedulable;
 use crate::spec::{Program, Spec, SweepKind, Workdir};
 
-/// All abilities of this version. To add one, add a row. A name never changes, because workers send
-/// it.
+/// All capabilities of this version. To add a capability, add a row. A name never changes, because
+/// workers send it.
 const KNOWN: &[Capability] = &[
     Capability {
         name: "positive-class",
@@ -145,27 +145,27 @@ const KNOWN: &[Capability] = &[
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
-/// Each member of a program uploads its own files of a shared checkpoint. If one member lacks this,
-/// the first one collects all files.
+/// Each member of a program uploads its own files of a shared checkpoint. If any member lacks this
+/// capability, the first member collects all files.
 pub const DIRECT_UPLOADS: &str = "direct-uploads";
 
 /// A member may have slots that are not adjacent.
 pub const ANY_SLOTS: &str = "any-slots";
 
-/// It takes higher limits for an attempt that runs.
+/// The worker accepts higher limits for a running attempt.
 pub const RAISED_LIMITS: &str = "raised-limits";
 
-/// It asks for the manifest of prepared rows again for each sweep, and so notices that `gc` has
-/// deleted them.
+/// The worker requests the manifest of prepared rows again for each sweep, and so notices when `gc`
+/// has deleted the rows.
 pub const FRESH_MANIFESTS: &str = "fresh-manifests";
 
-/// It connects clients to running programs.
+/// The worker connects clients to running programs.
 pub const ATTACH: &str = "attach";
-/// It grows trees with `train.small_categories`.
+/// The worker grows trees with `train.small_categories`.
 pub const SMALL_CATEGORIES: &str = "small-categories";
 
-/// Released workers take such a name for that of an image in a registry, unless it begins like a
-/// path.
+/// Released workers mistake the name of a compressed image file for an image in a registry, unless
+/// the name begins like a path.
 fn has_compressed_image(program: &Program) -> bool {
     let is_name = |image: &String| !image.starts_with(['/', '.']) && !image.ends_with(".tar");
     program.has_image_archive() && program.image.as_ref().is_some_and(is_name)
@@ -173,14 +173,16 @@ fn has_compressed_image(program: &Program) -> bool {
 
 struct Capability {
     name: &'static str,
-    /// Whether a worker without it would refuse the spec, or train something else than it asks for.
+    /// Whether a worker without this capability would refuse the spec, or train something other
+    /// than what the spec asks for.
     is_needed: fn(&Spec) -> bool,
-    /// What such workers cannot do, and the remedy. See [`Unschedulable::NoWorkerWithCapability`].
+    /// What workers without this capability cannot do, and the remedy. See
+    /// [`Unschedulable::NoWorkerWithCapability`].
     lack: &'static str,
 }
 
 impl Capability {
-    /// One that is used if the workers have it, but that no spec needs.
+    /// A capability that is used if the workers have it, but that no spec needs.
     const fn optional(name: &'static str) -> Capability {
         Capability {
             name,
@@ -190,14 +192,14 @@ impl Capability {
     }
 }
 
-/// A set of abilities. It has a bit for each one that this version knows, so other versions must
-/// get the names.
+/// A set of capabilities. The set has a bit for each capability that this version knows, so other
+/// versions must be sent the names instead of the bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Capabilities(u64);
 
 impl Capabilities {
     pub const NONE: Capabilities = Capabilities(0);
-    /// Those of a worker of this version.
+    /// The capabilities of a worker of this version.
     pub const ALL: Capabilities = Capabilities((1 << KNOWN.len()) - 1);
 
     /// Ignores unknown names, which come from newer versions.
@@ -205,7 +207,7 @@ impl Capabilities {
         Capabilities::select(|capability| names.iter().any(|name| name.as_ref() == capability.name))
     }
 
-    /// Those without which a worker cannot run the trials of a spec.
+    /// The capabilities that a worker needs to run the trials of a spec.
     pub fn needed_by(spec: &Spec) -> Capabilities {
         Capabilities::select(|capability| (capability.is_needed)(spec))
     }
@@ -218,10 +220,10 @@ impl Capabilities {
         self.names().any(|own| own == name)
     }
 
-    /// Checks that a worker with these abilities can run the trials of a spec.
+    /// Checks that a worker with these capabilities can run the trials of a spec.
     ///
     /// # Errors
-    /// The first ability that it lacks.
+    /// The first needed capability that the worker lacks.
     pub fn check(self, spec: &Spec) -> Result<(), Unschedulable> {
         let mut lacking = Capabilities(!self.0).rows();
         match lacking.find(|capability| (capability.is_needed)(spec)) {

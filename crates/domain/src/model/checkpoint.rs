@@ -17,7 +17,7 @@ pub struct Checkpoint {
     pub attempt: Attempt,
     /// The blob with the [`CheckpointManifest`]; `None` for a trial without state (`noop`).
     pub manifest: Option<BlobRef>,
-    /// All blobs that the manifest names. They are kept as long as the checkpoint is.
+    /// All blobs that the manifest names. These blobs are kept as long as the checkpoint is kept.
     pub chunks: Vec<BlobRef>,
     /// The objective, if the trial was evaluated at this step.
     pub value: Option<f64>,
@@ -31,7 +31,7 @@ impl Checkpoint {
     }
 }
 
-/// Describes the parts of a checkpoint. It is written last, as JSON in a blob of its own.
+/// Describes the parts of a checkpoint. The manifest is written last, as JSON in a blob of its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointManifest {
     pub format: u16,
@@ -47,7 +47,7 @@ pub struct CheckpointManifest {
     pub numerics: String,
     /// False if an earlier attempt ran in another numerics class.
     pub exact: bool,
-    /// Threads of the executor that wrote it; `None` in old manifests.
+    /// The number of threads of the executor that wrote the checkpoint; `None` in old manifests.
     #[serde(default)]
     pub threads: Option<u32>,
     /// Metrics of the evaluation at this step.
@@ -79,6 +79,7 @@ impl CheckpointManifest {
                 manifest.format
             ));
         }
+
         for part in &manifest.parts {
             let add = |sum: u64, chunk: &BlobRef| sum.checked_add(chunk.bytes);
             if part.chunks.iter().try_fold(0, add) != Some(part.bytes) {
@@ -98,7 +99,8 @@ impl CheckpointManifest {
     }
 }
 
-/// A named part: `weights` and `optimizer` are safetensors by parameter path.
+/// A named part of a checkpoint. The parts `weights` and `optimizer` are safetensors, keyed by
+/// parameter path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointPart {
     pub name: String,
@@ -112,12 +114,12 @@ pub const CHUNK_BYTES: usize = 4 << 20;
 /// Size of the largest chunks, in bytes.
 pub const CHUNK_BYTES_MAX: u64 = 256 << 20;
 
-/// The size in bytes of the chunk that begins at this offset of a part, unless the part ends
-/// before.
+/// The size in bytes of the chunk that begins at this offset of a part. The last chunk of a part
+/// may be shorter.
 ///
-/// Each chunk takes about 70 bytes of the replicated state, so chunks grow with their part: each
-/// has up to a quarter of what came before it. The size depends on nothing else, so data that stays
-/// in its place has the same chunks in each checkpoint, and is stored once.
+/// Each chunk takes about 70 bytes of the replicated state, so chunks grow with their part: a
+/// chunk's size is up to a quarter of its offset. The size depends on nothing else, so data that
+/// stays at the same offset has the same chunks in each checkpoint, and is stored once.
 pub fn chunk_bytes(offset: u64) -> u64 {
     let bytes = (offset / 4).clamp(CHUNK_BYTES as u64, CHUNK_BYTES_MAX);
     1 << bytes.ilog2()
@@ -125,10 +127,11 @@ pub fn chunk_bytes(offset: u64) -> u64 {
 
 /// Decides which checkpoints of a trial to delete, and returns their steps in ascending order.
 ///
-/// Keeps the latest `keep_last`, the best `keep_best`, and those whose steps are in `pinned`.
-/// Checkpoints without a value do not count as best; of equal ones the earlier one is better.
+/// Keeps the latest `keep_last` checkpoints, the best `keep_best`, and the checkpoints whose steps
+/// are in `pinned`. Checkpoints without a value do not count as best. Of two checkpoints with equal
+/// values, the earlier is better.
 ///
-/// - `checkpoints`: step and objective value of each, oldest first.
+/// - `checkpoints`: the step and objective value of each checkpoint, oldest first.
 /// - `better`: orders objective values with the best first.
 pub(crate) fn decide_retention(
     checkpoints: &[(u64, Option<f64>)],
@@ -143,12 +146,14 @@ pub(crate) fn decide_retention(
         .take(keep_last as usize)
         .map(|(step, _)| *step)
         .collect();
+
     let mut ranked: Vec<(f64, u64)> = checkpoints
         .iter()
         .filter_map(|(step, value)| Some(((*value)?, *step)))
         .collect();
     ranked.sort_by(|a, b| better(a.0, b.0).then(a.1.cmp(&b.1)));
     keep.extend(ranked.iter().take(keep_best as usize).map(|r| r.1));
+
     keep.extend_from_slice(pinned);
     let steps = checkpoints.iter().map(|(step, _)| *step);
     steps.filter(|step| !keep.contains(step)).collect()

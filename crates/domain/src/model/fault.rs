@@ -1,14 +1,14 @@
-//! How attempts end, who can do something about it, and whether to retry. These types decide that,
-//! never the text of an error.
+//! How attempts end, who can fix a failure, and whether to retry. These types decide such
+//! questions; the text of an error never does.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// In the failure of a program, separates its error from the log lines before it.
+/// In the failure message of a program, separates the error from the log lines before the error.
 pub const EARLIER_LINES: &str = "(before that: ";
-/// In the failure of a script that may have been unable to load its checkpoint. Workers send this
-/// text, so it never changes.
+/// Part of the failure message of a script that may have been unable to load its checkpoint.
+/// Workers send this text, so it never changes.
 pub const BEFORE_TRAINING: &str = "before it trained on from its checkpoint: ";
 
 /// Describes [`AttemptEnd::Yielded`] if the fleet has no checkpoint of that attempt.
@@ -27,7 +27,7 @@ pub enum Blame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
     Never,
-    /// Yes, after a delay that doubles with each attempt.
+    /// Retry after a delay that doubles with each attempt.
     Backoff,
 }
 
@@ -39,7 +39,8 @@ pub struct Fault {
 
 /// Why an attempt failed by itself.
 ///
-/// The replicated state contains these texts and those of [`AttemptEnd`], so they must not change.
+/// The replicated state contains the texts of this type and of [`AttemptEnd`], so the texts must
+/// not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
     /// The spec, the data or the parameters cannot be used for training.
@@ -55,8 +56,8 @@ pub enum Failure {
     Crashed { signal: i32 },
     #[error("executor exited with code {code}")]
     Exited { code: i32 },
-    /// Used more than `resources.memory`, got no memory, or was killed by the kernel for lack of
-    /// it.
+    /// The attempt used more than `resources.memory`, could not allocate memory, or was killed by
+    /// the kernel for lack of memory.
     #[error("out of memory ({LESS_MEMORY})")]
     OutOfMemory,
     /// No training step within `limits.no_progress`.
@@ -65,7 +66,7 @@ pub enum Failure {
     /// Ran for longer than `limits.time`.
     #[error("ran past limits.time")]
     TimeLimit,
-    /// The checkpoint could not be read. The one before it is used.
+    /// The checkpoint could not be read. The previous checkpoint is used instead.
     #[error("checkpoint at step {step} is damaged")]
     DamagedCheckpoint { step: u64 },
     /// A disk, the network or other hardware failed. Not caused by the trial.
@@ -92,7 +93,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Who can do something about it, and whether a retry may help.
+    /// Who can fix this failure, and whether a retry may help.
     pub fn fault(&self) -> Fault {
         match self {
             Failure::Unusable
@@ -134,8 +135,8 @@ pub enum LostCause {
     /// The worker left, or disconnected and did not come back in time.
     #[error("worker gone")]
     WorkerGone,
-    /// Killed from outside, for example when a service is stopped. Old records also use it for
-    /// `Sigkill`.
+    /// Killed from outside, for example when a service is stopped. Old records also use this
+    /// variant for `Sigkill`.
     #[error("executor killed from outside")]
     Killed,
     /// The worker does not run the attempt, because it has restarted or did not get the order.
@@ -148,8 +149,8 @@ pub enum LostCause {
     /// memory.
     #[error("executor killed (SIGKILL) by a user or for lack of memory")]
     Sigkill,
-    /// The worker ran as a job of a cluster, and had no time to save. This does not count against
-    /// `retry.lost`.
+    /// The worker ran as a cluster job, and had no time to save before the job ended. This loss
+    /// does not count against `retry.lost`.
     #[error("the job of its worker has ended")]
     JobEnded,
 }
@@ -176,7 +177,8 @@ impl AttemptEnd {
         matches!(self, AttemptEnd::Reached | AttemptEnd::Yielded)
     }
 
-    /// The end of an attempt that was ordered to stop. `save`: it wrote a checkpoint first.
+    /// The end of an attempt that was ordered to stop. `save`: the attempt wrote a checkpoint
+    /// first.
     pub fn on_order(save: bool) -> AttemptEnd {
         if save {
             AttemptEnd::Yielded

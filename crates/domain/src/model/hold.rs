@@ -1,7 +1,7 @@
-//! A hold sets a worker or one of its GPUs aside: no trial starts there.
+//! A hold takes a worker or one of its GPUs out of scheduling: no trial starts there.
 //!
-//! Holds have three sources. Users close and drain ([`Cordon`], in the replicated state), workers
-//! report trouble in their heartbeats, and the leader draws conclusions from failures
+//! Holds have three sources. Users cordon and drain ([`Cordon`], in the replicated state), workers
+//! report health conditions in their heartbeats, and the leader draws conclusions from failures
 //! (`leader/health/blame.rs`). Placement and all views only see [`Hold`].
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{SweepId, WallMs, WorkerId};
 use crate::model::worker::WorkerInfo;
 
-/// Of several holds on a whole worker, the first one in this order is its state.
+/// If a whole worker has several holds, the kind that is listed first here is the worker's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HoldKind {
     Draining,
@@ -20,9 +20,9 @@ pub enum HoldKind {
     Checking,
     /// Like `Quarantined`, for one sweep.
     Avoided,
-    /// The GPUs have no slots, so this bars none.
+    /// The GPUs have no slots, so this hold blocks no slot.
     NoDriver,
-    /// It only bars trials with an image.
+    /// This hold only blocks trials with a container image.
     NoEngine,
 }
 
@@ -30,29 +30,29 @@ pub enum HoldKind {
 pub struct Hold<'a> {
     pub worker: WorkerId,
     pub name: &'a str,
-    /// A GPU, or else the whole worker.
+    /// The GPU that is held. `None` means the whole worker.
     pub device: Option<&'a str>,
     pub kind: HoldKind,
     /// May be empty.
     pub reason: &'a str,
-    /// The only sweep to which it applies.
+    /// If set, the hold applies only to this sweep.
     pub sweep: Option<SweepId>,
-    /// The name of a token.
+    /// The name of the token that set the hold.
     pub by: Option<&'a str>,
     pub since: Option<WallMs>,
     pub until: Option<WallMs>,
 }
 
-/// A user has closed or drained a worker or a GPU. It outlasts the worker's process.
+/// A user has cordoned or drained a worker or a GPU. The cordon outlasts the worker's process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cordon {
-    /// The latest process.
+    /// The id of the worker's latest process.
     pub worker: WorkerId,
     pub name: String,
     /// See [`machine_of`].
     pub machine: String,
     pub device: Option<String>,
-    /// Running trials are told to save and leave. Otherwise they finish.
+    /// If true, running trials are told to save and leave. Otherwise they run to their end.
     pub drains: bool,
     pub reason: String,
     pub by: Option<String>,
@@ -77,7 +77,7 @@ impl HoldKind {
 }
 
 impl<'a> Hold<'a> {
-    /// One for all sweeps and the whole worker, without a known beginning or end.
+    /// A hold on the whole worker for all sweeps, without a known beginning or end.
     pub fn new(worker: &'a WorkerInfo, kind: HoldKind, reason: &'a str) -> Hold<'a> {
         Hold {
             worker: worker.worker,
@@ -92,7 +92,7 @@ impl<'a> Hold<'a> {
         }
     }
 
-    /// Whether it bars one of these devices of its worker, whatever the trial.
+    /// Whether the hold blocks any of these devices of its worker, for every kind of trial.
     pub fn covers(&self, devices: &[&str]) -> bool {
         !matches!(self.kind, HoldKind::NoDriver | HoldKind::NoEngine)
             && self.device.is_none_or(|own| devices.contains(&own))
@@ -119,8 +119,8 @@ impl Cordon {
     }
 }
 
-/// What tells machines apart: the name of a worker, without the digits that a default name has
-/// after the host name.
+/// Identifies the machine of a worker: the worker's name, without the digits that follow the host
+/// name in a default name.
 pub fn machine_of(worker: &WorkerInfo) -> &str {
     let digits = format!("-{:04}", worker.worker.0 % 10_000);
     worker.name.strip_suffix(&digits).unwrap_or(&worker.name)

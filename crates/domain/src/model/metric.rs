@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Attempt, TrialId, WallMs};
 
-/// Prefix of metrics on the test rows. No decision of a search may depend on them.
+/// Prefix of metrics on the test rows. No decision of a search may depend on these metrics.
 pub const TEST_PREFIX: &str = "test.";
-/// Prefix of metrics about processors, memory and GPUs. They are measured by the clock, so their
+/// Prefix of metrics about processors, memory and GPUs. These metrics are sampled by time, so their
 /// step is the time in seconds since 1970.
 pub const SYSTEM_PREFIX: &str = "system.";
 
@@ -15,13 +15,14 @@ pub const ROWS_COUNTED: &str = "rows.counted";
 /// 1 if each training row was used exactly once in an epoch, else 0.
 pub const ROWS_COMPLETE: &str = "rows.complete";
 
-/// One value of a metric. (trial, key, step) identifies it, so that repeated points change nothing.
+/// One value of a metric. (trial, key, step) identifies the point, so that repeated points change
+/// nothing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     /// For example `train.loss` or `valid.accuracy`.
     pub key: String,
     pub step: u64,
-    /// Completed epochs, including the fraction of the current one.
+    /// Completed epochs, including the fraction of the current epoch.
     pub epoch: f64,
     pub value: f64,
     pub time: WallMs,
@@ -73,8 +74,8 @@ pub struct ReportBatch {
     pub logs: Vec<LogLine>,
 }
 
-/// A smaller difference between the clocks of a worker and the coordinator cannot be told from the
-/// time that a batch is under way.
+/// A smaller skew between the clocks of a worker and the coordinator cannot be distinguished from
+/// the transit time of a batch.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 2_000;
 
 impl ReportBatch {
@@ -115,11 +116,11 @@ pub fn measures_time(key: &str) -> bool {
         )
 }
 
-/// Whether a point is valid. It is not if a later attempt started before its step. `starts`: the
-/// first step of each attempt.
+/// Whether a point is valid. A point is invalid if a later attempt started before the point's step.
+/// `starts` has the first step of each attempt.
 pub fn is_valid_point(attempt: Attempt, step: u64, starts: &[(Attempt, u64)]) -> bool {
-    // If several workers run an attempt, its id also contains the number of the member that has
-    // reported.
+    // If several workers run an attempt, the attempt's id also contains the number of the member
+    // that has reported the point.
     let order = |attempt: Attempt| (attempt.without_member(), attempt.member());
     starts
         .iter()

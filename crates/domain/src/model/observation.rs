@@ -8,15 +8,15 @@ use super::metric::{Point, is_system};
 use super::origin::GitRevision;
 use crate::id::Digest;
 
-/// Stored with postcard, so it never changes.
+/// How far a program has trained. Stored with postcard, so the type never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Progress {
     pub epoch: u64,
     pub step: u64,
 }
 
-/// The user's folder as a worker has found it at the start of a trial. Stored with postcard, so it
-/// never changes.
+/// The user's folder as a worker found it at the start of a trial. Stored with postcard, so the
+/// type never changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenFiles {
     pub git: Option<GitRevision>,
@@ -25,7 +25,7 @@ pub struct SeenFiles {
 }
 
 impl Progress {
-    /// That of the furthest point which the program itself has reported.
+    /// The progress at the furthest metric point that the program itself has reported.
     pub fn of(points: &[Point]) -> Option<Progress> {
         let own = points.iter().filter(|point| !is_system(&point.key));
         own.map(|point| Progress {

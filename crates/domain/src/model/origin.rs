@@ -1,4 +1,4 @@
-//! How a sweep was submitted. Stored for users; no decision depends on it.
+//! How a sweep was submitted. Stored only to inform users; no decision depends on it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,10 @@
 //! What a worker and the coordinator tell each other about outputs: the files that an attempt of a
 //! program has written.
 //!
-//! A worker asks for the [`OutputPolicy`], uploads what they allow, and sends a [`Delivery`]. These
-//! are calls and not events, because a worker must know the answer before it deletes a file, and
-//! because it may make them long after the attempt (decision 0044).
+//! A worker asks for the [`OutputPolicy`], uploads what the policy allows, and sends a
+//! [`Delivery`]. These requests are calls and not events, because a worker must know the answer
+//! before it deletes a file, and because a worker may make the requests long after the attempt
+//! (decision 0044).
 
 mod links;
 mod manifest;
@@ -17,7 +18,8 @@ pub use self::manifest::{FileManifest, ManifestFile, Span};
 use crate::dataset::BlobRef;
 use crate::id::AttemptId;
 
-/// The most files that the fleet stores of one attempt, and their most bytes if `keep` names them.
+/// The maximum number of files that the fleet stores for one attempt, and their maximum total size
+/// if `keep` names them.
 pub const FILES_MAX: usize = 100_000;
 pub const NAMED_BYTES_MAX: u64 = 2 << 40;
 /// The default for the time after which a worker deletes outputs that the fleet has not stored.
@@ -27,14 +29,14 @@ pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
 /// line.
 pub const REPLACED_NOTE: &str =
     "deleted; to keep more, raise checkpoint.keep.last, or name the files in keep";
-/// The endings of files with weights.
+/// The extensions of files with model weights.
 #[rustfmt::skip]
 pub const WEIGHTS: &[&str] = &[
     "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
     "ubj", "cbm", "model", "weights",
 ];
 
-/// The ends of paths at which common tools keep keys, tokens and passwords.
+/// The path suffixes at which common tools keep keys, tokens and passwords.
 #[rustfmt::skip]
 const CREDENTIALS: &[&str] = &[
     ".ssh", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", ".gnupg", ".netrc", ".env", ".git-credentials", ".config/git/credentials",
@@ -48,14 +50,14 @@ pub fn is_credentials(path: &Path) -> bool {
     CREDENTIALS.iter().any(|end| path.ends_with(end))
 }
 
-/// The attempt, or the member of an attempt, whose outputs are meant.
+/// The attempt, or the member of an attempt, that has written the outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Writer {
     pub id: AttemptId,
-    /// The name of the trial, since another fleet has the same ids. `None` for results that version
-    /// 0.3.0 has left to send.
+    /// The name of the trial, needed because another fleet uses the same ids. `None` for unsent
+    /// results that version 0.3.0 has left behind.
     pub trial: Option<String>,
-    /// Whether the program has come to its end, or to that of a rung.
+    /// Whether the program has run to its end, or to the end of a rung.
     pub has_finished: bool,
 }
 
@@ -63,8 +65,8 @@ pub struct Writer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Inquiry {
     pub writer: Writer,
-    /// The bytes that the worker is about to upload. The coordinator keeps room for them until the
-    /// delivery.
+    /// The bytes that the worker is about to upload. The coordinator reserves disk space for these
+    /// bytes until the delivery.
     pub bytes: u64,
 }
 
@@ -74,7 +76,7 @@ pub struct OutputPolicy {
     pub standing: WriterStatus,
     /// The operator's limit for an attempt whose spec has no `keep`.
     pub bytes_max: u64,
-    /// What fits on the coordinator's disk.
+    /// The number of bytes that fit on the coordinator's disk.
     pub room_bytes: u64,
     pub blob_bytes_max: u64,
     /// See [`KEEP_SECONDS`].
@@ -97,12 +99,12 @@ pub struct AttemptFacts {
     /// Whether the attempt has failed or was lost, so that checkpoints may not have counted.
     pub is_broken: bool,
     pub is_cancelled: bool,
-    /// Whether the trial can be beaten at all, and whether a better trial has already stored its
-    /// own large files.
+    /// `competes`: whether another trial can beat this trial at all. `is_beaten`: whether a better
+    /// trial has already stored its own large files.
     pub competes: bool,
     pub is_beaten: bool,
-    /// The steps of its checkpoints that the fleet has now, and the last step of any that the fleet
-    /// is known to have had.
+    /// `stored_steps`: the steps of the attempt's checkpoints that the fleet has now.
+    /// `newest_step`: the last step of any checkpoint that the fleet is known to have had.
     pub stored_steps: Vec<u64>,
     pub newest_step: Option<u64>,
     /// What earlier deliveries of this attempt have stored.
@@ -113,17 +115,18 @@ pub struct AttemptFacts {
     pub entries_left: usize,
 }
 
-/// `POST /v1/outputs`. The log stores this type and those below, so they never change.
+/// `POST /v1/outputs`. The log stores this type and the types below, so they never change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
     pub writer: Writer,
-    /// The trial keeps the `usual` files for good, and the `large` files until it is beaten.
+    /// The trial keeps the `usual` files permanently, and the `large` files until a better trial
+    /// beats it.
     pub usual: FileSet,
     pub large: FileSet,
     /// Notes for users on files that the worker has deleted.
     pub deleted: Vec<String>,
-    /// Notes on files that stay on the worker. They replace those of the attempt's earlier
-    /// deliveries.
+    /// Notes on files that stay on the worker. These notes replace the notes of the attempt's
+    /// earlier deliveries.
     pub left: Vec<String>,
     /// What the ranks on this worker have first passed to a `bonfire.save` without `shard=True`.
     pub parts: Vec<RankPart>,
@@ -144,8 +147,8 @@ pub struct PackedFiles {
     pub files: u32,
 }
 
-/// Ranks have saved different parts if both texts differ. One shared file has the same `place`, and
-/// equal copies the same `content`.
+/// Two ranks have saved different parts if both fields differ. Ranks that share one file have the
+/// same `place`, and ranks with equal copies have the same `content`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RankPart {
     pub place: String,

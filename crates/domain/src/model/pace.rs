@@ -1,4 +1,4 @@
-//! How the members of a group spend their steps, and which of them the others wait for.
+//! How the members of a group spend the time of a training step, and which member is the straggler.
 
 use std::collections::BTreeMap;
 
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::metric::Usage;
 
-/// The name of a metric continues with the worker, the number of the member, and a field of
+/// A metric's name is this prefix followed by the worker, the member number, and a field name of
 /// [`Pace`].
 const PREFIX: &str = "system.step.";
-/// Longer names of workers are cut.
+/// Longer worker names are truncated.
 const NAME_BYTES_MAX: usize = 80;
-/// A member is slow if a shard takes it this many times as long as the fastest one.
+/// A member is slow if it needs this many times as long for a shard as the fastest member.
 const SLOW_FACTOR: f64 = 1.5;
 
 /// The mean times of a member in a step.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Pace {
-    /// Waiting for its rows.
+    /// The time spent waiting for training rows.
     pub data_ms: f64,
     pub computing_ms: f64,
     /// Waiting for other members, and exchanging sums with them.
     pub waiting_ms: f64,
-    /// Number of virtual shards that it computes.
+    /// The number of virtual shards that the member computes.
     pub shards: f64,
 }
 
 impl Pace {
-    /// The names and values of its metrics.
+    /// The names and values of the member's metrics.
     pub fn metrics(&self, member: u16, worker: &str) -> Vec<(String, f64)> {
         let worker = &worker[..worker.floor_char_boundary(NAME_BYTES_MAX)];
         let values = [
@@ -45,8 +45,8 @@ impl Pace {
     }
 }
 
-/// Names the slowest member of a trial, if it is clearly slower than the fastest. `usage`: the
-/// trial's `system.` metrics.
+/// Names the slowest member of a trial, if it is clearly slower than the fastest member. `usage`
+/// has the trial's `system.` metrics.
 pub fn slow_member(usage: &BTreeMap<String, Usage>) -> Option<String> {
     let mut members: Vec<_> = usage
         .keys()

@@ -1,7 +1,7 @@
 //! Finds passwords in addresses, and keeps them out of everything that is printed or stored.
 //!
-//! People paste passwords with `@`, `/`, `?` or `#` into addresses without escaping them, so the
-//! rules for URLs are not enough.
+//! People paste passwords with `@`, `/`, `?` or `#` into addresses without escaping these
+//! characters, so the rules for URLs are not enough.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -79,6 +79,7 @@ pub fn remove(url: &str) -> String {
             }
         },
     );
+
     let is_database = url.split_once("://").is_some_and(|(s, _)| !names_files(s));
     // PostgreSQL also accepts the password as a setting.
     match url.split_once('?').filter(|_| is_database) {
@@ -118,8 +119,8 @@ pub fn hide_in(message: &str) -> String {
     hide_settings(&words.map(hide_in_word).collect::<String>())
 }
 
-/// Hides what follows `password=`, up to the next space or, if it is quoted, to the end of the
-/// line.
+/// Hides the value after `password=`, up to the next space or, if the value is quoted, to the end
+/// of the line.
 fn hide_settings(mut text: &str) -> String {
     const KEY: &str = "password=";
     let mut hidden = String::new();
@@ -138,7 +139,7 @@ fn hide_settings(mut text: &str) -> String {
 }
 
 /// `https://ann:a@b/c@d` is the file `c@d` on the host `b`, unless `a@b/c` was meant as the
-/// password. Hides all that may belong to one.
+/// password. In such an address, hides everything that may belong to a password.
 fn hide_if_ambiguous(url: &str) -> Option<String> {
     let (scheme, text) = url.split_once("://")?;
     let authority = authority(text);
@@ -171,14 +172,15 @@ fn authority(text: &str) -> &str {
     text.split(['/', '?', '#']).next().unwrap_or_default()
 }
 
-/// Whether the port is a number or missing. Otherwise, it is the start of a password.
+/// Whether the port is a number or missing. Otherwise, the supposed port is the start of a
+/// password.
 fn has_valid_port(authority: &str) -> bool {
     let host = authority.rsplit(['@', ']']).next().unwrap_or_default();
     let port = host.split_once(':').map(|(_, port)| port);
     port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
 
-/// Where the first of [`SETTINGS`] begins, or else the end.
+/// The offset at which the first of [`SETTINGS`] begins, or else the end of the text.
 fn start_of_settings(text: &str) -> usize {
     let is_setting = |at: &usize| {
         let name = text[at + 1..].split_once('=').map(|(name, _)| name);

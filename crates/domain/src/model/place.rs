@@ -14,7 +14,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// The slot whose executor runs the member. Trials and messages name a place by it.
+    /// The slot whose executor runs the member. Trials and messages identify a place by this slot.
     pub fn first(&self) -> SlotId {
         SlotId {
             worker: self.worker,
@@ -31,13 +31,14 @@ impl Place {
         self.worker == other.worker && self.slots.iter().any(|slot| other.slots.contains(slot))
     }
 
-    /// Whether the slots follow each other. The first one and the spec then tell the others.
+    /// Whether the slots are consecutive. If so, the first slot and the spec determine the other
+    /// slots.
     pub fn is_adjacent(&self) -> bool {
         self.slots
             .is_sorted_by(|a, b| a.0.checked_add(1) == Some(b.0))
     }
 
-    /// Its GPUs, such as `cuda:1`, or `cpu`.
+    /// The devices of these slots, such as `cuda:1` or `cpu`.
     pub fn devices<'a>(&self, worker: &'a WorkerInfo) -> Vec<&'a str> {
         let slots = self
             .slots

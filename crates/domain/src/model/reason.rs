@@ -1,7 +1,7 @@
 //! Reasons on which later decisions depend.
 //!
-//! The log, snapshots and documents have them as sentences, without a code. So these sentences
-//! never change, and only this file and `view/reasons.rs` recognise them.
+//! The log, snapshots and documents store these reasons as sentences, without a code. So the
+//! sentences never change, and only this file and `view/reasons.rs` recognise them.
 
 use std::fmt;
 use std::ops::Deref;
@@ -16,12 +16,12 @@ pub(crate) const EDIT: &str = "changed ";
 /// Follows the exit code in the detail of a program's failure.
 pub const FILLED_DISK: &str = "its files have filled the worker's disk";
 
-/// The beginning of the reason of a trial in place that must not start again by itself.
+/// The prefix of the reason of an in-place trial that must not restart automatically.
 pub(crate) const PAUSED_IN_PLACE: &str = "paused to protect its folder: ";
-/// The beginning of the reason of a running sweep in which only such trials are left, and only the
-/// owner can continue them.
+/// The prefix of the reason of a running sweep that has only paused in-place trials left, which
+/// only the owner can resume.
 pub(crate) const AWAITS_OWNER: &str = "waits for its owner: ";
-/// The reason of a sweep in place after a restore. The sweep's name follows.
+/// The reason of an in-place sweep after a restore. The sweep's name follows.
 pub(crate) const RESTORED_IN_PLACE: &str = "restored from a backup, so its folder may have newer results, and an old copy may still run. \
     To continue from the backup's state: bonfire sweep resume";
 
@@ -36,18 +36,19 @@ pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
     matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))
 }
 
-/// Why a trial is in its state, or why a sweep gets no more trials. It is stored and shown as its
-/// sentence.
+/// Why a trial is in its state, or why a sweep gets no more trials. A reason is stored and shown as
+/// its sentence.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub enum Reason {
     /// An edit has cancelled the trial before it started.
     Withdrawn,
-    /// The trial has trained ahead of its promotion, and ended with its sweep.
+    /// The trial trained speculatively, was never promoted, and ended with its sweep.
     NotItsTurn,
-    /// A user has reopened the sweep for single trials, so the sampler creates no more.
+    /// A user has reopened the sweep for individual trials, so the sampler creates no more trials.
     Reopened,
-    /// A reason that is only shown. Create it with `into`, which recognises the others.
+    /// A reason that is only displayed. Create it with `into`, which recognises the sentences of
+    /// the other variants.
     Other(String),
 }
 

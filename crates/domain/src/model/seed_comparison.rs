@@ -6,18 +6,18 @@
 
 use bonfire_search::Goal;
 
-/// Number of seeds in the first round. A variance needs two.
+/// Number of seeds in the first round. A variance needs at least two values.
 const FIRST_SEEDS: usize = 2;
 
 /// A confidence level: the two-sided quantiles of Student's t distribution with 1, 2, ... degrees
-/// of freedom, and that of the normal one.
+/// of freedom, and the quantile of the normal distribution.
 struct Level([f64; 12], f64);
 
 /// 95 %, for intervals and for the final comparison.
 #[rustfmt::skip]
 const LIKELY: Level = Level([12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179], 1.960);
-/// 99 %, for dropping a candidate. That is tested after every round, and against the luckiest of
-/// the others.
+/// 99 %, for dropping a candidate. This test is repeated after every round, and compares against
+/// the luckiest of the other candidates.
 #[rustfmt::skip]
 const CLEAR: Level = Level([63.657, 9.925, 5.841, 4.604, 4.032, 3.707, 3.499, 3.355, 3.250, 3.169, 3.106, 3.055], 2.576);
 
@@ -35,13 +35,14 @@ pub struct Candidate {
     pub values: Vec<f64>,
     /// Number of repeats without a usable value.
     pub failed: usize,
-    /// It was clearly worse than another one, and got no more seeds.
+    /// The candidate was clearly worse than another candidate, and got no more seeds.
     pub is_dropped: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct CandidateComparison {
-    /// Best first. Those that were dropped, or failed with most seeds, come last.
+    /// The best candidate is first. Candidates that were dropped, or failed with most seeds, come
+    /// last.
     pub candidates: Vec<Candidate>,
     /// The repeats of the next round: the number of a candidate, and the index of a seed. Empty if
     /// the comparison is complete.
@@ -51,7 +52,7 @@ pub struct CandidateComparison {
 }
 
 impl CandidateComparison {
-    /// The mean and the number of the winner, once the comparison is complete.
+    /// The winner's mean and trial number, once the comparison is complete.
     pub fn winner(&self) -> Option<(f64, u32)> {
         let first = self
             .candidates
@@ -69,7 +70,7 @@ impl Candidate {
         Some(first + sum / self.values.len() as f64)
     }
 
-    /// The 95 % confidence interval of the mean, if there are two values.
+    /// The 95 % confidence interval of the mean, if there are at least two values.
     pub fn interval(&self) -> Option<(f64, f64)> {
         let mean = self.mean()?;
         let count = self.values.len();
@@ -92,8 +93,8 @@ impl Candidate {
     }
 }
 
-/// Goes through the rounds for which all results are there. `seeds`: the number of seeds for a
-/// candidate that is not dropped.
+/// Replays the rounds whose results are complete. `seeds` is the number of seeds for a candidate
+/// that is not dropped.
 pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
     let candidate = |runs: &Runs| Candidate {
         number: runs.number,
@@ -115,9 +116,11 @@ pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
             candidate.failed = known.len() - candidate.values.len();
             missing.extend((known.len()..count).map(|seed| (runs.number, seed)));
         }
+
         if !missing.is_empty() || count == seeds {
             break;
         }
+
         let before = candidates.clone();
         let Some(leader) = before.iter().min_by(|a, b| order(goal, a, b)) else {
             break;

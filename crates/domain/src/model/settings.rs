@@ -1,10 +1,10 @@
-//! Settings of a sweep that released coordinators do not know. Those would accept the spec, ignore
-//! the setting, and remove it at the next change of the sweep. Their state would then differ from
-//! that of the other coordinators.
+//! Settings of a sweep that older coordinators do not know. An older coordinator would accept the
+//! spec, ignore the setting, and remove the setting at the next change of the sweep. Its state
+//! would then differ from the state of the other coordinators.
 //!
-//! So a coordinator names the settings that it knows, and a sweep is refused if one that responds
-//! lacks a setting that it uses. In case one was away, the sweep's log entry and all snapshots with
-//! it have formats at which earlier versions stop.
+//! So each coordinator lists the settings that it knows, and a sweep is refused if a responding
+//! coordinator lacks a setting that the sweep uses. In case a coordinator was unreachable, the
+//! sweep's log entry and all snapshots with the sweep have formats at which earlier versions stop.
 
 mod fields;
 
@@ -22,27 +22,27 @@ pub(crate) enum Release {
 }
 
 struct Setting {
-    /// Never changes, because coordinators send it.
+    /// The name never changes, because coordinators send it.
     name: &'static str,
     since: Release,
     is_used: fn(&Spec) -> bool,
 }
 
-/// Those that a submission sets by itself.
+/// The settings that a submission sets automatically.
 pub const ROWS_VERSION: &str = "train.rows_version";
 pub const SMALL_CATEGORIES: &str = "train.small_categories";
 pub const DOTS_EXPONENTS: &str = "the spelling 5.0e-6 of parameters";
 pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 
-/// Those that bonfire adds, and that a user could not remove. They refuse no sweep, but an older
-/// coordinator stops at them.
+/// The settings that bonfire adds, and that a user could not remove. No sweep is refused because of
+/// these settings, but an older coordinator stops when it reads them.
 const RUNS_ONCE: &str = "a job without retries";
 const DEFAULT_TIME: &str = "the fleet's default of limits.time";
 const IDLE_LIMIT: &str = "the fleet's limit for idle interactive jobs";
 pub const PROJECT_FOLDER: &str = "the folder of the project";
 pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
-/// Version 0.4.0 knows more settings than it names. It always names this one, and earlier versions
-/// never do.
+/// Version 0.4.0 knows more settings than it lists. That version always lists this setting, and
+/// earlier versions never do.
 const NAMED_SINCE_0_4: &str = "parameter_file";
 const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
@@ -207,7 +207,7 @@ fn program_has(spec: &Spec, is_set: fn(&Program) -> bool) -> bool {
     spec.program.as_deref().is_some_and(is_set)
 }
 
-/// The names of all of them.
+/// The names of all settings that this version knows.
 pub fn known() -> Vec<String> {
     KNOWN
         .iter()
@@ -238,11 +238,11 @@ pub(crate) fn release_needed(spec: &Spec) -> Option<Release> {
 
 /// Checks that a coordinator can run a spec.
 ///
-/// - `coordinator`: how to call it in the error.
-/// - `known`: the names that it has sent.
+/// - `coordinator`: the coordinator's name for the error message.
+/// - `known`: the names of the settings that the coordinator has sent.
 ///
 /// # Errors
-/// The first setting that it lacks, and what to do.
+/// The first setting that the coordinator lacks, and the remedy.
 pub fn check(spec: &Spec, coordinator: &str, known: &[String]) -> Result<(), String> {
     let names = |name: &str| known.iter().any(|known| known == name);
     let knows = |setting: &Setting| {

@@ -1,5 +1,4 @@
-//! Where the time of a built-in trial has gone. Executors report each interval as `system.`
-//! metrics.
+//! How a built-in trial has spent its time. Executors report each interval as `system.` metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::metric::Usage;
 
-/// The name of a metric continues with a field of [`TimeUse`].
+/// A metric's name is this prefix followed by a field name of [`TimeUse`].
 pub const PREFIX: &str = "system.time.";
 /// The topic of the warning that fewer workers or virtual shards would be much faster.
 pub const PARALLEL_OVERHEAD: &str = "parallel-overhead";
 
-/// The seconds of the worker that reports a trial's results.
+/// The time spent by the worker that reports a trial's results, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TimeUse {
     /// Waiting for training rows, and sorting rows into bins.
@@ -22,7 +21,7 @@ pub struct TimeUse {
     /// Exchanging gradients, and waiting for other workers.
     pub exchange_seconds: f64,
     pub evaluation_seconds: f64,
-    /// Only the time in which a checkpoint has held up the training.
+    /// Only the time in which a checkpoint has blocked the training.
     pub checkpoint_seconds: f64,
     /// The sum of all these times, each multiplied by the number of threads at that time.
     pub thread_seconds: f64,
@@ -30,7 +29,7 @@ pub struct TimeUse {
 }
 
 impl TimeUse {
-    /// The sum over all intervals of all attempts. `None` if the trial has reported none.
+    /// The sum over all intervals of all attempts. `None` if the trial has reported no interval.
     pub fn of(usage: &BTreeMap<String, Usage>) -> Option<TimeUse> {
         let get = |name: &str| usage.get(&format!("{PREFIX}{name}"));
         let sum = |name: &str| get(name).map(|metric| metric.mean * metric.samples as f64);

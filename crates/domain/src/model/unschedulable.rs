@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// Why there is no slot for a trial. The order decides between the reasons of different workers;
-/// see [`Unschedulable::and`].
+/// Why there is no slot for a trial. If workers have different reasons, the order of the variants
+/// decides which reason is reported; see [`Unschedulable::and`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Unschedulable {
     #[error("no worker is connected")]
@@ -28,7 +28,7 @@ pub enum Unschedulable {
         *bytes as f64 / f64::from(1 << 30)
     )]
     NoGpuWithMemory { gpus: u16, bytes: u64 },
-    /// The problem says what to install or to change.
+    /// `problem` says what to install or to change.
     #[error("built-in models cannot use {device}: {problem}")]
     UnusableGpu { device: String, problem: String },
     #[error("no worker has label {label}: {value}")]
@@ -47,7 +47,7 @@ pub enum Unschedulable {
     NoAccount,
     #[error("no worker has the model {name:?}")]
     NoWorkerWithModel { name: String },
-    /// Each worker lacks one of these, although others may have it.
+    /// Each worker lacks at least one of `needs`, although other workers may meet that need.
     #[error("no worker has all of these: {}", needs.iter().cloned().collect::<Vec<_>>().join("; "))]
     NoWorkerWithAll { needs: BTreeSet<String> },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
@@ -71,8 +71,8 @@ pub enum Unschedulable {
 }
 
 impl Unschedulable {
-    /// One reason for the workers of both. "No worker has a label" would be false if those that
-    /// have it only lack a GPU.
+    /// Combines the reasons of two sets of workers into one reason. "No worker has a label" would
+    /// be false if the workers with that label only lack a GPU.
     #[must_use]
     pub fn and(self, other: Unschedulable) -> Unschedulable {
         match (self.needs(), other.needs()) {
@@ -91,16 +91,16 @@ impl Unschedulable {
     }
 }
 
-/// What others have taken.
+/// The resource that other trials have taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Busy {
-    /// With the number of members that the workers have room for.
+    /// `slots` is the number of members for which the workers have capacity.
     #[error("{}", match slots {
         1 => "the only suitable slot is busy".to_owned(),
         _ => format!("all {slots} suitable slots are busy"),
     })]
     Slots { slots: u32 },
-    /// With the number that a member needs.
+    /// `gpus` is the number of GPUs that a member needs.
     #[error("{}", match gpus {
         1 => "all suitable GPUs are busy".to_owned(),
         _ => format!("no worker has {gpus} free GPUs of one model"),

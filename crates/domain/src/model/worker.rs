@@ -16,9 +16,11 @@ pub struct WorkerInfo {
     pub labels: BTreeMap<String, String>,
     /// Memory of the machine in bytes.
     pub memory: u64,
-    /// Only for users. Decisions use its [capabilities](super::capability).
+    /// The worker's version, only shown to users. Decisions use the worker's
+    /// [capabilities](super::capability).
     pub version: String,
-    /// Build, engine and processor. Results are bit-identical only within one class.
+    /// The numerics class: build, engine and processor. Results are bit-identical only within one
+    /// class.
     pub numerics: String,
 }
 

@@ -1,18 +1,20 @@
-//! How long the leader waits for a worker that it does not hear (decision 0047).
+//! How long the leader waits for a worker that has gone silent (decision 0047).
 
-/// Each time counts from the last message of a worker.
+/// Each timeout counts from the last message of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerTimeouts {
-    /// The worker counts as silent, and gets no new work.
+    /// After this time, the worker counts as silent and gets no new work.
     pub silent_ms: u64,
-    /// The worker is lost if its connection has closed before it was silent.
-    pub closed_ms: u64,
-    /// Its servers, and the members that elastic trials can do without, are given up.
-    pub replaceable_ms: u64,
-    /// The worker is lost.
-    pub lost_ms: u64,
-    /// Replaces `lost_ms` in an outage: while at least two workers, and at least half of all, are
+    /// After this time, the worker is lost if its connection closed before the worker counted as
     /// silent.
+    pub closed_ms: u64,
+    /// After this time, the leader gives up the worker's servers, and its members that elastic
+    /// trials can do without.
+    pub replaceable_ms: u64,
+    /// After this time, the worker is lost.
+    pub lost_ms: u64,
+    /// Replaces `lost_ms` in an outage: while at least two workers, and at least half of all
+    /// workers, are silent.
     pub outage_ms: u64,
 }
 
@@ -31,8 +33,8 @@ impl WorkerTimeouts {
         ..WorkerTimeouts::DEFAULT
     };
 
-    /// An operator's own timeout holds for every kind of silence. A closed connection shortens it
-    /// by five seconds.
+    /// A timeout set by the operator applies to every kind of silence. A closed connection shortens
+    /// the timeout by five seconds.
     pub fn fixed(ms: u64) -> WorkerTimeouts {
         WorkerTimeouts {
             closed_ms: ms

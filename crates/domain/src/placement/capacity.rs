@@ -14,45 +14,47 @@ use crate::spec::{DeviceSpec, Spec};
 /// A slot, or all slots of a GPU.
 type Unit = Range<usize>;
 
-/// Units that are all alike to a spec: the slots without a GPU, the slots of one shared GPU, or the
-/// GPUs of one model.
+/// A group of units that are interchangeable for a spec: the slots without a GPU, the slots of one
+/// shared GPU, or the GPUs of one model.
 pub(crate) struct Kind<'a> {
-    /// Of the GPUs. Empty if it does not matter.
+    /// The model of the GPUs. Empty if the model does not matter.
     pub model: &'a str,
     pub units: Vec<Unit>,
     /// The number of units that a member needs.
     needed: usize,
 }
 
-/// What a member may be given.
+/// The rules for which slots a member may get.
 #[derive(Clone, Copy)]
 pub(crate) struct Rules {
-    /// False for workers of earlier releases, which are only told the first slot.
+    /// Whether a member may get slots that are not adjacent. False for workers of earlier releases,
+    /// which are told only the first slot.
     pub any_slots: bool,
-    /// A slot with fewer attempts is free.
+    /// A slot counts as free if it has fewer attempts than this.
     pub attempts_max: usize,
 }
 
-/// A place that is free. Better ones are smaller.
+/// A free place for a member. Better places sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Free<'a> {
-    /// Those behind which the member would wait.
+    /// The number of attempts that the member would queue behind.
     attempts: usize,
-    /// A GPU that is shared already comes before all idle ones.
+    /// A GPU that is already shared comes before all idle GPUs.
     takes_idle_gpu: bool,
-    /// The fullest machine comes first, so that others stay empty for large trials. 0 for members
-    /// without a GPU: they go by the order of the workers, since each slot has cores of its own.
+    /// The fullest machine comes first, so that other machines stay empty for large trials. 0 for
+    /// members without a GPU: these members take workers in order, since each slot has its own
+    /// cores.
     idle_gpu_slots: usize,
     gpu_percent_left: u64,
     pub place: Place,
     pub model: &'a str,
 }
 
-/// What a worker with these labels and slots has for the members of a spec. `by_model`: whether the
-/// models of GPUs are told apart.
+/// The kinds of units that a worker with these labels and slots offers to the members of a spec.
+/// `by_model` says whether each GPU model is a separate kind.
 ///
 /// # Errors
-/// It has too little for one member.
+/// The worker has too few suitable units for one member.
 pub(crate) fn kinds<'a>(
     spec: &Spec,
     labels: &'a BTreeMap<String, String>,
@@ -117,7 +119,8 @@ impl<'a> Kind<'a> {
         members.min(members_in_share(spec, 100))
     }
 
-    /// The places that are free. They fit at once, if the worker has the memory.
+    /// The free places. All of these places can be used at the same time, if the worker has enough
+    /// memory.
     pub fn free(
         &self,
         spec: &Spec,
@@ -165,13 +168,14 @@ impl<'a> Kind<'a> {
     }
 }
 
-/// Makes as many places of `needed` units as possible. Neighbours come first, since they often have
-/// the fastest links.
+/// Makes as many places of `needed` units as possible. Adjacent units come first, since adjacent
+/// units often have the fastest links.
 fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
     let place = |units: &[Unit]| -> Vec<Slot> {
         let slots = units.iter().cloned().flatten();
         slots.map(|slot| Slot(slot as u16)).collect()
     };
+
     let mut places = Vec::new();
     let mut rest = Vec::new();
     for neighbours in units.chunk_by(|a, b| a.end == b.start) {
@@ -194,7 +198,7 @@ pub(crate) fn members_in_memory(spec: &Spec, bytes: u64) -> usize {
     members.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX))
 }
 
-/// How many members fit into a part of a GPU, if they share it.
+/// How many members fit into `percent` of a GPU. Unlimited if the spec does not share GPUs.
 fn members_in_share(spec: &Spec, percent: u64) -> usize {
     if shares_gpu(spec) {
         (percent / u64::from(spec.resources.gpu_percent())) as usize
@@ -207,8 +211,8 @@ fn shares_gpu(spec: &Spec) -> bool {
     spec.resources.gpu > 0.0 && spec.resources.gpu < 1.0
 }
 
-/// The number of slots for a fraction of a GPU that has `slots`. Hundredths are rounded down, so
-/// that fractions that fit on a GPU together always find slots.
+/// The number of slots for a fraction of a GPU that has `slots` slots. A fraction in hundredths is
+/// rounded down, so that fractions that fit on a GPU together always find slots.
 fn part_of(spec: &Spec, slots: usize) -> usize {
     let resources = &spec.resources;
     if resources.gpu_in_percent {
@@ -218,7 +222,7 @@ fn part_of(spec: &Spec, slots: usize) -> usize {
     }
 }
 
-/// The slots from `first` on that have its device.
+/// The consecutive slots from `first` on that have the same device as `first`.
 fn slots_of_device(devices: &[impl AsRef<str>], first: usize) -> Unit {
     let same = devices[first..]
         .iter()
@@ -226,7 +230,7 @@ fn slots_of_device(devices: &[impl AsRef<str>], first: usize) -> Unit {
     first..first + same.count()
 }
 
-/// Whether a spec asks for this device, or for any of its sort.
+/// Whether a spec asks for this device, either by name or by type (CPU or GPU).
 pub(crate) fn is_wanted(spec: &Spec, device: &str) -> bool {
     let gpu = spec.resources.gpu;
     // Programs cannot use GPUs that only the tensor library has found. A process that has a MIG
@@ -235,6 +239,7 @@ pub(crate) fn is_wanted(spec: &Spec, device: &str) -> bool {
     {
         return false;
     }
+
     let is_named = match spec.train.device {
         DeviceSpec::Cuda(n) => device == format!("cuda:{n}"),
         DeviceSpec::Gpu(Some(n)) => device.split_once(':').map(|(_, n)| n) == Some(&n.to_string()),
@@ -243,32 +248,35 @@ pub(crate) fn is_wanted(spec: &Spec, device: &str) -> bool {
     is_named && (device == CPU) == (gpu == 0.0)
 }
 
-/// Number of adjacent slots that a member needs on a worker if it starts at the slot `first`.
-/// `None` if it cannot start there.
+/// Number of adjacent slots that a member needs on a worker if the member starts at the slot
+/// `first`. `None` if the member cannot start there.
 ///
-/// This is what a first slot alone means, in the log and in orders, so the result must never change
-/// for a stored spec.
+/// The log and orders may give only a member's first slot, and this function supplies the rest. So
+/// the result must never change for a stored spec.
 ///
-/// `devices`: those of the worker's slots. A GPU has several consecutive slots, so that attempts
-/// can use a part of it.
+/// `devices` has the device of each of the worker's slots. A GPU has several consecutive slots, so
+/// that an attempt can use a part of the GPU.
 pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> Option<usize> {
     let device = devices.get(first)?.as_ref();
     let gpu = spec.resources.gpu;
     if !is_wanted(spec, device) {
         return None;
     }
+
     if gpu == 0.0 {
         let wanted = usize::from(spec.resources.slots.max(1));
         let next = devices[first..].iter().take(wanted);
         let is_enough = next.filter(|device| device.as_ref() == CPU).count() == wanted;
         return is_enough.then_some(wanted);
     }
+
     let start = devices.iter().position(|other| other.as_ref() == device)?;
     if gpu < 1.0 {
         let slots = slots_of_device(devices, start);
         let count = part_of(spec, slots.len());
         return (first + count <= slots.end).then_some(count);
     }
+
     let mut end = first;
     for _ in 0..gpu as usize {
         let device = devices.get(end)?.as_ref();
@@ -278,7 +286,7 @@ pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> O
     (first == start).then_some(end - first)
 }
 
-/// Whether a place is just what a member needs.
+/// Whether a place has exactly the slots that a member needs.
 pub fn is_place_for(spec: &Spec, worker: &WorkerInfo, place: &Place) -> bool {
     let has = |slot: usize| place.slots.contains(&Slot(slot as u16));
     let is_part = |kind: &Kind<'_>| {

@@ -1,4 +1,4 @@
-//! Checks whether a worker has the labels, the memory and the abilities that a spec needs.
+//! Checks whether a worker has the labels, the memory and the capabilities that a spec needs.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ pub(crate) fn check_worker_fit(
             (None, true) => return Err(Unschedulable::NoAccount),
             _ => {}
         }
+
         let mut shared = labels
             .get(SHARED)
             .into_iter()
@@ -36,7 +37,7 @@ pub(crate) fn check_worker_fit(
         }
     }
 
-    // The workers of a pool have no such label before they start.
+    // The workers of a pool have no platform label before they start.
     if let Some(needed) = spec.build().and_then(|build| build.platform.as_ref())
         && let Some(found) = labels.get(PLATFORM)
         && !needed.runs_on(&Platform::parse(found))

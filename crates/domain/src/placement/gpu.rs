@@ -1,5 +1,5 @@
-//! Which GPUs a spec can use. A worker tests each of its GPUs, and reports the results in its
-//! labels, with the model and the memory.
+//! Decides which GPUs a spec can use. A worker tests each of its GPUs, and reports the test
+//! results, the GPU's model and the GPU's memory in the worker's labels.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use crate::model::worker::WorkerInfo;
 use crate::numerics;
 use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec, parse_bytes};
 
-/// The labels of a GPU begin with this, followed by its name in the fleet.
+/// The labels of a GPU begin with this prefix, followed by the GPU's name in the fleet.
 const PREFIX: &str = "device.";
 
 /// The label with the models of all GPUs of a worker.
 pub const GPU_MODEL: &str = "gpu";
-/// The label with the sizes of their memory, such as `24 GiB, 80 GiB`.
+/// The label with the memory sizes of a worker's GPUs, such as `24 GiB, 80 GiB`.
 pub const GPU_MEMORY: &str = "gpu-memory";
 
 /// What built-in models can do with a GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GpuSupport {
-    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use
-    /// it.
+    /// The GPU's model and the compiler of its kernels. `None` if built-in models cannot use the
+    /// GPU.
     pub numerics: Option<String>,
     pub has_bf16: bool,
-    /// What is missing and how to install it. Together with `numerics`: why the GPU is used through
-    /// Vulkan instead of CUDA.
+    /// What is missing and how to install it. If `numerics` is set too, this text says why the GPU
+    /// is used through Vulkan instead of CUDA.
     pub problem: Option<String>,
 }
 
@@ -66,15 +66,16 @@ pub fn describe_gpu(
     model.into_iter().chain(memory)
 }
 
-/// The model of a GPU. Workers of earlier releases only name those of all their GPUs together,
-/// which then count as one.
+/// The model of a GPU. Workers of earlier releases report only one label for the models of all
+/// their GPUs, and that label then counts as one model.
 pub(crate) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {
     let own = labels.get(&format!("{PREFIX}{device}.model"));
     own.or(labels.get(GPU_MODEL))
         .map_or("unknown", String::as_str)
 }
 
-/// The bytes of memory of a GPU, or else the least of all GPUs of its worker.
+/// The memory of a GPU in bytes. If the GPU has no label of its own, returns the memory of the
+/// worker's smallest GPU.
 fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
     if let Some(bytes) = labels.get(&format!("{PREFIX}{device}.memory")) {
         return bytes.parse().ok();
@@ -86,8 +87,8 @@ fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
     u64::try_from(least).ok()
 }
 
-/// The memory of the smallest GPU that a built-in model can get from a worker. The arguments are
-/// those of [`check_fit`].
+/// The memory of the smallest GPU that a built-in model can get from a worker. Takes the same
+/// arguments as [`check_fit`].
 pub fn smallest_gpu(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
@@ -107,12 +108,12 @@ pub fn is_gpu_label(key: &str) -> bool {
     key.starts_with(PREFIX) && key.contains(':')
 }
 
-/// Whether a name in the fleet, such as `cuda:MIG-7f3a`, is that of a part of a GPU.
+/// Whether a device name, such as `cuda:MIG-7f3a`, names a MIG slice of a GPU.
 pub fn is_mig_slice(device: &str) -> bool {
     device.contains("MIG-")
 }
 
-/// The numerics class of an attempt that begins at a slot of a worker.
+/// The numerics class of an attempt whose first slot on a worker is `slot`.
 pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
     let slot = worker
         .slots
@@ -124,8 +125,8 @@ pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
     }
 }
 
-/// Checks that a device is large enough for a spec, and that its model can train there. Programs
-/// bring their own libraries.
+/// Checks that a device has enough memory for a spec, and that the spec's model can train on the
+/// device. Programs skip the second check, because programs bring their own libraries.
 pub(crate) fn check(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
@@ -140,9 +141,11 @@ pub(crate) fn check(
         let gpus = spec.resources.gpu.ceil() as u16;
         return Err(Unschedulable::NoGpuWithMemory { gpus, bytes });
     }
+
     if !trains_on_gpu(spec) {
         return Ok(());
     }
+
     let support = GpuSupport::from_labels(labels, device);
     let needs_cuda = matches!(spec.train.device, DeviceSpec::Cuda(_));
     let problem = match (support.numerics, support.problem) {
@@ -154,6 +157,7 @@ pub(crate) fn check(
         }
         (Some(_), _) => return Ok(()),
     };
+
     let device = device.to_owned();
     Err(Unschedulable::UnusableGpu { device, problem })
 }

@@ -1,4 +1,4 @@
-//! What attempts and reservations take of the workers.
+//! Tracks how much of the workers' resources attempts and reservations take.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,14 @@ use crate::spec::Spec;
 /// Maximum number of attempts on a slot: the running one and the next one.
 pub const QUEUE_PER_SLOT: usize = 2;
 
-/// What attempts and reservations take: slots, parts of GPUs, and memory. It may be more than there
-/// is, since busy slots can be reserved.
+/// The slots, GPU shares and memory that attempts and reservations take. The load may exceed the
+/// capacity, since busy slots can be reserved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// One that lets nothing wait behind it counts as a full queue.
+    /// The number of attempts on each slot. An attempt that has its slots exclusively counts as a
+    /// full queue.
     attempts: BTreeMap<SlotId, u64>,
-    /// Of the processes that share a GPU, each at its first slot.
+    /// The GPU share of each process that shares a GPU, recorded at the process's first slot.
     gpu_percent: BTreeMap<SlotId, u64>,
     memory_bytes: BTreeMap<WorkerId, u64>,
 }
@@ -52,14 +53,14 @@ impl Load {
         self.subtract(&part);
     }
 
-    /// Removes all that was added to `part`.
+    /// Subtracts the load `part` from this load.
     pub fn subtract(&mut self, part: &Load) {
         lower(&mut self.attempts, &part.attempts);
         lower(&mut self.gpu_percent, &part.gpu_percent);
         lower(&mut self.memory_bytes, &part.memory_bytes);
     }
 
-    /// Lets nothing start on a slot, or wait there.
+    /// Prevents any attempt from starting or queueing on a slot.
     pub fn block(&mut self, slot: SlotId) {
         raise(&mut self.attempts, slot, QUEUE_PER_SLOT as u64);
     }
@@ -82,7 +83,7 @@ impl Load {
         self.attempts.keys().copied()
     }
 
-    /// The part that is on one worker.
+    /// The part of this load that is on one worker.
     #[must_use]
     pub fn of_worker(&self, worker: WorkerId) -> Load {
         let [first, last] = [Slot(0), Slot(u16::MAX)].map(|slot| SlotId { worker, slot });

@@ -1,4 +1,4 @@
-//! What placement uses of a spec.
+//! The fields of a spec that placement reads.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,16 @@ use super::trains_on_gpu;
 use crate::model::capability::Capabilities;
 use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Platform, Precision, Spec};
 
-/// Specs with equal needs can use the same slots, and have the same claim to them. So if one finds
-/// no slot, the others find none either.
+/// Specs with equal requirements can use the same slots, and have the same claim to those slots. So
+/// if one spec finds no slot, the other specs find none either.
 ///
-/// Whatever a function of this module reads of a spec must be a field here.
+/// Everything that a function of this module reads from a spec must be a field here.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourceRequirements {
     priority: i16,
     preempts: bool,
     is_server: bool,
-    /// Minimum and maximum.
+    /// The minimum and the maximum number of workers.
     workers: (u16, u16),
     slots: u16,
     gpu_bits: u64,

@@ -1,8 +1,9 @@
-//! Decides which of the checkpoints that wait on a worker need not be uploaded, because the
-//! coordinator would delete them as soon as the later ones are published.
+//! Decides which checkpoints in a worker's queue need not be uploaded, because the coordinator
+//! would delete them as soon as later checkpoints are published.
 //!
 //! With `search.require`, the coordinator also keeps the best checkpoint that meets the
-//! requirements. So a worker checks its evaluations in the same way (`cluster/trial/metrics.rs`).
+//! requirements. So a worker checks its evaluations as the coordinator does
+//! (`cluster/trial/metrics.rs`).
 
 use std::collections::BTreeMap;
 
@@ -12,20 +13,21 @@ use crate::messages::order::StartOrder;
 use crate::model::checkpoint::decide_retention;
 use crate::spec::Spec;
 
-/// The checkpoints of one group either all meet the requirements or none does, so only its best one
-/// can win.
+/// A group of checkpoints of which either all or none meet the requirements. So only the best
+/// checkpoint of a group can win.
 #[derive(Clone, Debug, PartialEq)]
 enum Group {
     Feasible,
     Infeasible,
-    /// A metric is missing, and all of these get the result of the first evaluation that has it.
+    /// A metric has not been reported yet. All such evaluations get the result of the first
+    /// evaluation that has the metric.
     Early,
-    /// A metric is missing here, but an earlier attempt may have reported it. These are the known
-    /// ones.
+    /// A metric is missing in this attempt, but an earlier attempt may have reported it. The map
+    /// holds the known metrics.
     Incomplete(BTreeMap<String, f64>),
 }
 
-/// The rules for the checkpoints of one attempt.
+/// The retention rules for the checkpoints of one attempt.
 #[derive(Debug)]
 pub struct QueueRetention {
     keep_last: u32,
@@ -36,7 +38,7 @@ pub struct QueueRetention {
     is_first_attempt: bool,
     /// The last values of the metrics in the requirements.
     metrics: BTreeMap<String, f64>,
-    /// By the step of the evaluation.
+    /// The group of each evaluation, by step.
     groups: BTreeMap<u64, Group>,
 }
 
@@ -57,7 +59,7 @@ impl Default for QueueRetention {
 }
 
 impl QueueRetention {
-    /// `sweep`: the spec with the search.
+    /// `sweep` is the sweep's spec, which includes the search.
     pub fn new(sweep: &Spec, order: &StartOrder) -> QueueRetention {
         let require = sweep.search.as_ref().map(|search| search.require.clone());
         // See `cluster/attempt/fallback.rs`.
@@ -85,15 +87,18 @@ impl QueueRetention {
         if names.is_empty() {
             return;
         }
+
         let named = metrics.iter().filter(|one| names.contains(one.0.as_str()));
         self.metrics.extend(named.cloned());
+
         let last = self.groups.values().next_back();
         let is_early = last.is_none_or(|last| *last == Group::Early);
         let group = match self.require.feasibility(&self.parameters, &self.metrics) {
             Feasibility::Feasible => Group::Feasible,
             Feasibility::Infeasible(_) => Group::Infeasible,
             Feasibility::Unknown(_) if self.is_first_attempt && is_early => Group::Early,
-            // After the first result, such an evaluation may win like a feasible one.
+            // After the first checked evaluation, an evaluation with an unknown result may win like
+            // a feasible evaluation.
             Feasibility::Unknown(_) if self.is_first_attempt => Group::Feasible,
             Feasibility::Unknown(_) => Group::Incomplete(self.metrics.clone()),
         };
@@ -101,12 +106,13 @@ impl QueueRetention {
     }
 
     /// Takes the step and the value of each waiting checkpoint, oldest first. Returns the steps of
-    /// those that need not be uploaded.
+    /// the checkpoints that need not be uploaded.
     pub fn superseded(&self, waiting: &[(u64, Option<f64>)]) -> Vec<u64> {
         let order = |a, b| self.goal.order(a, b);
         let evaluated = waiting.iter().filter_map(|one| Some((one.0, one.1?)));
         let mut ranked: Vec<(u64, f64)> = evaluated.collect();
         ranked.sort_by(|a, b| order(a.1, b.1).then(a.0.cmp(&b.0)));
+
         // `None` is the group of the checkpoints that have the value of another step.
         let mut seen = vec![Some(&Group::Infeasible)];
         let mut pinned = Vec::new();
@@ -117,6 +123,7 @@ impl QueueRetention {
                 pinned.push(step);
             }
         }
+
         // The newest checkpoint is always uploaded: the trial continues from it.
         let keep_last = self.keep_last.max(1);
         decide_retention(waiting, keep_last, self.keep_best, &pinned, order)

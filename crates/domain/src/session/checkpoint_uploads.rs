@@ -1,8 +1,8 @@
-//! The checkpoints of one attempt on their way to the fleet: which one is uploaded next, which are
-//! skipped, and which are given up.
+//! The upload queue for the checkpoints of one attempt. The queue decides which checkpoint is
+//! uploaded to the fleet next, which checkpoints are skipped, and which are abandoned.
 //!
 //! The worker and the simulation only move the bytes. Once a checkpoint is reported, the
-//! [`Session`](crate::session::Session) looks after it.
+//! [`Session`](crate::session::Session) is responsible for it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ pub const NOT_KEPT: &str = "checkpoint-not-kept";
 /// A checkpoint that an executor has written.
 pub trait SavedCheckpoint: Clone {
     fn step(&self) -> u64;
-    /// The objective, if it was known at the save.
+    /// The value of the objective, if it was known when the checkpoint was saved.
     fn value(&self) -> Option<f64>;
 }
 
@@ -37,8 +37,8 @@ pub struct CheckpointUploads<T> {
     waiting: VecDeque<T>,
     current: Option<T>,
     published: Vec<Checkpoint>,
-    /// Values of the objective that a program has reported only after the save, by the step of the
-    /// checkpoint.
+    /// Objective values that a program reported only after saving the checkpoint, by the step of
+    /// the checkpoint.
     late_values: BTreeMap<u64, f64>,
 }
 
@@ -89,8 +89,8 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
     }
 
     /// Queues a checkpoint. Returns the waiting checkpoints that retention would delete as soon as
-    /// the new one is published. They are skipped, so that the queue does not grow if training is
-    /// faster than uploads.
+    /// the new checkpoint is published. The returned checkpoints are skipped, so that the queue
+    /// does not grow if training is faster than uploads.
     pub fn add(&mut self, saved: T) -> VecDeque<T> {
         self.waiting.push_back(saved);
         let step_and_value = |saved: &T| {
@@ -107,8 +107,8 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         skipped
     }
 
-    /// Adds the value of a checkpoint that was saved before. Returns the checkpoint if it must be
-    /// reported again, with the value.
+    /// Adds the value of a checkpoint that was saved earlier. Returns the checkpoint, with the
+    /// value, if the checkpoint must be reported again.
     pub fn add_value(&mut self, step: u64, value: f64) -> Option<Checkpoint> {
         self.late_values.insert(step, value);
         let checkpoint = self.published.iter_mut().find(|one| one.step == step)?;
@@ -126,8 +126,8 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         self.current.clone()
     }
 
-    /// The current upload is complete. Returns the checkpoint to report, unless the upload was
-    /// given up meanwhile.
+    /// Records that the current upload is complete. Returns the checkpoint to report, unless the
+    /// upload was abandoned in the meantime.
     pub fn finish(&mut self, mut checkpoint: Checkpoint) -> Option<Checkpoint> {
         self.current.take()?;
         let late_value = self.late_values.get(&checkpoint.step).copied();
@@ -136,8 +136,8 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         Some(checkpoint)
     }
 
-    /// The current upload has failed for good. Returns its checkpoint if no newer one waits; `end`
-    /// then no longer counts as a success.
+    /// Records that the current upload has failed permanently. If no newer checkpoint is waiting,
+    /// returns the failed checkpoint, and `end` no longer counts as a success.
     pub fn fail(&mut self, error: &str, end: &mut Option<AttemptEnd>) -> Option<T> {
         let newest = self.current.take().filter(|_| self.waiting.is_empty())?;
         if end.as_ref().is_some_and(AttemptEnd::needs_checkpoint) {
@@ -146,7 +146,7 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         Some(newest)
     }
 
-    /// Gives up all uploads, and returns the newest of their checkpoints.
+    /// Abandons all uploads, and returns the newest abandoned checkpoint.
     pub fn discard(&mut self, end: &mut Option<AttemptEnd>) -> Option<T> {
         let current = self.current.take();
         let newest = self.waiting.drain(..).next_back().or(current)?;
@@ -158,7 +158,7 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
     }
 }
 
-/// The note on a checkpoint that has not reached the fleet.
+/// The warning text for a checkpoint that has not reached the fleet.
 pub fn lost_checkpoint(epoch: u64, reason: impl std::fmt::Display) -> String {
     format!("not kept ({reason}): the checkpoint of epoch {epoch}")
 }

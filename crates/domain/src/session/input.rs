@@ -8,14 +8,14 @@ use crate::model::fault::AttemptEnd;
 pub struct SessionConfig {
     pub worker: WorkerId,
     pub slots: u16,
-    /// An earlier worker with the same data directory, which has ended.
+    /// An earlier worker that used the same data directory and has ended.
     pub replaces: Option<WorkerId>,
     pub heartbeat_ms: u64,
     /// Time after which an unacknowledged event is sent again.
     pub resend_ms: u64,
-    /// Time that an executor has to stop without saving a checkpoint. Then it is killed.
+    /// How long an executor may take to stop without saving a checkpoint, before it is killed.
     pub stop_grace_ms: u64,
-    /// Time that an executor has to save a checkpoint and stop. Then it is killed.
+    /// How long an executor may take to save a checkpoint and stop, before it is killed.
     pub save_grace_ms: u64,
 }
 
@@ -43,37 +43,37 @@ pub enum SessionInput {
         slot: Slot,
         event: ExecutorEvent,
     },
-    /// Answers [`SessionAction::UploadAgain`]. `lost_step`: the step of its checkpoint, if the
-    /// worker no longer has the blobs.
+    /// Answers [`SessionAction::UploadAgain`]. If the worker no longer has the blobs, `lost_step`
+    /// is the step of the lost checkpoint.
     UploadedAgain {
         id: AttemptId,
         lost_step: Option<u64>,
     },
-    /// Something in the heartbeat has changed, so it is sent now.
+    /// The content of the heartbeat has changed, so a heartbeat is sent now.
     Changed,
     /// SIGTERM: save checkpoints, report, and exit.
     Shutdown,
     Tick,
 }
 
-/// Events of an executor, or of the code that manages it.
+/// Events from an executor, or from the code that manages the executor.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ExecutorEvent {
     /// An executor is ready for an attempt.
     Ready,
-    /// An event for the leader. A checkpoint is already uploaded. After `Ended`, the executor can
-    /// run another attempt.
+    /// An event for the leader. A reported checkpoint is already uploaded. After `Ended`, the
+    /// executor can run another attempt.
     Report(WorkerEvent),
-    /// Comes before the end of an attempt that the executor has never got.
+    /// The attempt never reached the executor. This event precedes the end of the attempt.
     Unstarted { id: AttemptId },
-    /// The attempt only uploads, so the executor can run another one. The end of the attempt is
-    /// reported later.
+    /// The attempt is only uploading now, so the executor can run another attempt. The end of the
+    /// uploading attempt is reported later.
     Released,
-    /// The executor has ended, and with it the attempt.
+    /// The executor has exited, which also ends its attempt.
     Died { end: AttemptEnd },
 }
 
-/// What the state machine wants to be done.
+/// The actions that the state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
@@ -94,14 +94,14 @@ pub enum SessionAction {
         id: AttemptId,
         save: bool,
     },
-    /// The attempt did not stop in time: end it by force. Its end is reported when what it has
-    /// written is stored.
+    /// The attempt did not stop in time: kill it. The end of the attempt is reported once the
+    /// attempt's output is stored.
     Kill {
         slot: Slot,
         id: AttemptId,
     },
-    /// All members of the attempt are ready, or have changed: connect to them, then start or
-    /// continue.
+    /// All members of the attempt are ready, or the membership has changed: connect to the members,
+    /// then start or continue.
     Meet {
         slot: Slot,
         id: AttemptId,

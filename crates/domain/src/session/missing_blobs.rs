@@ -1,8 +1,8 @@
 //! What a worker does if the coordinator lacks blobs of a reported checkpoint.
 //!
-//! An upload skips a blob that is stored already, and the blob's last reference may go before the
-//! new checkpoint is applied. The worker then sends the blob again. It reports nothing anew,
-//! because the outbox repeats the checkpoint's event until the acknowledgement.
+//! An upload skips a blob that is already stored, but the blob's last reference may be removed
+//! before the new checkpoint is applied. The worker then uploads the blob again. The worker reports
+//! no new event, because the outbox resends the checkpoint's event until it is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::session::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
 pub(super) struct MissingBlobs {
     /// The attempts whose blobs are being sent again. The coordinator repeats its order meanwhile.
     uploading: BTreeSet<AttemptId>,
-    /// Of each attempt whose end is not acknowledged.
+    /// The newest checkpoint of each attempt whose end is not yet acknowledged.
     newest: BTreeMap<AttemptId, NewestCheckpoint>,
 }
 
@@ -28,8 +28,8 @@ struct NewestCheckpoint {
 }
 
 impl MissingBlobs {
-    /// Must see each new event. Turns the end of an attempt into a failure if the attempt's newest
-    /// checkpoint is lost.
+    /// Must be called for each new event. Turns the end of an attempt into a failure if the
+    /// attempt's newest checkpoint is lost.
     pub(super) fn note_event(&mut self, event: &mut WorkerEvent) {
         match event {
             WorkerEvent::Checkpointed { id, checkpoint } => {
@@ -66,8 +66,8 @@ impl Session {
         })
     }
 
-    /// Sends blobs again from the oldest waiting checkpoint that has them all. Without such a
-    /// checkpoint, the order is outdated.
+    /// Uploads blobs again from the oldest unacknowledged checkpoint that contains all of `chunks`.
+    /// If there is no such checkpoint, the order is outdated.
     pub(super) fn upload_again(
         &mut self,
         id: AttemptId,
@@ -76,6 +76,7 @@ impl Session {
         if self.missing_blobs.uploading.contains(&id) {
             return None;
         }
+
         let has_all = |checkpoint: &Checkpoint| {
             let digests: BTreeSet<Digest> = checkpoint.blobs().map(|blob| blob.digest).collect();
             chunks.iter().all(|chunk| digests.contains(chunk))
@@ -83,6 +84,7 @@ impl Session {
         let (_, checkpoint) = self
             .unacknowledged_checkpoints()
             .find(|(attempt, checkpoint)| *attempt == id && has_all(checkpoint))?;
+
         let action = SessionAction::UploadAgain {
             id,
             step: checkpoint.step,
@@ -93,8 +95,9 @@ impl Session {
         Some(action)
     }
 
-    /// Replaces the event of a lost checkpoint by a warning, because later events would wait for
-    /// ever. The attempt fails only if it ends without a newer checkpoint.
+    /// Handles the end of a repeated upload. Replaces the event of a lost checkpoint with a
+    /// warning, because later events would otherwise wait forever. The attempt fails only if it
+    /// ends without a newer checkpoint.
     pub(super) fn uploaded_again(&mut self, id: AttemptId, lost_step: Option<u64>) {
         self.missing_blobs.uploading.remove(&id);
         let has_ended_well = self.outbox.others().any(|event| {
@@ -116,7 +119,7 @@ impl Session {
                 return;
             }
             newest.is_lost |= checkpoint.step == newest.step;
-            // The end may be on its way already, so the failure must come before it.
+            // The attempt's end may already be in flight, so the failure must precede that end.
             *event = if newest.is_lost && has_ended_well {
                 ended(id, end_without_checkpoint())
             } else {

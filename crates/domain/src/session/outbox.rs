@@ -1,29 +1,29 @@
 //! The events of a worker that the leader has not acknowledged.
 //!
-//! A program may report a million evaluations at once. So only a window of them is under way, and
-//! nothing that happens for each event looks at all of them.
+//! A program may report a million evaluations at once. So only a window of evaluations is in
+//! flight, and no per-event operation scans all events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::Now;
 use crate::messages::order::WorkerEvent;
 
-/// Maximum number of evaluations under way. Each gets an acknowledgement, and the coordinator's
-/// queue for a worker has 1,024 places.
+/// Maximum number of evaluations in flight. Each evaluation gets an acknowledgement, and the
+/// coordinator's queue for a worker holds 1,024 entries.
 const WINDOW: usize = 512;
 
 pub(super) type Numbered = (u64, WorkerEvent);
 
 #[derive(Clone, Debug)]
 pub(super) struct Outbox {
-    /// By sequence number.
+    /// The events, by sequence number.
     events: BTreeMap<u64, WorkerEvent>,
-    /// The numbers of the events that are no evaluations.
+    /// The sequence numbers of the events that are not evaluations.
     others: BTreeSet<u64>,
     /// When each event in the window was last sent, and how many of these events are evaluations.
     sent: BTreeMap<u64, Now>,
     sent_evaluations: usize,
-    /// The events from this number on wait for a place in the window.
+    /// The events from this sequence number on wait for space in the window.
     first_waiting: u64,
     pub next_sequence: u64,
 }
@@ -45,12 +45,13 @@ impl Outbox {
         &self.events
     }
 
-    /// The events that are no evaluations.
+    /// The events that are not evaluations.
     pub fn others(&self) -> impl Iterator<Item = &WorkerEvent> {
         self.others.iter().map(|sequence| &self.events[sequence])
     }
 
-    /// Lets `change` replace events that are no evaluations by other such events.
+    /// Calls `change` on each event that is not an evaluation. `change` must not turn an event into
+    /// an evaluation.
     pub fn change_others(&mut self, mut change: impl FnMut(&mut WorkerEvent)) {
         for sequence in &self.others {
             self.events.entry(*sequence).and_modify(&mut change);
@@ -71,8 +72,8 @@ impl Outbox {
         self.sent_evaluations -= usize::from(was_sent && !is_other);
     }
 
-    /// Takes waiting events into the window, and returns them. Other events do not count for the
-    /// window, because the leader may postpone them for a long time.
+    /// Moves waiting events into the window, and returns them. Only evaluations count against the
+    /// window's size, because the leader may postpone other events for a long time.
     pub fn release(&mut self, now: Now) -> Vec<Numbered> {
         let mut released = Vec::new();
         for (sequence, event) in self.events.range(self.first_waiting..) {
@@ -87,8 +88,8 @@ impl Outbox {
         released
     }
 
-    /// The events in the window that were sent at least `age_ms` ago, and those that get a place
-    /// now.
+    /// The events to send now: events in the window that were sent at least `age_ms` ago, and
+    /// events that enter the window now.
     pub fn due(&mut self, now: Now, age_ms: u64) -> Vec<Numbered> {
         let mut due = Vec::new();
         for (sequence, sent) in self

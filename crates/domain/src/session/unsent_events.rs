@@ -1,5 +1,5 @@
-//! Lets a later process finish the session of a worker that has ended before the leader had all its
-//! events.
+//! Lets a later process finish the session of a worker that exited before the leader had received
+//! all of the worker's events.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +7,8 @@ use super::{Outbox, RunningAttempt, Session};
 use crate::id::{AttemptId, Now, Slot};
 use crate::messages::order::WorkerEvent;
 
-/// The events without an acknowledgement. Only valid until the session sends a further event, whose
-/// number would be used twice.
+/// The unacknowledged events of a session. This copy is valid only until the session sends another
+/// event, because that event's sequence number would be used twice.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UnsentEvents {
     events: Vec<(u64, WorkerEvent)>,
@@ -29,8 +29,8 @@ impl Session {
         }
     }
 
-    /// Makes a new session continue an earlier one, and leave when all is reported. `attempts`:
-    /// those whose ends are still to come.
+    /// Makes a new session continue an earlier session, and leave once everything is reported.
+    /// `attempts` are the attempts whose ends have not been reported yet.
     pub fn finish_earlier(
         &mut self,
         now: Now,

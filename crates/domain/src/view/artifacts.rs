@@ -23,8 +23,8 @@ pub struct ArtifactDocument {
 /// The artifacts of a trial, ordered by name. The files of a manifest are left out unless
 /// `manifests` has that manifest.
 ///
-/// Of several files with one name, the newest file has the name, and the others are below
-/// `attempt-N/`.
+/// If several files share a name, the newest file keeps the name, and the older files are listed
+/// below `attempt-N/`.
 pub fn artifacts_of(
     cluster: &Cluster,
     id: TrialId,
@@ -72,7 +72,7 @@ pub fn artifacts_of(
         }
     }
 
-    // The attempt comes first, since a clock may have been set back.
+    // Sort by attempt before time, since a clock may have been set back.
     files.sort_by_key(|(added, attempt, ..)| (*attempt, *added));
     let mut named: BTreeMap<String, (WallMs, BlobRef)> = BTreeMap::new();
     for (added, attempt, is_late, name, blob) in files.into_iter().rev() {
@@ -100,16 +100,16 @@ pub fn artifacts_of(
     named.into_iter().map(document).collect()
 }
 
-/// Whether one path would be both a file and a folder with this further name, so that the files
-/// could not be downloaded together.
+/// Whether adding `name` would make one path both a file and a folder, so that the files could not
+/// be downloaded together.
 fn is_file_and_folder<T>(named: &BTreeMap<String, T>, name: &str) -> bool {
-    // In the order of names, `0` follows `/`.
+    // In ASCII, `0` directly follows `/`, so this range holds all names below `name/`.
     let mut below = named.range(format!("{name}/")..format!("{name}0"));
     let mut above = name.match_indices('/').map(|(end, _)| &name[..end]);
     below.next().is_some() || above.any(|folder| named.contains_key(folder))
 }
 
-/// The symbolic links among a trial's outputs. Of several links with one name, the newest counts.
+/// The symbolic links among a trial's outputs. If several links share a name, the newest link wins.
 pub fn links_of(
     cluster: &Cluster,
     id: TrialId,
@@ -137,5 +137,6 @@ pub fn links_of(
                 .map(|(name, target)| (format!("{prefix}{name}"), target.clone())),
         );
     }
+
     links
 }

@@ -17,13 +17,13 @@ pub struct AttemptDocument {
     pub end: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<AttemptGpu>,
-    /// Why its failure does not count against `retry.attempts`.
+    /// Why the attempt's failure does not count against `retry.attempts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_counted: Option<String>,
 }
 
 impl AttemptDocument {
-    /// Its worker, with the GPUs that it had there, such as `node7 (cuda:0, cuda:1)`.
+    /// The attempt's worker and GPUs, such as `node7 (cuda:0, cuda:1)`.
     pub fn place(&self) -> String {
         let own = self.gpus.iter().filter(|gpu| gpu.worker == self.worker);
         let devices: Vec<&str> = own.map(|gpu| gpu.device.as_str()).collect();
@@ -52,8 +52,8 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
         };
 
         let end = record.ended.as_ref().map(|(_, end)| match end {
-            // For example, it has only waited behind another attempt, and its trial then started on
-            // an idle slot.
+            // For example, the attempt only waited behind another attempt, and its trial then
+            // started on an idle slot.
             AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),
             end => end.to_string(),
         });
@@ -79,6 +79,7 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
     let spec = sweep.spec_of(trial);
     let last = trial.history.last()?;
     let mut program = spec.program.clone()?;
+
     if let Some((_, command, groups)) = sweep
         .named
         .earlier_commands
@@ -89,6 +90,7 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
         program.groups = groups.clone();
     }
     program.name_trial(&sweep.label_of(trial.number));
+
     let has_resumed = last.from_step > 0
         || trial
             .checkpoints

@@ -11,7 +11,7 @@ pub struct ConfirmationDocument {
     pub complete: bool,
     /// Whether the first two candidates cannot be told apart.
     pub tie: bool,
-    /// Best first.
+    /// The candidates, best first.
     pub candidates: Vec<CandidateDocument>,
 }
 
@@ -21,11 +21,11 @@ pub struct CandidateDocument {
     pub mean: Option<f64>,
     /// The 95 % confidence interval of the mean.
     pub interval: Option<(f64, f64)>,
-    /// The results of its repeats.
+    /// The results of the candidate's repeats.
     pub values: Vec<f64>,
     /// Number of repeats without a usable value.
     pub failed: usize,
-    /// Whether it got fewer seeds because it was clearly worse.
+    /// Whether the candidate got fewer seeds because it was clearly worse.
     pub dropped: bool,
 }
 

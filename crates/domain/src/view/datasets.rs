@@ -7,16 +7,16 @@ use crate::dataset::DatasetManifest;
 use crate::id::Digest;
 use crate::spec::Task;
 
-/// `dataset show NAME -o json`.
+/// The output of `dataset show NAME -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatasetDocument {
     pub name: String,
-    /// The name of the token that has created it, if that is known.
+    /// The name of the token that created the dataset, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     pub version: String,
     pub versions: Vec<String>,
-    /// When the dataset has last got another newest version, if that is known.
+    /// When the dataset's newest version last changed, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updated: Option<String>,
     pub rows: u64,
@@ -27,8 +27,8 @@ pub struct DatasetDocument {
     /// The label column in the newest sweep that uses this version, and its number of classes.
     pub label: Option<String>,
     pub classes: Option<u64>,
-    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above are those
-    /// of its blobs.
+    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above then count
+    /// the version's blobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree: Option<TreeDocument>,
 }
@@ -37,7 +37,7 @@ pub struct DatasetDocument {
 pub struct TreeDocument {
     pub files: u64,
     pub bytes: u64,
-    /// The fleet has no copy of the files.
+    /// Whether the files are used in place, so that the fleet has no copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,
 }
@@ -47,7 +47,8 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
     let versions = cluster.library().datasets().get(name)?;
     let version = version.or(versions.last().copied())?;
     let manifest: DatasetManifest = cluster.library().version(version)?;
-    // A version itself has no label column. The newest sweep that uses it names one.
+    // A dataset version has no label column of its own. The label comes from the newest sweep that
+    // uses the version.
     let user = cluster
         .sweeps()
         .rev()

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::id::AttemptId;
 use crate::leader::Leader;
 
-/// `trial ask SWEEP -o json`.
+/// The output of `trial ask SWEEP -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum AskDocument {
@@ -18,7 +18,7 @@ pub enum AskDocument {
         number: u32,
         attempt: u32,
         parameters: BTreeMap<String, serde_json::Value>,
-        /// After this time, another client may get the trial; `null`: never.
+        /// After this time, another client may get the trial. `null` means never.
         deadline: Option<String>,
     },
     /// There is no trial now; `trial` is `null`.
@@ -29,25 +29,26 @@ pub enum AskDocument {
     },
 }
 
-/// `trial tell ID -o json`.
+/// The output of `trial tell ID -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TellDocument {
     pub trial: String,
     pub attempt: u32,
     /// State of the trial after the report.
     pub state: String,
-    /// Whether the report repeats an earlier one, and changed nothing.
+    /// Whether the report repeats an earlier report, and so changed nothing.
     pub repeated: bool,
-    /// Whether the trial has the reported value. False if it has another one, or was stopped
-    /// before.
+    /// Whether the trial has the reported value. False if the trial has another value, or was
+    /// stopped earlier.
     pub kept: bool,
-    /// Whether to continue with the trial. False if it has ended or waits at a rung.
+    /// Whether the client should continue the trial. False if the trial has ended or waits at a
+    /// rung.
     #[serde(rename = "continue")]
     pub proceed: bool,
 }
 
-/// The answer to a client that has asked for a trial and got this one; `None` if another attempt is
-/// current.
+/// The answer to a client that has asked for a trial and got the attempt `id`. `None` if another
+/// attempt is current.
 pub fn ask_document(cluster: &Cluster, leader: &Leader, id: AttemptId) -> Option<AskDocument> {
     let sweep = cluster.sweep(id.trial.sweep)?;
     let trial = cluster.current(id)?;

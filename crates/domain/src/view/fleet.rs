@@ -29,20 +29,20 @@ pub struct WorkerDocument {
     pub version: String,
     pub numerics: String,
     pub devices: Vec<String>,
-    /// From its last heartbeat.
+    /// The GPU load from the worker's last heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<GpuLoad>,
-    /// When it was lost.
+    /// When the worker was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
-    /// The holds on it and on its GPUs.
+    /// The holds on the worker and on its GPUs.
     #[serde(default)]
     pub set_aside: Vec<HoldDocument>,
-    /// What a drain would lose.
+    /// The work that draining the worker would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedDocument>,
-    /// The names of the coordinator's [`Capabilities`] that it has not named in its greeting,
-    /// because it is older.
+    /// The names of the coordinator's [`Capabilities`] that the worker has not announced in its
+    /// greeting, because the worker is older.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
@@ -54,7 +54,7 @@ pub struct NodeDocument {
     pub role: String,
 }
 
-/// `fleet status -o json`.
+/// The output of `fleet status -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FleetDocument {
     pub leader: Option<u64>,
@@ -64,14 +64,14 @@ pub struct FleetDocument {
     /// Workers that were lost recently, and have not come back.
     #[serde(default)]
     pub lost: Vec<WorkerDocument>,
-    /// Workers that were lost or have left, and for which trials wait instead of being refused.
+    /// Workers that were lost or have left. Trials wait for these workers instead of being refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<WorkerDocument>,
-    /// Other workers that are away, and will be closed when they are back. `None` from coordinators
-    /// that cannot close workers.
+    /// Other unreachable workers, which will be cordoned when they return. `None` from coordinators
+    /// that cannot cordon workers.
     #[serde(default)]
     pub closed: Option<Vec<WorkerDocument>>,
-    /// What may keep workers from joining, with the remedy.
+    /// Problems that may keep workers from joining, each with its remedy.
     #[serde(default)]
     pub notices: Vec<String>,
     #[serde(default)]
@@ -81,7 +81,8 @@ pub struct FleetDocument {
     pub settings: Vec<String>,
 }
 
-/// The workers. Only the leader knows which are connected, and how busy their GPUs are.
+/// The documents of all workers. Only the leader knows which workers are connected, and how busy
+/// their GPUs are.
 pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
     let mut by_worker: BTreeMap<WorkerId, Vec<Hold<'_>>> = BTreeMap::new();
     for hold in holds(cluster, leader) {
@@ -94,9 +95,10 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         let status = contact.filter(|c| c.answers()).map(|c| &c.status);
         let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
         let silence = leader.and_then(|leader| leader.why_silent(cluster, w.id()));
+
         let whole = holds.iter().filter(|hold| match hold.kind {
             HoldKind::Avoided | HoldKind::NoDriver | HoldKind::NoEngine => false,
-            // What it has reported may be outdated.
+            // Without a current status, the worker's last report may be outdated.
             HoldKind::Unhealthy | HoldKind::Checking if status.is_none() => false,
             _ => hold.device.is_none(),
         });
@@ -110,15 +112,18 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
             None if status.is_some() => ("ready", None),
             None => ("unreachable", None),
         };
+
         let running = w.attempts().filter_map(|(_, id)| {
             let sweep = cluster.sweep(id.trial.sweep)?;
             Some(sweep.label_of(id.trial.number))
         });
         let mut running: Vec<String> = running.collect();
         running.dedup(); // an attempt may have several members here
+
         let capabilities = contact.and_then(|contact| contact.capabilities);
         let is_lacking = |name: &&str| capabilities.is_some_and(|own| !own.has(name));
         let lacks = Capabilities::ALL.names().filter(is_lacking);
+
         WorkerDocument {
             used: crate::view::used_slots(cluster, w) as u32,
             running,
@@ -150,13 +155,14 @@ pub fn unreachable_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocu
     away.map(|info| idle_worker(info, "away", None)).collect()
 }
 
-/// The closed workers that are neither in the fleet nor among the lost ones. Only their names are
-/// known.
+/// The cordoned workers that are neither in the fleet nor among the lost workers. Only their names
+/// are known.
 pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
     let is_lost = |id| leader.is_some_and(|l| l.lost_workers(cluster).any(|w| w.info.worker == id));
     let is_away = |one: &&Cordon| cluster.worker(one.worker).is_none() && !is_lost(one.worker);
     let away = cluster.cordons().iter().filter(is_away);
     let names: BTreeMap<WorkerId, &String> = away.map(|one| (one.worker, &one.name)).collect();
+
     let row = |(worker, name): (WorkerId, &String)| {
         let info = WorkerInfo {
             worker,

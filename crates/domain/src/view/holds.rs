@@ -1,4 +1,4 @@
-//! The documents of what is set aside, and of the work that a drain would lose.
+//! The documents of holds on workers and GPUs, and of the work that a drain would lose.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use crate::leader::{HoldDocument, Leader, holds};
 use crate::messages::order::Uploading;
 use crate::model::hold::{Hold, HoldKind};
 
-/// A running program. Unless it saves when it is told to stop, it would lose the work since
-/// `since`.
+/// A running program that would lose its work since the time `since`, unless the program saves when
+/// it is told to stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsavedDocument {
     pub trial: String,
@@ -20,12 +20,12 @@ pub struct UnsavedDocument {
     pub has_checkpoint: bool,
 }
 
-/// What stays the same while a hold lasts: the name of the worker, the state, the device and the
-/// sweep.
+/// Identifies a hold for as long as the hold lasts: the worker's name, the state, the device and
+/// the sweep.
 pub type HoldKey = (String, String, Option<String>, Option<String>);
 
-/// The holds that an operator wants to hear of: not a check that is under way, or a process that
-/// ends.
+/// The holds that an operator should be told about. Holds for a check in progress or for a process
+/// that is ending are left out.
 pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, HoldDocument> {
     let mut holds = holds(cluster, Some(leader));
     holds.retain(|hold| match hold.kind {
@@ -42,8 +42,9 @@ pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, Ho
     holds.iter().map(entry).collect()
 }
 
-/// Built-in models are left out, because they save when they are told to. So are servers, and
-/// programs that have ended and only upload.
+/// The programs on a worker that a drain would set back. Built-in models are left out, because
+/// they save when told to. Servers are also left out, as are programs that have ended and are only
+/// uploading.
 pub(super) fn unsaved(
     cluster: &Cluster,
     worker: &WorkerState,
@@ -57,6 +58,7 @@ pub(super) fn unsaved(
         let Some((trial, record)) = trial.and_then(|one| Some((one, one.history.last()?))) else {
             continue;
         };
+
         let devices = place.devices(&worker.info).into_iter().map(str::to_owned);
         let name = sweep.label_of(trial.number);
         let saved = trial.last_checkpoint();
@@ -71,5 +73,6 @@ pub(super) fn unsaved(
             }),
         }
     }
+
     all
 }

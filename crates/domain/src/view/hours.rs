@@ -1,4 +1,4 @@
-//! The GPU hours of each user in a period, and their mean load.
+//! Each user's GPU hours and mean GPU load in a period.
 
 #[cfg(test)]
 mod tests;
@@ -13,15 +13,15 @@ use crate::id::WallMs;
 use crate::leader::Leader;
 use crate::model::gpu_time::Day;
 
-/// `queue --period PERIOD -o json`.
+/// The output of `queue --period PERIOD -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HoursDocument {
     /// The first and the last day, in UTC.
     pub from: String,
     pub to: String,
     pub users: Vec<UserHours>,
-    /// Hours that versions up to 0.4.0 have counted without their days, and that may lie in this
-    /// period.
+    /// GPU hours that may lie in this period, but that versions up to 0.4.0 recorded without a
+    /// date.
     pub undated_hours: f64,
 }
 
@@ -30,7 +30,7 @@ pub struct UserHours {
     /// `None` for the fleet's own token.
     pub user: Option<String>,
     pub gpu_hours: f64,
-    /// The mean over the time for which workers have reported a load.
+    /// The mean GPU load over the time for which workers have reported a load.
     pub load_percent: Option<f64>,
 }
 
@@ -81,10 +81,10 @@ pub fn hours(
     }
 }
 
-/// The days of a period as users write it.
+/// Parses a period, as users write it, into a range of days.
 ///
 /// # Errors
-/// The forms that a period may have.
+/// The text is not a period. The message lists the accepted forms.
 pub fn parse_period(text: &str, now: WallMs) -> Result<RangeInclusive<Day>, String> {
     let today = date_of(Day::of(now));
     let (from, to) = text.split_once("..").unwrap_or((text, text));

@@ -11,14 +11,15 @@ use crate::view::{TrialRow, TrialStatus, value_from_json};
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImportanceResult {
     pub importances: Importances,
-    /// Trials were compared after this many units; `None`: at the end of their training.
+    /// The training length at which trials were compared, in the sweep's unit. `None` means the end
+    /// of their training.
     pub at: Option<u64>,
     /// Number of trials that were compared.
     pub trials: u32,
 }
 
 /// Computes the importance of each parameter from the values of trials after the same amount of
-/// training: at the highest rung that enough of them have reached, or at the end if there are no
+/// training: at the highest rung that enough trials have reached, or at the end if there are no
 /// rungs.
 ///
 /// # Errors
@@ -27,6 +28,7 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
     let Some(search) = &spec.search else {
         return Err(ImportanceError::NoParameters);
     };
+
     let goal = spec.objective.goal;
     let rungs = Scheduler::new(search.scheduler, goal, spec.budget())
         .map(|s| s.all_rungs())
@@ -35,6 +37,7 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
     let count_at = |rung: usize| searched().filter(move |t| t.at_rungs.len() > rung).count();
     let has_enough = |rung: &usize| *rung == 0 || count_at(*rung) >= IMPORTANCE_TRIALS_MIN;
     let rung = (0..rungs.len()).rev().find(has_enough);
+
     let value = |trial: &TrialRow| match rung {
         Some(rung) => trial.at_rungs.get(rung).copied(),
         None => trial
@@ -44,6 +47,7 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
     let results: Vec<(Assignment, f64)> = searched()
         .filter_map(|trial| Some((assignment(&trial.parameters), value(trial)?)))
         .collect();
+
     Ok(ImportanceResult {
         importances: bonfire_search::importance(&search.space, &results, goal)?,
         at: rung.map(|rung| rungs[rung]),

@@ -29,7 +29,7 @@ pub struct GpuCell {
     pub state: GpuState,
     /// Several jobs may share a GPU.
     pub jobs: Vec<JobOnMachine>,
-    /// Of the whole GPU. `None` if the driver does not say, or the worker is silent.
+    /// The load of the whole GPU. `None` if the driver does not report it, or the worker is silent.
     pub load_percent: Option<u32>,
     pub memory_used_bytes: Option<u64>,
     pub memory_bytes: Option<u64>,
@@ -95,7 +95,7 @@ impl GpuCell {
     }
 }
 
-/// In the order of their names, in which `node9` comes before `node10`.
+/// All machines in the natural order of their names, so `node9` comes before `node10`.
 pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocument> {
     let mut all = Vec::new();
     for (worker, document) in cluster.workers().zip(workers(cluster, Some(leader))) {
@@ -123,6 +123,7 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
                     machine.jobs.push(job.clone());
                 }
             }
+
             let devices = place
                 .slot_ids()
                 .filter_map(|id| document.devices.get(usize::from(id.slot.0)));

@@ -9,7 +9,7 @@ use crate::spec::TrialValue;
 pub struct ObjectiveDocument {
     pub metric: String,
     pub goal: String,
-    /// The positive class, if the metric is about it.
+    /// The positive class, if the metric refers to that class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
     /// `search.objective.value`, unless it is `best`.

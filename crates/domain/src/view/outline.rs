@@ -1,5 +1,5 @@
-//! Single settings of the spec in the document of a trial. They can also be read if the whole spec
-//! cannot, as that of a later version.
+//! Reads single settings from the spec in a trial's document. This also works if the whole spec
+//! cannot be parsed, for example because a later version wrote it.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::network::Network;
 #[derive(Debug, Default, PartialEq)]
 pub struct SpecOutline<'a> {
     pub name: Option<&'a str>,
-    /// Whether it runs a user's program.
+    /// Whether the trial runs a user's program.
     pub is_program: bool,
     pub label: Option<&'a str>,
     pub positive: Option<&'a str>,
@@ -19,7 +19,7 @@ pub struct SpecOutline<'a> {
     pub trains_on_all_rows: bool,
     /// The pretrained network, if there is one.
     pub network: Option<Network>,
-    /// Whether it has `data.embed`.
+    /// Whether the spec has `data.embed`.
     pub embeds_columns: bool,
     pub time_limit: Option<&'a str>,
 }

@@ -1,4 +1,4 @@
-//! What has made the result of a trial, as texts that can be shown and compared.
+//! What produced the result of a trial, as texts that can be shown and compared.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use crate::spec::{Spec, TrialValue};
 
 /// Maximum number of characters of a command in a list.
 const LISTED_COMMAND_MAX: usize = 500;
-/// Keys of a spec that have no effect on a result, or that another group shows.
+/// Keys of a spec that have no effect on a result, or that another field of [`Provenance`] shows.
 const NO_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs";
 
 /// Texts by their names.
 pub type Facts = BTreeMap<String, String>;
 
-/// `GET /v1/trials/NAME/17/provenance`.
+/// The response of `GET /v1/trials/NAME/17/provenance`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Provenance {
@@ -34,7 +34,7 @@ pub struct Provenance {
     /// model may have `served files`.
     /// A trial in place has `folder` and `named files`.
     pub source: Facts,
-    /// `NAME@VERSION` by the key in the spec.
+    /// Each dataset as `NAME@VERSION`, by its key in the spec.
     pub data: Facts,
     /// The versions of the imported Python packages.
     pub packages: Facts,
@@ -42,9 +42,9 @@ pub struct Provenance {
     pub settings: Facts,
     /// `env`. Empty if `hidden` is set.
     pub variables: Facts,
-    /// Whether its files and variables are kept from this reader.
+    /// Whether the trial's files and variables are hidden from this reader.
     pub hidden: bool,
-    /// Why this reader cannot get its files.
+    /// Why this reader cannot get the trial's files.
     pub no_files: Option<String>,
     /// Why this reader cannot repeat the trial.
     pub no_repeat: Option<String>,
@@ -57,7 +57,7 @@ pub struct StoredFile {
     pub bytes: u64,
 }
 
-/// `GET /v1/trials/NAME/17/diff?to=TRIAL`.
+/// The response of `GET /v1/trials/NAME/17/diff?to=TRIAL`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CodeDiff {
     pub files: Vec<FileDiff>,
@@ -74,8 +74,8 @@ pub struct FileDiff {
     pub patch: Option<String>,
 }
 
-/// Whether the files and variables of a sweep are kept from a reader. `submitter`: the reader's
-/// name, if the reader has that role.
+/// Whether the files and variables of a sweep are hidden from a reader. `submitter` is the reader's
+/// name, if the reader has the role `submitter`.
 pub fn hides_program(sweep: &Sweep, submitter: Option<&str>) -> bool {
     submitter.is_some()
         && submitter != sweep.owner()
@@ -86,7 +86,7 @@ pub fn hides_program(sweep: &Sweep, submitter: Option<&str>) -> bool {
             .any(|program| !program.env.is_empty())
 }
 
-/// The archive with which a trial ran, if it had any files.
+/// The archive with which a trial ran, if the trial had any files.
 ///
 /// # Errors
 /// Why this reader cannot get the files.
@@ -131,7 +131,8 @@ pub fn job_command(spec: &Spec) -> Option<String> {
     Some(line)
 }
 
-/// Of the results, it has only the trial's value: the state has no other metrics.
+/// The provenance of a trial. `results` holds only the trial's value, because the replicated state
+/// has no other metrics.
 pub fn provenance(
     sweep: &Sweep,
     trial: &Trial,
@@ -145,6 +146,7 @@ pub fn provenance(
     let program = spec.program.as_deref();
     let is_replaced = sweep.has_replaced_program_of(trial);
     let files = stored_files(sweep, trial, is_hidden);
+
     let seen = sweep.seen_files(trial.number);
     let git = seen
         .map(|seen| &seen.git)
@@ -159,7 +161,7 @@ pub fn provenance(
         }
     });
 
-    // A program that is only offered a seed may use another one.
+    // A program that is only offered a seed may use a different seed.
     let is_seed_passed = trial.parameters.contains_key("seed")
         || program.is_none_or(|program| program.command.iter().any(|word| word.contains("{seed}")));
     let source = [
@@ -203,6 +205,7 @@ pub fn provenance(
                 .and_then(|program| program.image_digest.clone()),
         ),
     ];
+
     let mut data: Facts = spec
         .file_sources()
         .map(|source| (source.key(), source.text.to_owned()))
@@ -233,7 +236,7 @@ pub fn provenance(
 
     if let Some(program) = program.filter(|_| !is_hidden && !is_replaced) {
         variables.clone_from(&program.env);
-        // Their user has kept these values out of the spec.
+        // The user has kept the values of these variables out of the spec.
         for (_, value) in variables
             .iter_mut()
             .filter(|(name, _)| program.env_names.contains(name))
@@ -250,7 +253,7 @@ pub fn provenance(
         .iter()
         .filter_map(|one| one.split_once("=="))
     {
-        // A program may start Pythons of several environments.
+        // A program may start Python interpreters from several environments.
         packages
             .entry(name.to_owned())
             .and_modify(|first| *first = format!("{first}, {version}"))

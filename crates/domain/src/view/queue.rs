@@ -1,4 +1,4 @@
-//! Who runs on which GPU, who waits and why, and how much each user has had.
+//! The queue: which trial runs on which GPU, which sweeps wait and why, and each user's GPU usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,15 @@ use crate::id::{SlotId, SweepId, WallMs};
 use crate::leader::Leader;
 use crate::placement::gpu_share;
 
-/// `queue -o json`. An `owner` or `user` of `null` stands for the fleet's own token.
+/// The output of `queue -o json`. An `owner` or `user` of `null` stands for the fleet's own token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueDocument {
-    /// Those of all workers that take trials or still run some.
+    /// The number of GPUs that accept trials or still run a trial.
     pub gpus: u32,
     pub gpus_used: f64,
     /// One entry for each process of a trial.
     pub running: Vec<RunningEntry>,
-    /// The sweep whose trial starts next comes first.
+    /// The waiting sweeps, beginning with the sweep whose trial starts next.
     pub waiting: Vec<WaitingEntry>,
     pub users: Vec<UserEntry>,
 }
@@ -32,7 +32,7 @@ pub struct RunningEntry {
     pub devices: Vec<String>,
     pub gpus: f64,
     pub priority: i16,
-    /// Since the start of the attempt.
+    /// The time since the start of the attempt.
     pub seconds: f64,
     /// `limits.time`, or the higher limit that the attempt has kept after an edit.
     #[serde(default)]
@@ -40,29 +40,29 @@ pub struct RunningEntry {
     /// Such as `epoch 7 of 20` or `step 1200`; `None` if the trial has reported nothing.
     #[serde(default)]
     pub progress: Option<String>,
-    /// The command of a program without a search.
+    /// The command line, if the sweep runs a program without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WaitingEntry {
-    /// From 1.
+    /// The position in the queue, counted from 1.
     pub position: u32,
     pub sweep: String,
     pub owner: Option<String>,
-    /// What a trial needs at least, on all its workers together.
+    /// The minimum number of GPUs that a trial needs, over all its workers.
     pub gpus: f64,
     pub priority: i16,
     pub submitted: String,
     pub reason: String,
-    /// The GPUs that are kept for it, such as `second cuda:1`.
+    /// The GPUs that are reserved for the sweep, such as `second cuda:1`.
     pub kept: Vec<String>,
     /// The sweeps that must succeed first. Until then, this sweep is listed last, and its position
-    /// gives it no claim.
+    /// gives it no claim to slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
-    /// The command of a program without a search.
+    /// The command line, if the sweep runs a program without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -70,14 +70,15 @@ pub struct WaitingEntry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserEntry {
     pub user: Option<String>,
-    /// Those that the user has now, and may have at most.
+    /// The GPUs that the user holds now. `gpus_max` is the user's limit.
     pub gpus: f64,
     pub gpus_max: Option<u32>,
     pub gpu_hours: f64,
 }
 
 impl QueueDocument {
-    /// Leaves only the entries of one user. The positions and the totals stay those of the fleet.
+    /// Keeps only the entries of one user. The positions and the totals still refer to the whole
+    /// fleet.
     pub fn retain_user(&mut self, user: &str) {
         self.running
             .retain(|one| one.owner.as_deref() == Some(user));
@@ -87,7 +88,7 @@ impl QueueDocument {
     }
 }
 
-/// - `reasons`: why the sweeps wait of which nothing runs.
+/// - `reasons`: for each sweep without a running trial, why the sweep waits.
 pub fn queue(
     cluster: &Cluster,
     leader: &Leader,
@@ -99,6 +100,7 @@ pub fn queue(
         .flat_map(|w| running(cluster, w, wall))
         .collect();
     running.sort_by(|a, b| a.worker.cmp(&b.worker));
+
     let waiting = waiting(cluster, leader, reasons);
     let mut users = cluster.gpus_by_user(wall);
     for entry in waiting.iter().filter(|entry| entry.gpus > 0.0) {
@@ -107,7 +109,7 @@ pub fn queue(
 
     let mut holds = crate::leader::holds(cluster, Some(leader));
     holds.retain(|hold| hold.sweep.is_none());
-    // A GPU that is set aside only counts while it is in use.
+    // A GPU under a hold counts only while it is in use.
     let gpus_of = |worker: &WorkerState| {
         let is_open = |device: &str| {
             let mut own = holds.iter().filter(|hold| hold.worker == worker.id());
@@ -199,10 +201,12 @@ fn waiting(
         }
     }
 
-    // These wait for something else than their turn, such as the pause after a failure.
+    // The remaining sweeps wait for something other than their turn, such as the pause after a
+    // failure.
     reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::is_waiting));
     line.extend(reasons);
     line.sort_by_key(|(id, _)| cluster.sweep(*id).is_some_and(Sweep::awaits_steps));
+
     let mut kept: BTreeMap<SweepId, BTreeSet<String>> = BTreeMap::new();
     for (slot, sweep) in leader.reserved() {
         kept.entry(sweep)

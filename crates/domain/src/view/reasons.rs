@@ -6,10 +6,10 @@ use crate::model::reason::{EDIT, PAUSED_IN_PLACE};
 use crate::spec::SearchLimit;
 
 impl TrialRow {
-    /// If the trial is paused to protect its folder: what a new start risks.
+    /// What a restart would risk, if the trial is paused to protect its folder.
     pub fn risk_of_restart(&self) -> Option<&str> {
         let reason = self.reason.as_ref()?.strip_prefix(PAUSED_IN_PLACE)?;
-        // The last sentence names the command.
+        // The reason's last sentence only names the command, and is dropped.
         Some(reason.rsplit_once(". ")?.0)
     }
 }
@@ -21,7 +21,7 @@ impl SweepDocument {
         first.filter(|first| self.objective.metric.is_empty() && first.parameters.is_empty())
     }
 
-    /// The exit code with which the program of that trial has failed.
+    /// The exit code of the program, if the sweep's only trial has failed.
     pub fn exit_code(&self) -> Option<u8> {
         let trial = self
             .only_trial()
@@ -34,7 +34,7 @@ impl SweepDocument {
             .ok()
     }
 
-    /// Whether the sweep was edited, so that its file no longer describes it.
+    /// Whether the sweep was edited, so that its spec file is out of date.
     pub fn was_edited(&self) -> bool {
         self.history.iter().any(|act| act.what.starts_with(EDIT))
     }

@@ -1,6 +1,6 @@
-//! Hides the values in `env` from those who may not see them.
+//! Hides the values in `env` from readers who may not see them.
 //!
-//! The files of such a program are hidden too, because they usually include its spec.
+//! The files of a program with `env` are hidden too, because the files usually include the spec.
 
 use serde_json::Value;
 
@@ -8,8 +8,8 @@ use super::TrialDocument;
 
 const HIDDEN: &str = "***";
 
-/// Hides the values of the `env` in a spec, a program or a deployment. Returns whether it has any
-/// variables.
+/// Hides the values of the `env` in a spec, a program or a deployment. Returns whether `env` has
+/// any variables.
 pub fn hide_env(parent: &mut Value) -> bool {
     match parent.get_mut("env") {
         Some(Value::Object(values)) => {
@@ -48,7 +48,8 @@ pub fn without_env(canonical: &str) -> String {
     spec.to_string()
 }
 
-/// The same for the description of a registered model. Returns whether it has any variables.
+/// [`hide_env`] for the description of a registered model. Returns whether the model's spec has any
+/// variables.
 pub fn hide_env_of_model(description: &mut Value) -> bool {
     if let Some(Value::Object(values)) = description.pointer_mut("/program/shell_env") {
         values.values_mut().for_each(|value| *value = HIDDEN.into());

@@ -23,7 +23,8 @@ pub fn reported_values(cluster: &Cluster, id: TrialId) -> Vec<serde_json::Value>
         .filter(|_| trial.state == TrialState::Completed);
     let last = trial.observations.len().saturating_sub(1);
     let times = sweep.report_times.get(&id.number);
-    // In the same order as the observations. A final value has no time of its own.
+    // The report times are in the same order as the observations. A final value has no time of its
+    // own.
     let mut times = times.into_iter().flat_map(|times| times.iter()).peekable();
 
     let points = trial

@@ -17,8 +17,8 @@ pub struct TrialRow {
     pub attempts: u32,
     pub value: Option<f64>,
     pub epochs: u64,
-    /// For a running built-in trial: its epochs at its last logged step, with the fraction of the
-    /// current epoch.
+    /// For a running built-in trial: the epochs at its last logged step, including the fraction of
+    /// the current epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epochs_trained: Option<f64>,
     /// Set for a program that counts steps instead of epochs. With `unit: step`, `epochs` has the
@@ -28,39 +28,40 @@ pub struct TrialRow {
     pub parameters: BTreeMap<String, serde_json::Value>,
     pub worker: Option<String>,
     pub reason: Option<String>,
-    /// The checkpoint it was forked from.
+    /// The checkpoint from which the trial was forked.
     #[serde(default)]
     pub parent: Option<String>,
-    /// The trial that this one repeats with another seed.
+    /// The trial that this trial repeats with another seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeats: Option<String>,
     /// The seed of a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// Whether its metrics meet the requirements in `search.require`. Left out if there are none,
-    /// or that is not known yet.
+    /// Whether the trial's metrics meet the requirements in `search.require`. Omitted if there are
+    /// no requirements, or the answer is not known yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feasible: Option<bool>,
-    /// If it breaks requirements: the sum of the violations. Left out if that is infinite.
+    /// The sum of the violations, if the trial breaks requirements. Omitted if the sum is infinite.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub violation: Option<f64>,
     /// Last values of the metrics that requirements and further objectives use, if they are finite.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub metrics: BTreeMap<String, f64>,
-    /// With rungs: the best value up to each rung that it has reached, the lowest rung first.
+    /// The best value up to each rung that the trial has reached, lowest rung first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_rungs: Vec<f64>,
-    /// With several objectives: their values at the evaluation with the best first objective. Left
-    /// out if one is not finite.
+    /// With several objectives: the value of each objective at the evaluation where the first
+    /// objective was best. Omitted if any value is not finite.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<f64>,
-    /// With several objectives, if all trials are shown: whether it is on the Pareto front.
+    /// Whether the trial is on the Pareto front. Only set with several objectives, and if all
+    /// trials are shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pareto: Option<bool>,
     /// Files and checkpoints that were too large or could not be kept, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_kept: Vec<String>,
-    /// Whether `checkpoint.keep.trials` has deleted its checkpoints.
+    /// Whether `checkpoint.keep.trials` has deleted the trial's checkpoints.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints_dropped: bool,
 }
@@ -77,10 +78,10 @@ impl TrialRow {
         self.epochs_trained.unwrap_or(0.0).max(self.epochs as f64)
     }
 
-    /// Compares two trials. Those that meet the requirements, or may do so, come first and are
-    /// ordered by value. The others follow, ordered by violation (Deb et al. 2002). With several
-    /// objectives, the Pareto front comes first. Trials without a value come last. Of equal ones,
-    /// the lower number comes first.
+    /// Compares two trials. Trials that meet the requirements, or may do so, come first, ordered by
+    /// value. Infeasible trials follow, ordered by violation (Deb et al. 2002). With several
+    /// objectives, the Pareto front comes first. Trials without a value come last. The lower trial
+    /// number breaks a tie.
     pub fn compare(&self, other: &TrialRow, goal: Goal) -> Ordering {
         let is_infeasible = |row: &TrialRow| row.feasible == Some(false);
         let violation = |row: &TrialRow| {
@@ -101,7 +102,7 @@ impl TrialRow {
     }
 }
 
-/// The metrics that JSON can represent: it has neither infinity nor NaN.
+/// Keeps the metrics that JSON can represent: JSON has neither infinity nor NaN.
 pub(super) fn finite(mut metrics: Metrics) -> Metrics {
     metrics.retain(|_, value| value.is_finite());
     metrics
@@ -113,7 +114,7 @@ pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
         sweep.report_times.get(&trial.number),
         trial.checkpoints.last(),
     ) {
-        // The final value of an external trial is stored as that of another epoch, which does not
+        // The final value of an external trial is stored under an extra epoch, which does not
         // count.
         (Some(reports), _) => reports.iter().map(|(unit, _)| *unit).max().unwrap_or(0),
         // A program without an objective reports no evaluations.
@@ -135,6 +136,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
     let metrics = sweep.metrics_of(trial.number);
     let values = sweep.objective_values(trial);
     let repeat = sweep.repeat(trial.number);
+
     TrialRow {
         repeats: repeat.map(|repeat| sweep.label_of(repeat.of)),
         seed: repeat.map(|repeat| repeat.seed),
@@ -207,6 +209,7 @@ fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {
     let mut rungs = sweep.scheduler().all_rungs().into_iter().peekable();
     let mut best = None;
     let mut values = Vec::new();
+
     for observation in &trial.observations {
         let value = observation.value;
         if may_be_feasible(observation.step) && best.is_none_or(|best| goal.better(value, best)) {
@@ -218,6 +221,7 @@ fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {
             values.push(best);
         }
     }
+
     values
 }
 

@@ -1,4 +1,4 @@
-//! Chooses the trials of a large sweep that its page shows.
+//! Chooses which trials of a large sweep the sweep's page shows.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use crate::search::Goal;
 /// Maximum number of trials of each kind in a sample.
 const KIND_MAX: usize = 400;
 
-/// Up to 2,000 trials stay as they are. Of more, only the best, running, failed and newest ones
-/// stay, and others at equal distances.
+/// Leaves a list of up to 2,000 trials unchanged. From a longer list, keeps only the best, running,
+/// failed and newest trials, and an evenly spaced sample.
 pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
     if trials.len() <= 5 * KIND_MAX {
         return;

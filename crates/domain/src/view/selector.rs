@@ -9,7 +9,7 @@ use crate::id::{SweepId, TrialId, WorkerId};
 
 pub use per_user::{Asker, depends_on_user};
 
-/// Why a name matches nothing, or more than one.
+/// Why a name matches nothing, or is ambiguous.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SelectError {
     #[error("no {kind} is named {text}")]
@@ -64,8 +64,8 @@ pub enum SelectError {
 }
 
 impl SelectError {
-    /// Whether the text itself is invalid or ambiguous. False if it names something that does not
-    /// exist.
+    /// Whether the selector's text is invalid or ambiguous. False if the text names something that
+    /// does not exist.
     pub fn is_wrong_request(&self) -> bool {
         !matches!(
             self,
@@ -81,7 +81,7 @@ impl SelectError {
     }
 }
 
-/// The name that equals `text` or is the only one that starts with it.
+/// Returns the name that equals `text`, or else the only name that starts with `text`.
 pub fn choose<'a>(
     kind: &'static str,
     text: &str,
@@ -96,6 +96,7 @@ pub fn choose<'a>(
             found.push(name);
         }
     }
+
     match found.as_slice() {
         [] => Err(SelectError::None {
             kind,
@@ -117,8 +118,8 @@ fn is_users_work(sweep: &Sweep) -> bool {
     !sweep.spec.kind().is_internal()
 }
 
-/// Finds a sweep by name, unique prefix or `last`, which is the fleet's newest one. [`Asker`] finds
-/// that of a user.
+/// Finds a sweep by name, unique prefix or `last`, which means the fleet's newest sweep. [`Asker`]
+/// finds a user's own newest sweep.
 pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     if text == "last"
         && let Some(newest) = cluster.sweeps().rev().find(|sweep| is_users_work(sweep))
@@ -135,7 +136,7 @@ pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     })
 }
 
-/// Finds a dataset by name, unique prefix or `last`, which is the one that was added last.
+/// Finds a dataset by name, unique prefix or `last`, which means the most recently added dataset.
 pub fn dataset<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a str, SelectError> {
     let names = cluster.library().datasets();
     match cluster.library().newest_dataset() {
@@ -144,14 +145,14 @@ pub fn dataset<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a str, SelectEr
     }
 }
 
-/// The name for a dataset of `user` if `name` belongs to a colleague, such as `train-ann`. It has
-/// at most 64 characters.
+/// The name that a dataset of `user` gets if `name` belongs to another user, such as `train-ann`.
+/// The result has at most 64 characters.
 pub fn dataset_of_user(name: &str, user: &str) -> String {
     format!("{name:.39}-{:.24}", user.replace('@', "-"))
 }
 
-/// Finds a trial as `SWEEP/NUMBER`. `last` is the newest trial of the newest sweep, and `best` its
-/// best one.
+/// Finds a trial as `SWEEP/NUMBER`. `last` is the newest trial of the newest sweep, and `best` is
+/// that sweep's best trial.
 pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
     if matches!(text, "last" | "best") {
         return in_sweep(cluster, sweep(cluster, "last")?, text);
@@ -196,7 +197,8 @@ fn missing_trial(cluster: &Cluster, id: SweepId, text: &str) -> SelectError {
     }
 }
 
-/// The number of the best trial. A program without an objective and a search has only one.
+/// The number of the best trial. A program with neither an objective nor a search has only one
+/// trial, which counts as the best.
 fn best_trial(sweep: &Sweep) -> Option<u32> {
     let spec = &sweep.spec;
     let is_only = !spec.has_objective() && spec.search.is_none() && sweep.next > 0;
@@ -204,8 +206,8 @@ fn best_trial(sweep: &Sweep) -> Option<u32> {
     best.or(is_only.then_some(0))
 }
 
-/// Finds a checkpoint as `SWEEP/NUMBER@STEP`, or the latest one of a trial. With `best`, the best
-/// one. Returns the trial and the step.
+/// Finds a checkpoint as `SWEEP/NUMBER@STEP`. Without a step, finds the trial's latest checkpoint,
+/// or its best checkpoint if `best` is set. Returns the trial and the step.
 pub fn checkpoint(
     cluster: &Cluster,
     text: &str,
@@ -240,7 +242,7 @@ pub fn checkpoint(
         return Err(SelectError::NothingSaved { trial });
     }
 
-    // Without an objective, the latest checkpoint of a program counts as its best one.
+    // Without an objective, a program's latest checkpoint counts as its best checkpoint.
     let has_objective = sweep.is_some_and(|s| s.spec.has_objective());
     let mut steps = trial.checkpoints.iter().map(|c| c.step);
     let found = match (step, best && has_objective) {
@@ -248,6 +250,7 @@ pub fn checkpoint(
         (None, false) => steps.next_back(),
         (None, true) => sweep.and_then(|sweep| sweep.best_checkpoint(id.number)),
     };
+
     match (found, sweep.zip(trial.parent)) {
         (Some(step), _) => Ok((id, step)),
         (None, Some((sweep, (parent, start)))) if best && step.is_none() => {
@@ -271,6 +274,7 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
     if let Some(worker) = cluster.workers().find(|w| w.id().to_string() == text) {
         return Ok(worker.id());
     }
+
     let names: BTreeSet<&str> = cluster.workers().map(|w| w.info.name.as_str()).collect();
     let name = worker_name(text, names.into_iter())?;
     let named: Vec<WorkerId> = cluster
@@ -278,6 +282,7 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
         .filter(|w| w.info.name == name)
         .map(|w| w.id())
         .collect();
+
     match named[..] {
         [] => Err(SelectError::None {
             kind: "worker",
@@ -293,8 +298,8 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
     }
 }
 
-/// Like [`choose`], but `node1` does not mean `node12`, which is another machine. Only the four
-/// digits of a default name may be cut.
+/// Like [`choose`], but `node1` does not match `node12`, which is another machine. A prefix may
+/// only end inside a number if that is the four-digit suffix of a default name.
 pub fn worker_name<'a>(
     text: &str,
     names: impl Iterator<Item = &'a str>,

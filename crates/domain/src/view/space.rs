@@ -1,12 +1,12 @@
-//! The space that a sweep takes.
+//! The storage space that a sweep uses.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, Sweep};
 use crate::dataset::BlobRef;
 
-/// Sizes in bytes. What several trials share, such as the checkpoint from which a fork began,
-/// counts once. Datasets, metrics and the copies in registered models do not count.
+/// Sizes in bytes. A blob that several trials share, such as the checkpoint from which a fork
+/// began, counts once. Datasets, metrics and the copies in registered models do not count.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SpaceDocument {
     /// Checkpoints and artifacts together.

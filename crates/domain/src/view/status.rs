@@ -1,5 +1,5 @@
 //! The states of sweeps and trials as clients see them. A client may be older than its coordinator,
-//! so it accepts unknown states.
+//! so clients accept unknown states.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The steps before and after a sweep, and why a step waits.
+//! The upstream and downstream steps of a sweep in a pipeline, and why a step waits.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,11 @@ pub struct StepDocument {
     pub followers: Vec<RelatedSweep>,
     /// Whether the sweep has not started yet, because of its predecessors.
     pub waits: bool,
-    /// Why the wait will not end without a user, and what to do.
+    /// Why the wait will not end unless a user acts, and what the user should do.
     pub blocked: Option<String>,
-    /// Whether a predecessor has run again since this sweep has taken its results.
+    /// Whether a predecessor has run again since this sweep took the predecessor's results.
     pub outdated: bool,
-    /// The checkpoints of built-in models among its inputs, by the name of the input.
+    /// The checkpoints of built-in models among the sweep's inputs, by input name.
     pub models: BTreeMap<String, String>,
 }
 
@@ -32,7 +32,7 @@ pub struct RelatedSweep {
 }
 
 impl StepDocument {
-    /// Such as `waits: prepare-k2f must succeed first`.
+    /// Why the step waits, such as `waits: prepare-k2f must succeed first`.
     pub fn reason(&self) -> Option<String> {
         let open = self
             .predecessors
@@ -50,14 +50,15 @@ impl StepDocument {
     }
 }
 
-/// The documents of those sweeps that have predecessors or followers.
+/// The step documents of the sweeps that have upstream or downstream steps.
 pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocument> {
     let waiting = sweeps
         .iter()
         .filter(|sweep| sweep.awaits_steps())
         .map(|sweep| sweep.id);
 
-    // A predecessor that itself waits is older than its followers, and so comes first here.
+    // A predecessor that itself waits is older than its downstream steps, so this loop visits the
+    // predecessor first.
     let mut blocked: BTreeMap<SweepId, String> = BTreeMap::new();
     for sweep in cluster
         .with_ancestors(waiting)
@@ -116,12 +117,14 @@ fn why_no_success(predecessor: Option<&Sweep>) -> Option<String> {
     let Some(sweep) = predecessor else {
         return Some("a predecessor was deleted".to_owned());
     };
+
     let name = &sweep.name;
     let end = match sweep.state {
         SweepState::Failed => "has failed",
         SweepState::Cancelled => "was cancelled",
         _ => return None,
     };
+
     let remedy = match sweep.next {
         _ if sweep.spec.kind() == SweepKind::HandOver => {
             format!("see bonfire trial logs {name}/0, correct the spec, and run it with --resume")

@@ -13,12 +13,12 @@ use crate::leader::suggester::explain;
 /// Maximum number of suggestions in a document.
 pub const SUGGESTIONS_MAX: u32 = 64;
 
-/// `sweep suggest -o json`.
+/// The output of `sweep suggest -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SuggestionsDocument {
     pub sweep: String,
     pub suggestions: Vec<SuggestionDocument>,
-    /// Why no trials are created from these suggestions, or why there are no more.
+    /// Why no trials are created from these suggestions, or why there are no further suggestions.
     pub reason: Option<String>,
 }
 
@@ -27,17 +27,17 @@ pub struct SuggestionsDocument {
 pub struct SuggestionDocument {
     pub number: u32,
     pub parameters: BTreeMap<String, serde_json::Value>,
-    /// The method that suggests it.
+    /// The search method that suggests the trial.
     pub by: Method,
     pub expected: Option<Expected>,
     pub neighbours: Vec<NeighbourDocument>,
 }
 
-/// A similar trial.
+/// An existing trial that is similar to a suggested trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NeighbourDocument {
     pub trial: String,
-    /// How similar it is, from 0 to 1.
+    /// How similar the two trials are, from 0 to 1.
     pub likeness: f64,
     pub value: f64,
 }
@@ -52,10 +52,11 @@ pub fn suggestions(cluster: &Cluster, id: SweepId, count: u32) -> Option<Suggest
     let new_members = population.map(|size| size.saturating_sub(sweep.next));
     let requested = count.min(SUGGESTIONS_MAX);
 
-    // At the limit, further suggestions are still shown, because a user can raise it.
+    // At the limit, further suggestions are still shown, because a user can raise the limit.
     let maxima = [left.filter(|left| *left > 0), new_members];
     let count = maxima.into_iter().flatten().fold(requested, u32::min);
     let (explained, exhausted) = explain(cluster, sweep, count);
+
     let reason = if sweep.state.is_terminal() {
         Some(format!("the sweep has ended ({})", sweep.state.name()))
     } else if let Some(size) = population.filter(|_| new_members < Some(requested)) {

@@ -25,7 +25,7 @@ pub struct CheckpointDocument {
     pub chunks: Vec<String>,
 }
 
-/// `trial show ID -o json`.
+/// The output of `trial show ID -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialDocument {
     #[serde(flatten)]
@@ -35,12 +35,13 @@ pub struct TrialDocument {
     pub checkpoints: Vec<CheckpointDocument>,
     /// The spec with the trial's parameters filled in.
     pub spec: serde_json::Value,
-    /// Whether the values in its `env`, and its `files`, are kept from this reader.
+    /// Whether the values in the spec's `env`, and the trial's `files`, are hidden from this
+    /// reader.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub env_hidden: bool,
     pub dataset: Option<String>,
-    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a
-    /// checkpoint.
+    /// The program and the arguments of the trial's last start. `$BONFIRE_RESUME` stands for the
+    /// path of a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// Digest of the archive of the files that the trial's program was run with.
@@ -98,8 +99,8 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
             if trial.state == TrialState::Running {
                 spec.limits.time = sweep.time_limit_ms(&trial).map(Millis);
             }
-            // Refits and registered models take this spec, and need the rows, but not the steps
-            // that have made the rows.
+            // Refits and registered models reuse this spec. They need the rows, but not the
+            // pipeline steps that produced the rows.
             if spec.program.is_none() {
                 *spec.step = Default::default();
             }

@@ -15,12 +15,12 @@ pub const SEVERAL_MODELS: &str = "several-models";
 pub struct WarningDocument {
     pub topic: String,
     pub text: String,
-    /// The first trials that have had it. Empty if the spec alone shows it.
+    /// The first trials that had this warning. Empty if the warning follows from the spec alone.
     pub trials: Vec<String>,
 }
 
 impl WarningDocument {
-    /// The text after the name of its first trial.
+    /// The warning's text, prefixed with the name of its first trial.
     pub fn line(&self) -> String {
         match &self.trials[..] {
             [] => self.text.clone(),
@@ -30,7 +30,7 @@ impl WarningDocument {
     }
 }
 
-/// Those that workers have reported.
+/// The warnings that workers have reported.
 pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
     let document = |warning: &Warning| WarningDocument {
         topic: warning.topic.clone(),
@@ -49,7 +49,7 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
         .collect()
 }
 
-/// Also those about the command.
+/// The warnings about the spec's command, followed by the warnings that workers have reported.
 pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
     let problems = argument_warnings(&sweep.spec).into_iter();
     let of_spec = problems.map(|problem| WarningDocument {

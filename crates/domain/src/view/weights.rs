@@ -1,16 +1,17 @@
-//! Says why the fleet does not have the weights of a sweep's winner.
+//! Explains why the fleet does not have the weights of a sweep's best trial.
 
 use crate::cluster::{Cluster, DROPPED, Sweep, Trial, TrialState};
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::spec::{ModelSpec, TrialValue};
 
-/// Kept files with these endings are no weights. All others may be.
+/// Kept files with these endings are not weights. Any other file may be.
 const OTHER_ENDINGS: [&str; 14] = [
     ".csv", ".html", ".jpg", ".jsonl", ".log", ".md", ".out", ".pdf", ".png", ".py", ".svg",
     ".tsv", ".yaml", ".yml",
 ];
 
-/// `None` if it has them, if the sweep has not ended, or if its trials have no weights by design.
+/// Why the best trial's weights are missing. `None` if the fleet has the weights, if the sweep has
+/// not ended, or if its trials have no weights by design.
 pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     let is_program = sweep.spec.program.is_some();
     let has_model = is_program || !matches!(sweep.spec.model, ModelSpec::Noop { .. });
@@ -27,8 +28,8 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     let has_file = has_packed || files.iter().any(|file| may_be_weights(&file.name));
     let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
 
-    // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any
-    // other epoch.
+    // If a program was stopped or has checkpoints, its files may be incomplete or from any other
+    // epoch.
     let is_dropped = sweep.has_dropped_checkpoints(trial.number);
     let are_files_final =
         trial.state == TrialState::Completed && trial.checkpoints.is_empty() && !is_dropped;
@@ -60,7 +61,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     Some(why)
 }
 
-/// Why the last attempt of an ended trial could not upload what it had written.
+/// Why the last attempt of an ended trial could not upload its files.
 pub(super) fn loss(trial: &Trial) -> Option<LostCause> {
     match trial.history.last()?.ended {
         Some((_, AttemptEnd::Lost(cause))) if trial.state.is_terminal() => Some(cause),

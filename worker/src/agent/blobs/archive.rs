@@ -1,8 +1,8 @@
 //! Moves the files of a program's checkpoint between a folder and the fleet.
 //!
-//! The chunks of a part, one after the other, are a tar archive. That archive never exists on a
-//! disk: a large file is cut into chunks of its own, which go straight from and to their places in
-//! the file. So a file has the same chunks under any name and in any checkpoint.
+//! The chunks of a checkpoint part, concatenated, form a tar archive. That archive never exists on
+//! a disk: a large file is cut into chunks of its own, which are read from and written to the file
+//! directly. So a file has the same chunks under any name and in any checkpoint.
 
 mod layout;
 pub mod restore;
@@ -20,7 +20,8 @@ use bonfire_runtime::protocol::frames::UploadedFolder;
 use self::layout::{Chunk, Layout, Piece, ranges_of};
 use super::fetcher::{BlobFetcher, FetchError};
 
-/// Number of bytes that are read at a time. They stay in the processor's cache for the hash.
+/// Number of bytes that are read at a time. This many bytes stay in the CPU cache until they are
+/// hashed.
 const READ_BYTES: usize = 256 << 10;
 
 /// Uploads the content of a folder, and returns the chunks.
@@ -32,7 +33,7 @@ pub async fn upload(fetcher: &BlobFetcher, folder: PathBuf) -> Result<Vec<BlobRe
     fetcher.transfer_all(layout.chunks, upload_chunk).await
 }
 
-/// Uploads one worker's share of an archive. `is_last`: whether the archive ends with it.
+/// Uploads one worker's share of an archive. `is_last`: whether the archive ends with this share.
 ///
 /// # Errors
 /// As for [`upload`].
@@ -45,6 +46,7 @@ pub async fn upload_share(
     let chunks = fetcher
         .transfer_all(layout.chunks.clone(), upload_chunk)
         .await?;
+
     on_disk(move || {
         let known: BTreeMap<_, _> = layout
             .chunks
@@ -55,6 +57,7 @@ pub async fn upload_share(
                 _ => None,
             })
             .collect();
+
         let mut files = BTreeMap::new();
         for (name, path, bytes) in &layout.files {
             let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {
@@ -76,6 +79,7 @@ pub async fn upload_share(
                 },
             );
         }
+
         Ok(UploadedFolder { chunks, files })
     })
     .await
@@ -83,11 +87,12 @@ pub async fn upload_share(
 
 async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, FetchError> {
     if let [Piece::File(path, range)] = &chunk[..] {
-        // A blob is sent under its digest. The upload follows at once, so it finds the bytes in the
-        // page cache.
+        // A blob is sent under its digest, so hash the range first. The upload follows at once, and
+        // finds the bytes in the page cache.
         let own = (path.clone(), range.clone());
         let digest = on_disk(move || read(&own.0, own.1, |_| Ok(()))).await?;
-        // Of equal chunks, only the first one is sent.
+
+        // If several chunks are identical, only the first is sent.
         let _turn = fetcher.cache.transfer_lock(digest).lock_owned().await;
         fetcher.upload_range(digest, path, range.clone()).await?;
         return Ok(BlobRef {
@@ -95,6 +100,7 @@ async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, Fet
             bytes: range.end - range.start,
         });
     }
+
     let join = move || {
         let mut all = Vec::new();
         for piece in chunk {

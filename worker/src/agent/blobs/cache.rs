@@ -1,5 +1,5 @@
-//! The cache of blobs on this machine, by digest. Blobs are verified on arrival and pinned while in
-//! use; the least recently used are deleted.
+//! The cache of blobs on this machine, keyed by digest. Blobs are verified on arrival and pinned
+//! while in use. The least recently used blobs are evicted first.
 
 mod chunks;
 mod derived;
@@ -18,8 +18,8 @@ use bonfire_domain::dataset::BlobRef;
 use derived::{size_of_entry, source_of};
 pub use space::share_for_rows;
 
-/// How long a disk counts as full after a failed write. Longer than the pause before the next
-/// attempt.
+/// How long a disk counts as full after a failed write. This is longer than the pause before the
+/// next attempt.
 const FULL_FOR: Duration = Duration::from_secs(5);
 
 /// A folder of blobs, each named by its digest. Cheap to clone.
@@ -55,19 +55,19 @@ struct CacheState {
 pub struct Pin {
     cache: Cache,
     digests: Vec<Digest>,
-    /// Its part of the reserved bytes.
+    /// This pin's share of the cache's reserved bytes.
     reserved: u64,
 }
 
 impl Pin {
-    /// Keeps these blobs instead.
+    /// Pins these blobs instead of the current ones.
     pub fn replace(&mut self, digests: impl IntoIterator<Item = Digest>) {
         *self = self.cache.pin(digests); // the old ones are released after this
     }
 }
 
 impl Cache {
-    /// Opens or creates the folder. Blobs of earlier workers stay.
+    /// Opens or creates the cache folder. Blobs that earlier worker processes left there are kept.
     ///
     /// # Errors
     /// The folder cannot be created.
@@ -85,7 +85,7 @@ impl Cache {
         })
     }
 
-    /// A cache with the same limit in another folder, which the caller creates.
+    /// Creates a cache with the same size limit in another folder. The caller creates that folder.
     pub fn another(&self, dir: PathBuf) -> Cache {
         Cache {
             inner: Arc::new(Inner {
@@ -115,21 +115,23 @@ impl Cache {
         }
     }
 
-    /// Whether the cache has an undamaged copy of a blob. Marks the copy as used, or deletes it if
-    /// it is damaged. Its digest is only checked the first time, unless `recheck` is set.
+    /// Whether the cache has an undamaged copy of a blob. Marks the copy as used, or deletes the
+    /// copy if it is damaged. The digest is only checked the first time, unless `recheck` is set.
     pub fn has_intact(&self, blob: BlobRef, recheck: bool) -> bool {
         let path = self.path(blob.digest);
         let Ok(file) = File::open(&path) else {
             return false;
         };
-        // Only affects the order in which blobs are deleted.
+        // The modification time only affects the eviction order, so an error does not matter.
         let _ = file.set_modified(SystemTime::now());
         if !recheck && self.lock().verified.contains(&blob.digest) {
             return true;
         }
+
         let mut hasher = blake3::Hasher::new();
         let is_intact = hasher.update_reader(file).is_ok()
             && Digest(*hasher.finalize().as_bytes()) == blob.digest;
+
         if is_intact {
             self.lock().verified.insert(blob.digest);
         } else {
@@ -155,11 +157,13 @@ impl Cache {
         let mut state = self.lock();
         state.verified.insert(blob.digest);
         state.added = state.added.saturating_add(blob.bytes);
+
         let is_scan_due = state.added > self.inner.bytes_max / 16;
         if is_scan_due {
             state.added = 0;
         }
         drop(state);
+
         if is_scan_due && let Err(error) = self.shrink() {
             tracing::warn!(%error, "cannot read the folder of the cache");
         }
@@ -170,8 +174,8 @@ impl Cache {
     /// # Errors
     /// Errors of the disk.
     pub fn insert(&self, blob: BlobRef, from: &Path) -> io::Result<()> {
-        // The time shows when the blob was last used. Large checkpoints are written long before
-        // their upload is complete.
+        // The modification time records when the blob was last used. Reset the time, because a
+        // large checkpoint is written long before its upload is complete.
         let _ = File::open(from).and_then(|file| file.set_modified(SystemTime::now()));
         fs::rename(from, self.path(blob.digest))?;
         self.register(blob);
@@ -181,8 +185,8 @@ impl Cache {
     /// Deletes all blobs that are not pinned, because a disk is full. The coordinator has the
     /// originals.
     ///
-    /// - `is_local`: the disk of this machine is full. If nothing can be deleted, it counts as full
-    ///   for a while.
+    /// - `is_local`: whether the full disk is on this machine. If so, and no blob can be deleted,
+    ///   the disk counts as full for a while.
     pub fn make_room(&self, is_local: bool) {
         match self.shrink_to(0) {
             Ok(0) if is_local => self.lock().full_since = Some(Instant::now()),
@@ -191,15 +195,15 @@ impl Cache {
         }
     }
 
-    /// Whether something waits for space on this machine's disk.
+    /// Whether a write is waiting for free space on this machine's disk.
     pub fn is_disk_full(&self) -> bool {
         self.lock()
             .full_since
             .is_some_and(|since| since.elapsed() < FULL_FOR)
     }
 
-    /// Blobs that are not pinned and have not been used for `age`, and those from which such
-    /// entries were made.
+    /// Lists the blobs that are not pinned and have not been used for `age`. For an idle derived
+    /// entry, lists the blob from which the entry was made.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -259,6 +263,7 @@ impl Cache {
             let path = entry.path();
             files.push((metadata.modified()?, size_of_entry(&path, &metadata), path));
         }
+
         files.sort();
         let mut bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
         let bytes_before = bytes;
@@ -270,6 +275,7 @@ impl Cache {
                 bytes -= size;
             }
         }
+
         Ok(bytes_before - bytes)
     }
 

@@ -1,5 +1,5 @@
-//! Downloads and uploads blobs. While the coordinator cannot be reached, calls are repeated until
-//! the caller gives up.
+//! Downloads and uploads blobs. While the coordinator is unreachable, calls are retried until the
+//! caller gives up.
 
 use std::io;
 use std::ops::Range;
@@ -27,7 +27,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// the coordinator's log yet.
 const IDLE_MIN: Duration = Duration::from_secs(20);
 /// A call that cannot connect is logged after this time. `link.rs` warns at once if the coordinator
-/// is gone, but it may also refuse only new connections.
+/// is down, but a coordinator may also refuse only new connections.
 const UNREACHABLE_LOGGED_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a blob could not be transferred, after all retries.
@@ -40,7 +40,7 @@ pub enum FetchError {
     Disk { digest: Digest, source: io::Error },
     #[error("the files of a checkpoint: {0}")]
     Files(io::Error),
-    /// A file in place has changed, or cannot be read.
+    /// A file of an in-place dataset has changed, or cannot be read.
     #[error("{0}")]
     InPlace(String),
     #[error("{0}")]
@@ -57,9 +57,11 @@ pub struct BlobFetcher {
     seed: u64,
     /// The bytes of files that all clones have uploaded.
     pub sent_bytes: Arc<AtomicU64>,
-    /// The bytes that the task with this clone still has to upload, if it has set them.
+    /// The bytes that the task which owns this clone still has to upload, if the task has set this
+    /// counter.
     pub left_bytes: Arc<AtomicU64>,
-    /// The attempt for which uploads claim their blobs, because the worker keeps no copies.
+    /// The attempt on whose behalf uploads claim their blobs. The claim is needed because the
+    /// worker keeps no copies of these blobs.
     pub claimant: Option<AttemptId>,
     on_progress: Option<Arc<dyn Fn(u64) + Send + Sync>>,
 }
@@ -81,8 +83,8 @@ impl BlobFetcher {
         }
     }
 
-    /// A clone that calls `on_progress` with the position that each of its transfers has reached in
-    /// its blob.
+    /// Returns a clone whose transfers each call `on_progress` with the offset that they have
+    /// reached in their blob.
     pub fn with_progress(&self, on_progress: impl Fn(u64) + Send + Sync + 'static) -> BlobFetcher {
         BlobFetcher {
             on_progress: Some(Arc::new(on_progress)),
@@ -90,7 +92,7 @@ impl BlobFetcher {
         }
     }
 
-    /// Repeats a call until it is answered.
+    /// Retries a call until the coordinator answers.
     ///
     /// # Errors
     /// [`FetchError::Call`] for errors that a retry cannot solve.
@@ -153,8 +155,8 @@ impl BlobFetcher {
 
     /// Downloads a blob into the cache, unless it is already there.
     ///
-    /// `recheck`: checks the digest of a cached file even if that was done before. So a small file
-    /// need not be synced to disk when it is downloaded.
+    /// `recheck`: verify the digest of a cached file even if it was verified before. With this
+    /// check, a small file need not be synced to disk after its download.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if there is no intact copy; [`FetchError::Disk`].
@@ -164,6 +166,7 @@ impl BlobFetcher {
         if self.has_intact(blob, recheck).await {
             return Ok(());
         }
+
         let path = &self.cache.path(blob.digest);
         let result = self.call(|coordinator| async move {
             if !recheck || blob.bytes > CHUNK_BYTES as u64 {
@@ -180,11 +183,12 @@ impl BlobFetcher {
         result
             .await
             .map_err(|error| blob_error(blob.digest, error))?;
+
         self.cache.register(blob);
         Ok(())
     }
 
-    /// Downloads a blob to its place in a file.
+    /// Downloads a blob into a file, at `offset`.
     ///
     /// # Errors
     /// As for [`BlobFetcher::fetch`].
@@ -203,7 +207,8 @@ impl BlobFetcher {
         get.await.map_err(|error| blob_error(blob.digest, error))
     }
 
-    /// Calls [`Cache::has_intact`] on another thread, because it may have to compute the digest.
+    /// Calls [`Cache::has_intact`] on another thread, because that call may have to compute the
+    /// digest.
     pub async fn has_intact(&self, blob: BlobRef, recheck: bool) -> bool {
         let cache = self.cache.clone();
         tokio::task::spawn_blocking(move || cache.has_intact(blob, recheck))
@@ -211,8 +216,8 @@ impl BlobFetcher {
             .unwrap_or(false)
     }
 
-    /// Deletes cached blobs, because a disk is full. `is_local`: the disk of this machine, not that
-    /// of the coordinator.
+    /// Deletes cached blobs, because a disk is full. `is_local`: whether the full disk is this
+    /// machine's rather than the coordinator's.
     pub async fn make_room(&self, is_local: bool) {
         let cache = self.cache.clone();
         // Fails only while the worker is shutting down.
@@ -230,6 +235,7 @@ impl BlobFetcher {
             let clean = move || cache.shrink().and_then(|_| cache.idle(IDLE_MIN));
             let idle = tokio::task::spawn_blocking(clean).await;
             let idle = idle.ok().and_then(Result::ok).unwrap_or_default();
+
             for blobs in idle.chunks(UNUSED_QUERY_BLOBS_MAX) {
                 let Some(coordinator) = current_coordinator(&mut upstream).await else {
                     return;
@@ -271,6 +277,7 @@ impl BlobFetcher {
                 let transfer = transfer(self.clone(), blob);
                 running.spawn(async move { Ok((index, transfer.await?)) });
             }
+
             match running.join_next().await {
                 Some(result) => results.extend([result.unwrap_or(Err(FetchError::ShuttingDown))?]),
                 None => return Ok(results.into_values().collect()),
@@ -302,7 +309,7 @@ impl BlobFetcher {
         });
         put.await?;
         count(range.end - range.start);
-        // The bytes may have waited in the buffers of the network, so the answer is progress, too.
+        // The bytes may have waited in network buffers, so the response also counts as progress.
         self.sent_bytes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -322,13 +329,14 @@ impl BlobFetcher {
         Ok(BlobRef { digest, bytes })
     }
 
-    /// A function that takes the positions which the upload of one blob reaches.
+    /// Returns a callback that updates the byte counters from the offset that the upload of one
+    /// blob has reached.
     fn upload_counter(&self) -> Arc<dyn Fn(u64) + Send + Sync> {
         let sent = Arc::clone(&self.sent_bytes);
         let left = Arc::clone(&self.left_bytes);
         let reached = AtomicU64::new(0);
         let on_progress = self.on_progress.clone();
-        // What is sent again is no progress.
+        // Bytes that are sent again do not count as progress.
         Arc::new(move |position| {
             let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
             sent.fetch_add(new, Ordering::Relaxed);
@@ -340,7 +348,8 @@ impl BlobFetcher {
     }
 }
 
-/// Turns an error of a call into an error of the blob or the disk.
+/// Classifies the error of a call as a lost blob or a local disk failure, where one of these
+/// applies.
 fn blob_error(digest: Digest, error: FetchError) -> FetchError {
     match error {
         // The disk of this machine has failed, not the blob.

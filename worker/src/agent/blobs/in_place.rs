@@ -1,5 +1,5 @@
-//! Reads the files of a dataset in place, and checks with each range that the file is still the one
-//! that was added.
+//! Reads the files of an in-place dataset from their original location. Each read checks that the
+//! file has not changed since it was added.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub struct DatasetLocation {
     /// A folder or an address.
     pub root: String,
     pub fence: Fence,
-    /// A blob of the index. Cached ranges are deleted with that blob.
+    /// A blob of the dataset's index. Cached ranges are deleted together with that blob.
     pub index: Digest,
 }
 
@@ -26,7 +26,7 @@ pub struct PlacedFile {
 }
 
 impl PlacedFile {
-    /// Waits while the bucket is away.
+    /// Reads a range of the file. Waits while the bucket is unreachable.
     ///
     /// # Errors
     /// [`FetchError::InPlace`]
@@ -58,6 +58,7 @@ impl PlacedFile {
                 Pack::in_place(address, pack.data_bytes, stamp(version.as_bytes())) == pack;
             (is_same && bytes.len() as u64 == range.end - range.start).then_some(bytes)
         };
+
         let text = || {
             format!(
                 "{address} has changed since it was added in place: add the files again, and start a new sweep with that version"
@@ -67,7 +68,7 @@ impl PlacedFile {
     }
 }
 
-/// What the coordinator refuses is a fault of the dataset, and not of this worker.
+/// Treats a request that the coordinator refuses as a fault of the dataset, not of this worker.
 pub fn refusal(error: FetchError) -> FetchError {
     match error {
         FetchError::Call(error) => FetchError::InPlace(error.to_string()),

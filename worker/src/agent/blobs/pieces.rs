@@ -1,6 +1,7 @@
-//! Reads ranges of the packs of unchanged files, for programs with `data.stream`. Only the pieces
-//! around them are downloaded, once for all programs on this worker, and checked before anybody
-//! gets them.
+//! Reads byte ranges from the packs that store a dataset's original files, for programs with
+//! `data.stream`. Only a "piece", a larger range around the requested bytes, is downloaded. Each
+//! piece is downloaded once for all programs on this worker, and verified before any program gets
+//! it.
 
 mod store;
 
@@ -21,17 +22,19 @@ use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::in_place::PlacedFile;
 
-/// Pieces are divided at the multiples of this size. A multiple of the size of a checksum's chunk.
+/// Pieces are split into blocks at multiples of this size. The size is a multiple of the chunk size
+/// that a checksum covers.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// Downloads at a time from an object store, where each one takes long to begin. With pieces of 256
-/// KiB and 30 ms, that allows 2 GB/s.
+/// Maximum number of concurrent downloads from an object store, where each request has a high
+/// latency. With pieces of 256 KiB and a latency of 30 ms, this allows 2 GB/s.
 const STORE_DOWNLOADS_MAX: u32 = 256;
-/// Reads at a time from a shared disk. Each takes a thread.
+/// Maximum number of concurrent reads from a shared disk. Each read takes a thread.
 const DISK_READS_MAX: u32 = 32;
-/// Downloads at a time from the coordinator, which has connections of all workers.
+/// Maximum number of concurrent downloads from the coordinator, which serves the connections of all
+/// workers.
 const COORDINATOR_DOWNLOADS_MAX: u32 = 8;
 
-/// What all attempts on a worker share.
+/// The download state that all attempts on a worker share.
 pub struct Pieces {
     fetcher: BlobFetcher,
     store: Arc<Store>,
@@ -44,11 +47,11 @@ pub struct Pieces {
 pub trait Packs: Send + Sync {
     fn pack(&self, number: usize) -> Pack;
 
-    /// `None` if the fleet stores the pack.
+    /// The file of an in-place dataset behind this pack, or `None` if the fleet stores the pack.
     fn in_place(&self, number: usize) -> Option<PlacedFile>;
 }
 
-/// Reads for one attempt.
+/// Reads byte ranges for one attempt.
 pub struct PieceReader {
     pieces: Arc<Pieces>,
     packs: Arc<dyn Packs>,
@@ -56,13 +59,13 @@ pub struct PieceReader {
     _pin: Arc<Mutex<Pin>>,
 }
 
-/// Bytes of the data in a pack.
+/// A requested byte range of the data in a pack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedRange {
     /// The number of the pack.
     pub pack: usize,
     pub range: Range<u64>,
-    /// What is downloaded if they are missing. It contains `range`.
+    /// The range to download if `range` is not cached. This range contains `range`.
     pub piece: Range<u64>,
 }
 
@@ -94,8 +97,8 @@ impl PieceReader {
         self.downloaded_bytes.load(Ordering::Relaxed)
     }
 
-    /// The bytes of all ranges, one after the other. Waits while the coordinator or its store is
-    /// away.
+    /// Returns the bytes of all ranges, concatenated. Waits while the coordinator or its object
+    /// store is unreachable.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if the fleet has no intact copy.
@@ -108,6 +111,7 @@ impl PieceReader {
             (bytes, this.blocks_of(&wanted, &missing))
         })
         .await?;
+
         let mut blocks = blocks.into_iter();
         let mut running = JoinSet::new();
         loop {
@@ -119,6 +123,7 @@ impl PieceReader {
                     Ok::<_, FetchError>((start, block, targets))
                 });
             }
+
             let Some(ended) = running.join_next().await else {
                 return Ok(bytes);
             };
@@ -130,8 +135,8 @@ impl PieceReader {
         }
     }
 
-    /// Downloads pieces that will soon be read, in the order in which they arrive. An error shows
-    /// when the piece is read.
+    /// Prefetches pieces that will soon be read, in the order in which the requests arrive. An
+    /// error is only reported when the piece is read.
     pub async fn read_ahead(
         self: Arc<Self>,
         mut requests: tokio::sync::mpsc::Receiver<Vec<WantedRange>>,
@@ -174,6 +179,7 @@ impl PieceReader {
                 .fetch_add(range.end - range.start, Ordering::Relaxed);
             file.read(&self.pieces.fetcher, range).await
         };
+
         let source = file
             .as_ref()
             .map_or(pack.blob.digest, |file| file.place.index);
@@ -181,8 +187,8 @@ impl PieceReader {
             .await
     }
 
-    /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist
-    /// of whole chunks.
+    /// The blocks that contain the entries of `wanted` with the indices `numbers`, keyed by pack,
+    /// start and end. Blocks consist of whole chunks.
     fn blocks_of(
         &self,
         wanted: &[WantedRange],
@@ -210,11 +216,11 @@ impl PieceReader {
         blocks
     }
 
-    /// Gets a range of a blob. Only the parts that are neither stored nor on their way are
+    /// Gets a range of a blob. Downloads only the parts that are neither cached nor already being
     /// downloaded.
     ///
-    /// - `source`: the cached range is deleted with this blob.
-    /// - `needs_bytes`: otherwise the range only goes into the cache, and the result is empty.
+    /// - `source`: the cached range is deleted together with this blob.
+    /// - `needs_bytes`: if false, the range only goes into the cache, and the result is empty.
     async fn load<F>(
         &self,
         [blob, source]: [Digest; 2],
@@ -254,8 +260,8 @@ impl PieceReader {
         }
     }
 
-    /// Downloads whole chunks. The checksums of the pack are kept like its data, so they need no
-    /// memory.
+    /// Downloads whole chunks and verifies them. The checksums of the pack are cached on disk like
+    /// its data, so they need no memory.
     async fn download_data(&self, pack: Pack, range: Range<u64>) -> Result<Bytes, FetchError> {
         let are_intact = move |bytes: &[u8]| PackChecksums::new(&pack, bytes.to_vec()).is_some();
         let download = |range| self.download(pack, range, are_intact);
@@ -306,8 +312,8 @@ impl PieceReader {
             Err(error) => return Err(error),
         }
 
-        // The digest of the whole pack shows whether the stored copy is damaged. The coordinator
-        // then notices that, too.
+        // The digest of the whole pack shows whether the stored copy is damaged. Reading the whole
+        // pack also lets the coordinator notice the damage.
         let _only_one = pieces.whole_pack.lock().await;
         let whole = pieces.fetcher.read(digest, pack.blob.bytes).await?;
         let part = whole.get(range.start as usize..range.end as usize);

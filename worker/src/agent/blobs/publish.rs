@@ -17,8 +17,8 @@ use super::cache::Cache;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::remove;
 
-/// Where the cache may have the folder of a program's checkpoint. The digest of the manifest pins
-/// it.
+/// The path at which the cache may hold the folder of a program's checkpoint. The folder is pinned
+/// by the digest of the manifest.
 pub fn kept_files(cache: &Cache, manifest: Digest) -> PathBuf {
     cache.derived_path(manifest, manifest)
 }
@@ -50,8 +50,9 @@ pub async fn upload(
     };
     fetcher.transfer_all(files.clone(), upload).await?;
 
-    // The cache may delete blobs that are not reported yet, and the coordinator deletes them an
-    // hour after their upload. So all files stay here until the upload is complete.
+    // The cache may delete blobs that are not reported yet, and the coordinator deletes such blobs
+    // an hour after their upload. So all files stay in the checkpoint's folder until the upload is
+    // complete.
     for blob in files {
         let moved = fetcher.cache.insert(blob, &path(&blob));
         moved.map_err(|source| FetchError::Disk {
@@ -74,7 +75,8 @@ pub async fn upload(
     Ok(checkpoint(&written))
 }
 
-/// Uploads the chunks of a [`Draft`], and writes the manifest into its folder. Returns both.
+/// Uploads the chunks of a [`Draft`], and writes the manifest into the draft's folder. Returns the
+/// manifest and the chunks.
 async fn upload_draft(
     fetcher: &BlobFetcher,
     folder: PathBuf,
@@ -118,11 +120,11 @@ pub fn checkpoint(written: &WrittenCheckpoint) -> Checkpoint {
     }
 }
 
-/// Uploads blobs again that the coordinator deleted before their checkpoint was published.
-/// `manifest`: of that checkpoint.
+/// Uploads again the blobs that the coordinator deleted before their checkpoint was published.
+/// `manifest` is the manifest of that checkpoint.
 ///
 /// # Errors
-/// [`FetchError::Gone`] if the cache has no intact copy of one of them any more.
+/// [`FetchError::Gone`] if the cache no longer has an intact copy of one of the blobs.
 pub async fn upload_again(
     fetcher: &BlobFetcher,
     mut chunks: Vec<Digest>,
@@ -137,6 +139,7 @@ pub async fn upload_again(
             .concat();
         chunks.retain(|digest| sent.iter().all(|chunk| chunk.digest != *digest));
     }
+
     for digest in chunks {
         let lock = fetcher.cache.transfer_lock(digest);
         let _guard = lock.lock().await;

@@ -32,19 +32,19 @@ use super::{archive, on_cache};
 /// Maximum number of connections that are served at a time. An executor has up to 16 for each fold.
 const CONNECTIONS_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 8_192;
-/// Time between two reports of how much of a folder is uploaded.
+/// Time between two progress reports during the upload of a folder.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum time until a connection has sent its request.
+/// How long a new connection may take to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a connection could not be accepted, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two rounds of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after
+/// Time between two passes of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after
 /// an hour.
 const KEEP_PAUSE: Duration = Duration::from_secs(600);
-/// If the disk has less free space in bytes, blobs wait for their upload in memory.
+/// If the disk has fewer free bytes than this, blobs are buffered in memory until their upload.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// Serves until it is dropped.
+/// Serves an executor's blob requests until this value is dropped.
 pub struct BlobServer {
     pub socket: BlobSocket,
     _task: AbortOnDropHandle<()>,
@@ -55,13 +55,13 @@ struct Transfers {
     secret: u128,
     spool: PathBuf,
     gone: Arc<Mutex<BTreeSet<Digest>>>,
-    /// Each with its pin, if it is also in the cache.
+    /// The uploaded blobs, each with its pin if the blob is also in the cache.
     uploaded: Mutex<Vec<(Digest, Option<Pin>)>>,
 }
 
 impl BlobServer {
     /// - `spool`: a folder for temporary files.
-    /// - `gone`: gets the blobs of which the fleet has no intact copy.
+    /// - `gone`: receives the blobs of which the fleet has no intact copy.
     ///
     /// # Errors
     /// The socket cannot be opened.
@@ -74,6 +74,7 @@ impl BlobServer {
         let secret = (u128::from(machine::random()?) << 64) | u128::from(machine::random()?);
         let listener = net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         listener.set_nonblocking(true)?;
+
         let transfers = Transfers {
             fetcher,
             secret,
@@ -131,11 +132,12 @@ async fn respond(stream: &mut UnixStream, response: &BlobResponse) -> io::Result
 }
 
 impl Transfers {
-    /// After an error, the connection is closed, which the executor notices.
+    /// Answers one request. After an error, the connection is closed, which the executor notices.
     async fn answer(self: Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
         let frame = read_part(&mut stream, REQUEST_BYTES_MAX);
         let frame = tokio::time::timeout(REQUEST_TIMEOUT, frame).await??;
         let request = postcard::from_bytes::<(u128, BlobRequest)>(&frame).ok();
+
         let result = match request.filter(|(secret, _)| *secret == self.secret) {
             Some((_, BlobRequest::Read { blob, range })) => self.download(blob, range).await,
             Some((_, BlobRequest::Write)) => self
@@ -147,6 +149,7 @@ impl Transfers {
             }
             None => return Err(io::ErrorKind::InvalidData.into()),
         };
+
         let response = match &result {
             Ok(bytes) => BlobResponse::Done(bytes.len() as u64),
             Err(error @ FetchError::Gone { digest, .. }) => {
@@ -159,7 +162,8 @@ impl Transfers {
         stream.write_all(&result.unwrap_or_default()).await
     }
 
-    /// Ends with the outer error if the executor closes the connection.
+    /// Uploads a folder and reports the progress to the executor. Returns the outer error if the
+    /// executor closes the connection.
     async fn upload_folder(
         &self,
         stream: &mut UnixStream,
@@ -256,8 +260,8 @@ impl Transfers {
             }
             Received::File(blob, path) => {
                 self.fetcher.upload(blob.digest, &path.0).await?;
-                // The attempt needs it next. If it does not fit into the cache, it is downloaded
-                // then.
+                // The attempt needs this blob next, so cache it. A blob that does not fit into the
+                // cache is downloaded when it is needed.
                 let blob = *blob;
                 let path = path.0.clone();
                 let pin = on_cache(&self.fetcher.cache, move |cache| {
@@ -271,8 +275,8 @@ impl Transfers {
         Ok(())
     }
 
-    /// Regularly asks for the uploaded blobs, so that they are not deleted as unused during a long
-    /// preparation. Never returns.
+    /// Regularly queries the uploaded blobs, so that the coordinator does not delete them as unused
+    /// during a long preparation. Never returns.
     async fn keep_uploads(self: Arc<Self>) -> io::Result<()> {
         loop {
             tokio::time::sleep(KEEP_PAUSE).await;
@@ -281,8 +285,8 @@ impl Transfers {
                 let size = self
                     .fetcher
                     .call(|coordinator| async move { coordinator.blobs.size(digest).await });
-                // If a blob is deleted, the coordinator does not accept the data, and it is
-                // prepared again.
+                // If a blob has been deleted, the coordinator rejects the prepared data, and the
+                // dataset is prepared again.
                 let _ = size.await;
             }
         }

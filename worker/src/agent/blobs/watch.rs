@@ -12,11 +12,12 @@ use super::cache::Cache;
 
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A block, because some file systems store smaller files without one.
+/// The probe file fills a whole block, because some file systems store smaller files without
+/// allocating a block.
 const PROBE_BYTES: usize = 4_096;
 
-/// Checks the folder until nobody listens any more. `problem` gets the path and the error while the
-/// folder cannot be written.
+/// Checks the folder until `problem` has no receivers left. While the folder cannot be written,
+/// `problem` holds the path and the error.
 pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Option<String>>) {
     let dir = std::path::absolute(&dir).unwrap_or(dir);
     while !problem.is_closed() {
@@ -25,6 +26,7 @@ pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Optio
         let Ok(result) = tokio::task::spawn_blocking(move || check(&checked, &cache)).await else {
             return; // the worker is shutting down
         };
+
         let text = result
             .as_ref()
             .err()
@@ -39,11 +41,12 @@ pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Optio
             }
             problem.send_replace(text);
         }
+
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Deletes cached blobs if that is needed to write a small file.
+/// Checks that a small file can be written, and deletes cached blobs if the disk is full.
 fn check(dir: &Path, cache: &Cache) -> io::Result<()> {
     match probe(dir) {
         Err(error) if is_full(&error) => {

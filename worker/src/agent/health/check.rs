@@ -1,5 +1,5 @@
-//! Runs the operator's command that checks the machine: at the start, from time to time, and after
-//! a failure. One runs at a time.
+//! Runs the operator's health check command: at startup, periodically, and after a failure. Only
+//! one check runs at a time.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,15 +18,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::CheckConfig;
 
-/// Time between two checks while they fail, so that a repair is noticed soon.
+/// The maximum interval between checks while they fail, so that a repair is noticed soon.
 const FAILING_INTERVAL_MAX: Duration = Duration::from_secs(15);
-/// Time for killed processes to end.
+/// How long to wait for killed processes to exit.
 const KILL_MAX: Duration = Duration::from_secs(5);
-/// The end of the output that becomes the reason.
+/// How many bytes from the end of the check's output are used as the failure reason.
 const OUTPUT_BYTES_MAX: usize = 600;
 
-/// Runs its argument, and kills its process group when its standard input closes. So no check
-/// outlives a worker that is killed.
+/// A shell script that runs its argument, and kills its process group when its standard input
+/// closes. This way no check outlives a killed worker.
 const GUARD: &str = r#"exec 3<&0 2>&1
 (read -r _ <&3; kill -s KILL 0) >/dev/null 2>&1 &
 guard=$!
@@ -37,7 +37,8 @@ exit "$status""#;
 
 pub(super) struct Check {
     state: watch::Sender<HealthCheckState>,
-    /// Its processes are marked like those of a program with this folder, which does not exist.
+    /// A folder that does not exist. The check's processes are marked with it, as a program's
+    /// processes are marked with the attempt's folder.
     mark: PathBuf,
     task: AbortOnDropHandle<()>,
 }
@@ -46,8 +47,8 @@ pub(super) struct Check {
 struct HealthCheckState {
     /// Why the last check has failed.
     problem: Option<String>,
-    /// The numbers of the last request, and of the last one that came before the start of a
-    /// finished check.
+    /// `asked` is the number of the latest request. `answered` is the number of the latest request
+    /// that was made before a finished check started.
     asked: u64,
     answered: u64,
 }
@@ -79,13 +80,14 @@ impl Check {
         }
     }
 
-    /// Asks for a check that starts after now. One that fails is repeated anyway.
+    /// Requests a check that starts after this call. Does nothing while the check is failing,
+    /// because a failing check is repeated anyway.
     pub fn ask(&self) {
         self.state
             .send_modify(|state| state.asked += u64::from(state.problem.is_none()));
     }
 
-    /// Waits for the checks that were asked for so far. Returns why the machine fails them.
+    /// Waits for all checks requested so far. Returns the reason if the machine fails the check.
     pub async fn result(&self) -> Option<String> {
         let mut state = self.state.subscribe();
         let asked = state.borrow().asked;
@@ -119,6 +121,7 @@ async fn repeat(
                 .unwrap_or_else(|error| Some(format!("its check cannot start: {error}")))
         };
         is_stuck = !kill_all(mark.clone()).await;
+
         let pause = match problem {
             Some(_) => config.interval.min(FAILING_INTERVAL_MAX),
             None => config.interval,
@@ -127,12 +130,13 @@ async fn repeat(
             state.problem = problem;
             state.answered = asked;
         });
+
         let request = async { requests.wait_for(|state| state.asked > asked).await.is_ok() };
         let _ = tokio::time::timeout(pause, request).await;
     }
 }
 
-/// Returns why the command has failed.
+/// Runs the command once. Returns the reason if it fails.
 async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Option<String>> {
     let mut child = Command::new("/bin/sh")
         .args(["-c", GUARD, "sh", command])
@@ -177,7 +181,7 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
     Ok(Some(reason(what, &output)))
 }
 
-/// Reads until the pipe closes, and keeps the end.
+/// Reads until the pipe closes, and keeps only the last `OUTPUT_BYTES_MAX` bytes.
 async fn read_end(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
     let Some(pipe) = pipe else { return };
     let mut buffer = vec![0; 8_192];
@@ -187,11 +191,12 @@ async fn read_end(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
     }
 }
 
-/// Kills what a check has started, also in other sessions. Returns whether all of it has ended.
+/// Kills all processes that a check has started, even in other sessions. Returns whether they have
+/// all exited.
 async fn kill_all(mark: PathBuf) -> bool {
     let (sender, is_done) = oneshot::channel();
-    // Even reading about a process that hangs may hang, and the worker would wait for one of
-    // tokio's threads at its end.
+    // Use a plain thread: even reading information about a hung process can hang, and on exit the
+    // worker would wait for a tokio thread.
     let started = std::thread::Builder::new().spawn(move || {
         kill_leftovers(&mark);
         sender.send(marked(&mark).is_empty()).is_ok()
@@ -199,7 +204,7 @@ async fn kill_all(mark: PathBuf) -> bool {
     started.is_ok() && tokio::time::timeout(KILL_MAX, is_done).await == Ok(Ok(true))
 }
 
-/// One line without control characters.
+/// The failure reason: `what` and the check's output, as one line without control characters.
 fn reason(what: String, output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let words: Vec<&str> = output

@@ -1,8 +1,8 @@
 //! Checks whether the container engine answers, and removes the containers that earlier attempts
 //! have left.
 //!
-//! Most workers never get a trial with an image. They neither call an engine nor report that there
-//! is none.
+//! Most workers never get a trial with an image. Such workers never call an engine, and do not
+//! report a missing engine.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,7 +60,7 @@ impl EngineWatch {
     }
 
     async fn repeat(self: Arc<Self>) {
-        // An earlier worker in this folder has had images, so it may have left containers.
+        // An earlier worker in this data folder has used images, so it may have left containers.
         if self.spools.with_file_name("images").exists() {
             let _ = self.look().await;
         }
@@ -81,16 +81,18 @@ impl EngineWatch {
         if let Some((_, result)) = last.as_ref().filter(|(began, _)| *began >= asked) {
             return result.clone();
         }
+
         let known = last.as_ref().and_then(|(_, result)| result.clone().ok());
         let began = Instant::now();
         let spools = self.spools.clone();
         let (sender, answer) = oneshot::channel();
-        // Not `spawn_blocking`, for which the worker would wait when it exits. If the thread cannot
-        // start, the channel closes.
+        // Not `spawn_blocking`, because the worker would wait for that task when it exits. If the
+        // thread cannot start, the channel closes.
         let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
         let result = answer
             .await
             .unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
+
         *lock(&self.problem) = result.clone().err().filter(|_| self.is_wanted());
         *last = Some((began, result.clone()));
         result
@@ -106,16 +108,19 @@ fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
     if !runtime.is_detached() {
         return Ok(engine);
     }
+
     if engine.source_of(spools).is_none() {
         let folder = spools.parent().unwrap_or(spools).display();
         return Err(format!(
             "the worker runs in a container, and the engine cannot reach its data folder: mount a volume at {folder}"
         ));
     }
+
     let filter = format!("--filter=label={}", owner.label());
     let names = runtime.expect_answer(&["ps", "--all", &filter, "--format={{.Names}}"])?;
     for name in names.lines().filter(|name| owner.has_left(name, spools)) {
-        // The next check tries again. The engine may also be removing it itself.
+        // After a failure, the next check tries again. The engine may also be removing the
+        // container already.
         if let Err(error) = runtime.remove(name)? {
             tracing::warn!(
                 name,

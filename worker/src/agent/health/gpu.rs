@@ -6,7 +6,8 @@ use bonfire_domain::messages::order::HealthConditionKind;
 
 use crate::gpus::Answer;
 
-/// The share of a GPU's memory that others may use, and the variable that changes it.
+/// The percentage of a GPU's memory that other processes may use, and the environment variable that
+/// overrides it.
 const USED_PERCENT_MAX: u64 = 25;
 const USED_VARIABLE: &str = "BONFIRE_GPU_USED_PERCENT";
 /// Time for the driver, or the daemon of a container, to release the memory of a trial that has
@@ -18,12 +19,12 @@ const RELEASE_MAX: Duration = Duration::from_secs(10);
 pub(super) enum GpuOccupancy {
     Unused,
     Running,
-    /// When the last one ended.
+    /// Holds the time at which the last trial on the GPU ended.
     Freed(Instant),
 }
 
-/// An invalid value is only logged, because `bonfire run` would wait for a worker that has refused
-/// to start.
+/// Reads the limit from the environment. An invalid value is only logged, because `bonfire run`
+/// would keep waiting for a worker that has refused to start.
 pub(super) fn used_percent_max() -> u64 {
     let Ok(text) = std::env::var(USED_VARIABLE) else {
         return USED_PERCENT_MAX;
@@ -35,7 +36,8 @@ pub(super) fn used_percent_max() -> u64 {
     })
 }
 
-/// `answer`: the latest one; `None` before the first.
+/// The health condition of a GPU, if it has one. `answer` is the driver's latest answer; `None`
+/// before the first.
 pub(super) fn decide_health_condition(
     answer: Option<&Answer>,
     usage: GpuOccupancy,
@@ -50,7 +52,9 @@ pub(super) fn decide_health_condition(
         Ok(reading) => reading,
         Err(problem) => return Some((HealthConditionKind::Broken, problem.clone())),
     };
-    // A process that an executor keeps for its next trial is no stranger.
+
+    // Do not count the worker's own processes, such as a process that an executor keeps for its
+    // next trial.
     let used = reading
         .memory_used_bytes?
         .saturating_sub(reading.memory_own_bytes) as f64;
@@ -61,8 +65,8 @@ pub(super) fn decide_health_condition(
 
     match usage {
         GpuOccupancy::Running => None,
-        // The answer is from when the trial still ran. The next one is on its way, and no trial
-        // starts without it.
+        // This reading was requested while the trial was still running. A new reading is on its
+        // way, and no trial starts before it arrives.
         GpuOccupancy::Freed(at) if *asked < at => None,
         GpuOccupancy::Freed(at) if *asked < at + RELEASE_MAX => {
             checking("the memory of its last trial is being released")

@@ -1,8 +1,9 @@
-//! Removes what killed trials leave in the `/dev/shm` of a pod, where it would count as used memory
-//! until the pod ends.
+//! Removes the files that killed trials leave in a pod's `/dev/shm`, where they would count as used
+//! memory until the pod ends.
 //!
-//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and
-//! only those that have appeared since the worker was last idle. What `setup` has put there stays.
+//! There is no way to tell which trial a file belongs to. So files are removed only while no trial
+//! runs, and only if they have appeared since the worker was last idle. Files that `setup` has
+//! created stay.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,19 +15,19 @@ use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_launch::files::remove_all;
 use bonfire_runtime::machine::pod::removable_names;
 
-/// The most files whose sizes are added up, since that blocks the main loop.
+/// The maximum number of files to measure, because measuring blocks the main loop.
 const MEASURED_MAX: usize = 10_000;
 pub(super) const CROWDED: &str = "files in /dev/shm take over a quarter of the memory after a trial has failed; they are removed when the running trials have ended";
 
 pub(super) struct SharedMemory {
     folder: PathBuf,
-    /// With more new bytes than this after a failure, the worker takes no trials until it has
-    /// removed them.
+    /// If new files take more bytes than this after a failure, the worker takes no trials until it
+    /// has removed those files.
     new_bytes_max: u64,
-    /// What was there before the running trials began.
+    /// The names that existed before the running trials began.
     kept: BTreeSet<OsString>,
     is_in_use: bool,
-    /// Whether a program has had no chance to clean up.
+    /// Whether a program has ended without a chance to clean up.
     has_leftovers: bool,
     pub is_crowded: bool,
     /// The thread that deletes files.
@@ -49,10 +50,10 @@ impl SharedMemory {
     /// Must be called when an attempt begins or ends.
     ///
     /// - `is_in_use`: whether any attempt runs now.
-    /// - `end`: that of an attempt that has ended.
+    /// - `end`: how an attempt has ended, if one has.
     pub fn note(&mut self, is_in_use: bool, end: Option<&AttemptEnd>) {
         self.is_in_use = is_in_use;
-        // What a complete program leaves may be a cache for later trials.
+        // Files that a completed program leaves may be a cache for later trials.
         self.has_leftovers |= end.is_some_and(|end| *end != AttemptEnd::Reached);
         if self.has_leftovers && !is_in_use {
             self.remove_new();
@@ -63,8 +64,8 @@ impl SharedMemory {
         }
     }
 
-    /// Must be called before an attempt starts, until it returns true: the memory of removed files
-    /// is free.
+    /// Must be called repeatedly before an attempt starts, until it returns true. True means that
+    /// the memory of removed files has been freed.
     pub fn prepare_start(&mut self) -> bool {
         self.removal.take_if(|thread| thread.is_finished());
         if self.removal.is_none() && !self.is_in_use {
@@ -79,7 +80,8 @@ impl SharedMemory {
         new.map(|name| self.folder.join(name)).collect()
     }
 
-    /// Moves the files away at once, so that the next trial does not find a part of them.
+    /// Removes the new files. They are first moved away immediately, so that the next trial does
+    /// not see a partly deleted set.
     fn remove_new(&mut self) {
         let paths = self.new_paths();
         if paths.is_empty() {
@@ -89,6 +91,7 @@ impl SharedMemory {
             "removing what trials have left in {}",
             self.folder.display()
         );
+
         let number = bonfire_runtime::machine::random().unwrap_or_default();
         let trash = self.folder.join(format!(".bonfire-removed-{number}"));
         let _ = fs::create_dir(&trash);

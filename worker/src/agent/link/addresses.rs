@@ -1,5 +1,5 @@
-//! Where a worker looks for a coordinator: at the configured addresses, and then at those that the
-//! fleet has named.
+//! The addresses at which a worker looks for a coordinator: first the configured addresses, then
+//! the addresses learnt from the fleet.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ const FILE: &str = "coordinators.json";
 
 pub struct CoordinatorAddresses {
     known: KnownAddresses,
-    /// Keeps `known` for the next start of the worker.
+    /// The file that saves `known` for the next start of the worker.
     path: PathBuf,
     /// See [`WorkerConfig`].
     address_file: Option<PathBuf>,
@@ -31,7 +31,8 @@ impl CoordinatorAddresses {
         let stored = fs::read(&path)
             .ok()
             .and_then(|bytes| serde_json::from_slice::<KnownAddresses>(&bytes).ok());
-        // A worker with other addresses may be meant for another fleet.
+        // Ignore the file if the configured addresses have changed: the worker may now be meant for
+        // another fleet.
         let stored = stored.filter(|stored| stored.configured == config.coordinators);
         CoordinatorAddresses {
             known: KnownAddresses {
@@ -43,7 +44,7 @@ impl CoordinatorAddresses {
         }
     }
 
-    /// In the order in which they are tried.
+    /// The addresses, in the order in which they are tried.
     pub fn current(&self) -> Vec<String> {
         let file = self.address_file.as_ref();
         match file.and_then(|file| fs::read_to_string(file).ok()) {
@@ -52,7 +53,8 @@ impl CoordinatorAddresses {
         }
     }
 
-    /// Takes the list of all coordinators from a leader. An older leader sends an empty list.
+    /// Saves the list of all coordinators that a leader has sent. A leader of an older version
+    /// sends an empty list.
     pub fn learn(&mut self, mut coordinators: Vec<String>) {
         if coordinators.is_empty() {
             return;

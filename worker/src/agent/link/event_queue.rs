@@ -1,5 +1,5 @@
-//! A queue of events for the coordinator. An event leaves it when the metrics that were reported
-//! before it are stored there.
+//! A queue of events for the coordinator. An event leaves the queue only after the coordinator has
+//! stored the metrics that were reported before the event.
 //!
 //! Otherwise a trial could be completed while its last metrics are only on a worker that may be
 //! lost.
@@ -42,12 +42,14 @@ impl EventQueue {
             {
                 continue;
             }
+
             let needs_metrics = matches!(
                 event,
                 WorkerEvent::Checkpointed { .. } | WorkerEvent::Ended { .. }
             );
             let after = event.attempt().filter(|_| needs_metrics);
             let after = after.and_then(|id| Some((id, reports.last_sequence(id)?)));
+
             self.waiting.insert(
                 index,
                 QueuedEvent {
@@ -59,8 +61,8 @@ impl EventQueue {
         }
     }
 
-    /// Removes and returns the events that can be sent now. If they are lost, the session repeats
-    /// them.
+    /// Removes and returns the events that can be sent now. The session resends events that get
+    /// lost.
     pub fn release(&mut self, reports: &Reports) -> Vec<(u64, WorkerEvent)> {
         let ready = self.waiting.iter().take_while(|queued| {
             queued
@@ -74,7 +76,7 @@ impl EventQueue {
             .collect()
     }
 
-    /// Removes all events after a disconnect. The session repeats them when it is connected again.
+    /// Removes all events after a disconnect. The session resends them after reconnecting.
     pub fn clear(&mut self) {
         self.waiting.clear();
     }

@@ -12,7 +12,7 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// Memory that a point or line needs in addition to its text.
 const ENTRY_BYTES: u64 = 64;
 
-/// The complete batches that are not stored yet, and the incomplete one of each attempt.
+/// The complete batches that are not stored yet, and each attempt's incomplete batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reports {
     attempts: BTreeMap<AttemptId, AttemptBatches>,
@@ -61,8 +61,8 @@ impl Reports {
         }
     }
 
-    /// Must be called before anything of an attempt is added. `from_step`: the step from which the
-    /// attempt continues. A second call changes only this step.
+    /// Registers an attempt; must be called before its points or log lines are added. `from_step`
+    /// is the step from which the attempt continues. A second call changes only `from_step`.
     pub fn begin(&mut self, id: AttemptId, from_step: u64) {
         let new = AttemptBatches {
             from_step,
@@ -100,6 +100,7 @@ impl Reports {
         if self.open.get(&id).is_some_and(is_full) {
             self.close_batch(id);
         }
+
         let attempt = self.attempts.get_mut(&id)?;
         let open = self.open.entry(id).or_insert_with(|| {
             attempt.last += 1;
@@ -136,7 +137,7 @@ impl Reports {
         });
     }
 
-    /// The first batch at or after a position that is not stored yet, and the position after it.
+    /// The first unstored batch at or after `position`, and the position after that batch.
     /// Positions count all complete batches.
     pub fn next_from(&self, position: u64) -> Option<(u64, ReportBatch)> {
         let skip = usize::try_from(position.saturating_sub(self.removed)).ok()?;
@@ -145,7 +146,7 @@ impl Reports {
         Some((self.removed + index as u64 + 1, closed.batch.clone()))
     }
 
-    /// The coordinator has stored all batches of an attempt up to `sequence`.
+    /// Records that the coordinator has stored all batches of an attempt up to `sequence`.
     pub fn acknowledge(&mut self, id: AttemptId, sequence: u64) {
         let Some(attempt) = self.attempts.get_mut(&id) else {
             return;
@@ -159,6 +160,7 @@ impl Reports {
                 break;
             }
         }
+
         while self.closed.front().is_some_and(|closed| closed.is_stored) {
             self.removed += 1;
             let freed = self.closed.pop_front().map_or(0, |closed| closed.bytes);
@@ -167,7 +169,7 @@ impl Reports {
         self.remove_if_done(id);
     }
 
-    /// The attempt reports nothing more.
+    /// Records that the attempt will report nothing more.
     pub fn end(&mut self, id: AttemptId) {
         if let Some(attempt) = self.attempts.get_mut(&id) {
             attempt.ended = true;

@@ -1,5 +1,5 @@
-//! With `--accounts`, each user has a private data folder within that of the worker: with a cache,
-//! environments and trials of its own.
+//! With `--accounts`, each user has a private data folder inside the worker's data folder, with a
+//! separate cache, environments and trials.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,18 +13,19 @@ use crate::agent::outputs::tidy_folder;
 use crate::agent::proxy::Proxy;
 use crate::agent::rights::Rights;
 
-/// In the worker's data folder. Only root can change what is directly in it.
+/// The folder that holds the accounts' folders, inside the worker's data folder. Only root can
+/// change its direct entries.
 pub const ACCOUNTS: &str = "accounts";
 
 pub struct Loaders {
     pub own: Loader,
-    /// With the tasks that look after each folder.
+    /// The loader of each account, with the background task that maintains the account's folder.
     of_accounts: BTreeMap<String, (Loader, AbortOnDropHandle<()>)>,
 }
 
 impl Loaders {
-    /// Takes over the folders of earlier workers. `has_unsent`: their attempts still have
-    /// checkpoints to upload.
+    /// Takes over the account folders that earlier worker processes left. `has_unsent`: whether
+    /// attempts of those processes still have checkpoints to upload.
     pub fn new(own: Loader, has_unsent: bool) -> Loaders {
         let mut loaders = Loaders {
             own,
@@ -47,7 +48,7 @@ impl Loaders {
     }
 
     /// # Errors
-    /// Why the program must not run here.
+    /// The reason why the program must not run on this worker.
     pub fn for_program(
         &mut self,
         account: Option<&str>,
@@ -71,7 +72,8 @@ impl Loaders {
         }
     }
 
-    /// The loader of an attempt with this folder. `None` if its account cannot be used any more.
+    /// The loader of the attempt with this spool folder. `None` if the attempt's account cannot be
+    /// used any more.
     pub fn for_spool(&self, spool: Option<&Path>) -> Option<&Loader> {
         match spool.filter(|spool| spool.starts_with(self.parent())) {
             Some(spool) => self.all().find(|loader| spool.starts_with(loader.spool())),
@@ -109,9 +111,11 @@ impl Loaders {
             proxy: Some(Proxy::start(fetcher.upstream.clone(), &rights)?),
             ..own.host.clone()
         };
+
         let keep = host.outputs.clone().keep();
         let clean = fetcher.clone().delete_unused();
         let task = AbortOnDropHandle::new(rights.spawn(async { _ = tokio::join!(keep, clean) }));
+
         let loader = Loader {
             rights,
             ..Loader::new(fetcher, host, own.agent.clone())

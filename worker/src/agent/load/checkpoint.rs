@@ -44,13 +44,14 @@ impl Loader {
             error => failed(Failure::Io, error),
         };
 
-        // Attempts that continue from it at the same time take turns, so that only the first one
-        // fills the cache.
+        // Attempts that resume from this checkpoint at the same time take turns, so that only the
+        // first attempt fills the cache.
         let lock = self.fetcher.cache.transfer_lock(blob.digest);
         let (_turn, is_first) = match lock.try_lock() {
             Ok(turn) => (turn, true),
             Err(_) => (lock.lock().await, false),
         };
+
         let json = self
             .fetcher
             .read(blob.digest, MANIFEST_BYTES_MAX)
@@ -128,6 +129,7 @@ impl Loader {
         for folder in &folders {
             remove(folder).await;
         }
+
         let parts = manifest
             .parts
             .iter()

@@ -26,27 +26,28 @@ use crate::agent::blobs::on_cache;
 use crate::agent::blobs::pieces::{PieceReader, Pieces};
 use crate::agent::proxy::files::{FileStream, Source, Tree, Warn};
 
-/// The program can read its files until this is dropped.
+/// The program can read its files until this value is dropped.
 pub enum DataFiles {
     Folder { _use: FolderUse },
     Stream { _stream: Arc<FileStream> },
 }
 
-/// What the attempts on this worker share.
+/// The state for data files that the attempts on this worker share.
 pub(super) struct SharedFiles {
     pieces: Arc<Pieces>,
-    /// By the key of their sources.
+    /// The file trees in use, by the key of their sources.
     trees: Mutex<BTreeMap<Digest, Weak<Tree>>>,
     folders: FolderUsers,
 }
 
 /// The entries of `data.files`.
 struct Sources {
-    /// The same for all specs that give their programs the same files.
+    /// This key is the same for all specs that give their programs the same files.
     key: Digest,
-    /// Each after its subfolder, which is empty if it has none.
+    /// Each entry's subfolder (empty if it has none), its file tree, and its location if the
+    /// dataset is in place.
     trees: Vec<(String, FileTree, Option<Arc<DatasetLocation>>)>,
-    /// All that is stored for them.
+    /// All blobs that the fleet stores for these entries.
     blobs: Vec<DatasetFile>,
 }
 
@@ -61,7 +62,8 @@ impl SharedFiles {
 }
 
 impl Loader {
-    /// Tells `local` where the files are. `None` if the program has none.
+    /// Makes the program's data files available, and records their location in `local`. Returns
+    /// `None` if the program has no data files.
     pub(super) async fn load_data_files(
         &self,
         order: &StartOrder,
@@ -72,9 +74,10 @@ impl Loader {
             return Ok(None);
         }
         let sources = self.sources(program).await?;
-        // Of the attempts that start together, only the first one does the work.
+        // If several attempts start together, only the first does the work.
         let turn = self.fetcher.cache.transfer_lock(sources.key);
         let turn = turn.lock_owned().await;
+
         if !program.streams {
             let used = self
                 .use_data_folder(order, &sources, Arc::new(turn))
@@ -82,6 +85,7 @@ impl Loader {
             local.data_folder = Some(used.path());
             return Ok(Some(DataFiles::Folder { _use: used }));
         }
+
         let tree = self.tree(&sources).await?;
         let reader = PieceReader::new(Arc::clone(&self.files.pieces), tree.clone());
         let capacity = on_cache(&self.fetcher.cache, Cache::capacity).await?;
@@ -116,6 +120,7 @@ impl Loader {
             key.extend(source.folder.bytes().chain([b'/']).chain(version.0));
             blobs.extend(files);
         }
+
         Ok(Sources {
             key: Digest::of(&key),
             trees,
@@ -123,8 +128,8 @@ impl Loader {
         })
     }
 
-    /// The coordinator is asked for each attempt, because the operator may have withdrawn the
-    /// place.
+    /// The location of an in-place dataset. The coordinator is asked again for each attempt,
+    /// because the operator may have withdrawn access to the location.
     async fn place(
         &self,
         source: &str,
@@ -136,6 +141,7 @@ impl Loader {
         ) else {
             return Ok(None);
         };
+
         let listed = self
             .fetcher
             .call(|coordinator| async move { coordinator.blobs.check_place(source).await })
@@ -156,6 +162,7 @@ impl Loader {
         if let Some(tree) = trees().get(&sources.key).and_then(Weak::upgrade) {
             return Ok(tree);
         }
+
         let indexes = self.indexes(sources).await?;
         let tree = Arc::new(on_cache(&self.fetcher.cache, |_| Tree::new(indexes)).await?);
         let mut trees = trees();

@@ -1,5 +1,6 @@
-//! The folder with the working directory of a trial. It has the same path at each start, because
-//! programs write absolute paths into their checkpoints. So only one attempt may have it at a time.
+//! The folder with the working directory of a trial. The folder has the same path at each start,
+//! because programs write absolute paths into their checkpoints. So only one attempt may use the
+//! folder at a time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,7 @@ use bonfire_domain::spec::Program;
 use super::Loader;
 use crate::agent::outputs::{AttemptFolders, LockedTrialFolder, OutputStorage, TRIAL_PREFIX};
 
-/// A lock for each folder that an attempt has or waits for.
+/// A lock for each folder that an attempt holds or waits for.
 pub(super) type FolderLocks = Arc<Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>>;
 
 impl Loader {
@@ -26,7 +27,7 @@ impl Loader {
         self.host.outputs.is_busy()
     }
 
-    /// How many members of an attempt on this worker have a lower rank than this one.
+    /// How many members of an attempt on this worker have a lower rank than this member.
     pub(super) fn members_before(&self, order: &StartOrder) -> usize {
         let here = order
             .members
@@ -36,15 +37,16 @@ impl Loader {
             .count()
     }
 
-    /// Waits while an earlier attempt of the trial still runs here, or uploads its files.
+    /// Locks and prepares the trial's folder. Waits while an earlier attempt of the trial still
+    /// runs here, or uploads its files.
     pub(super) async fn take_folder(
         &self,
         order: &StartOrder,
         program: &Program,
     ) -> io::Result<LockedTrialFolder> {
-        // Members are counted on this worker, so that the first one has the same path whatever its
-        // rank is.
-        // Unlike the id of the trial, its name stays when the fleet is restored.
+        // Members are numbered per worker, so that the first member here has the same path whatever
+        // its rank is. The path uses the trial's name because, unlike the id, the name stays the
+        // same when the fleet is restored.
         let trial = Digest::of(order.label.as_bytes()).short();
         let name = format!("{TRIAL_PREFIX}{trial}-{}", self.members_before(order));
         let path = self.host.spool.join(name);
@@ -63,8 +65,8 @@ impl Loader {
         let record = self.host.outputs.record(
             writer,
             &self.spool_of(order),
-            // In place, the trial's folder only has copies of what `keep` names, and what belongs
-            // to checkpoints.
+            // If the program runs in place, the trial's folder only has copies of the files that
+            // `keep` names, and the files of checkpoints.
             if program.here.is_some() {
                 Some(vec!["**".to_owned()])
             } else {

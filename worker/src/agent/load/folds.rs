@@ -1,10 +1,10 @@
-//! Warns if folds by group have no validation rows of a class, or a split by time has no training
-//! rows of one.
+//! Warns if folds by group have no validation rows of a class, or if a split by time has no
+//! training rows of a class.
 
 use bonfire_domain::dataset::{OutputShape, PreparedManifest};
 use bonfire_domain::spec::{Split, SplitBy};
 
-/// The warning is about the class that most folds lack.
+/// Returns the warning, if any. It names the class that is missing from the most folds.
 ///
 /// - `manifests`: one for each fold.
 pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Option<String> {
@@ -36,6 +36,7 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
         .enumerate()
         .map(|(class, name)| (folds_without(&training, class), name));
     let (without, name) = lacking.max_by_key(|(without, _)| without.len())?;
+
     let folds = manifests.len();
     let which = match without.as_slice() {
         [] => return None,
@@ -57,8 +58,8 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
 /// - `training`: for each fold, the training rows of each class.
 fn folds_without(training: &[&[u64]], class: usize) -> Vec<String> {
     let rows = training.iter().filter_map(|counts| counts.get(class));
-    // Each row is a training row in all folds but one. A class without any is only among the test
-    // rows.
+    // Each row is a training row in all folds but one. A class without training rows occurs only
+    // among the test rows.
     let all = rows.clone().sum::<u64>() / (training.len() as u64 - 1);
     let without = (1_u32..)
         .zip(rows)

@@ -17,13 +17,14 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A lease is not renewed while the work has made no progress for this time, for example because
 /// its executor is frozen.
 const STALL_MAX: Duration = Duration::from_secs(120);
-/// A lease that cannot be given back within this time has expired anyway.
+/// A lease that cannot be released within this time has expired anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first and the longest pause of a worker that waits for others.
+/// The first and the longest pause of a worker that waits for other workers.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The right to do a part. It is renewed until it is dropped, and then given back.
+/// The right to prepare one part of the data. The lease is renewed until it is dropped, and then
+/// released.
 pub(super) struct Lease {
     pub part: u32,
     fetcher: BlobFetcher,
@@ -32,8 +33,8 @@ pub(super) struct Lease {
 }
 
 impl Loader {
-    /// Asks for a free part of a step. `None` if the coordinator gives no leases, for example
-    /// because it is too old.
+    /// Asks for an unclaimed part of a step. Returns `None` if the coordinator grants no leases,
+    /// for example because its version is too old.
     pub(super) async fn take_lease(
         &self,
         preparation: &Preparation,
@@ -48,6 +49,7 @@ impl Loader {
             parts,
             action: LeaseAction::Take,
         };
+
         let reply = match send(&self.fetcher, &request, LeaseAction::Take).await {
             Ok(reply) => reply,
             Err(FetchError::Call(_)) => return Ok(None),
@@ -56,6 +58,7 @@ impl Loader {
         let LeaseAnswer::Granted { part } = reply.answer else {
             return Ok(Some((reply, None)));
         };
+
         let fetcher = self.fetcher.clone();
         let progress = self.progress.clone();
         progress.touch();
@@ -71,7 +74,7 @@ impl Loader {
 }
 
 impl Lease {
-    /// Returns whether the coordinator has taken the result.
+    /// Sends the result of the part. Returns whether the coordinator has accepted the result.
     pub async fn finish(self, result: String) -> bool {
         let part = self.part;
         let action = LeaseAction::Finish { part, result };
@@ -93,8 +96,8 @@ impl Drop for Lease {
     }
 }
 
-/// The pauses of a worker that waits for others. They grow, since small datasets are prepared
-/// within moments.
+/// The polling pause of a worker that waits for other workers. The pause starts short and grows,
+/// since small datasets are prepared within moments.
 #[derive(Default)]
 pub(super) struct Waiting(Duration);
 
@@ -113,7 +116,7 @@ async fn renew(fetcher: BlobFetcher, request: LeaseRequest, part: u32, progress:
             _ => (0, 0),
         };
         if progress.stalled_for() < STALL_MAX {
-            // Without its lease, the work goes on. It is then done twice.
+            // If the lease is lost, the work continues, and is then done twice.
             let _ = send(&fetcher, &request, LeaseAction::Renew { part, rows }).await;
         }
     }

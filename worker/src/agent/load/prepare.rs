@@ -1,5 +1,5 @@
-//! Gets the manifest of prepared data. One worker of the fleet prepares it while the others wait,
-//! unless they can do it together.
+//! Gets the manifest of prepared data. One worker of the fleet prepares the data while the other
+//! workers wait, unless the work can be divided among them.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,22 +22,23 @@ use super::{Loader, LoaderRequest, from_data_error, read_manifest};
 const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Data that is not accepted within this time is prepared again.
 const ACCEPTED_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout is longer by a second for this many bytes, because the coordinator may have to check
-/// them.
+/// The timeout grows by one second per this many bytes, because the coordinator may have to verify
+/// the data.
 const CHECKED_BYTES_PER_SECOND: u64 = 50 << 20;
-/// An attempt that waits for another one on this worker takes over its progress this often.
+/// While an attempt waits for another attempt on this worker, it copies that attempt's progress at
+/// this interval.
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prepared data that an attempt has requested.
 #[derive(Default)]
 pub(super) struct PreparedData {
-    /// `None` until the data is prepared. Locked meanwhile, so that only one attempt of this worker
-    /// sees to it.
+    /// `None` until the data is prepared. The lock is held during the preparation, so that only one
+    /// attempt of this worker does the work.
     ///
-    /// It holds only for the sweep that has asked last. Before another one, the fleet may have
-    /// deleted the data.
+    /// The manifest is only valid for the sweep that requested it last. By the time another sweep
+    /// asks, the fleet may have deleted the data.
     manifest: tokio::sync::Mutex<Option<(SweepId, Arc<String>)>>,
-    /// That of the attempt which has locked it last.
+    /// The progress of the attempt that locked `manifest` last.
     progress: Mutex<LoadProgress>,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct Task<'a> {
     /// The manifests of the dataset and of the validation dataset, as JSON.
     pub dataset: String,
     pub valid: Option<String>,
-    /// Those that it reads.
+    /// The files that the executor reads.
     pub files: Vec<DatasetFile>,
     /// See [`PrepareOrder::part`].
     pub part: Option<(Vec<Vec<String>>, usize)>,
@@ -66,6 +67,7 @@ impl Loader {
             let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(prepared.entry(preparation.key()).or_default())
         };
+
         let shared = || data.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let stage = self.progress.begin(Activity::PreparingRows, 0);
         let mut lock = pin!(data.manifest.lock());
@@ -77,9 +79,11 @@ impl Loader {
             stage.set(status.unwrap_or((Activity::PreparingRows, 0, 0)));
         };
         drop(stage);
+
         if let Some((_, json)) = manifest.as_ref().filter(|(of, _)| Some(*of) == sweep) {
             return Ok(Arc::clone(json));
         }
+
         *shared() = self.progress.clone();
         let json = match self.fetch_accepted(preparation.key()).await? {
             Some(json) => Arc::new(json),
@@ -89,13 +93,15 @@ impl Loader {
         Ok(json)
     }
 
-    /// Waits until the fleet has the data, and does what no other worker does for that.
+    /// Waits until the fleet has the prepared data, and does any of the work that no other worker
+    /// is doing.
     async fn prepare_once(
         &self,
         preparation: &Preparation,
         slot: Slot,
     ) -> Result<String, AttemptEnd> {
-        // Before the lease, because workers that wait for it would not help with the features.
+        // Prepare the features before taking the lease, because workers that wait for the lease
+        // would not help with the features.
         for source in preparation.sources_of_features() {
             Box::pin(self.prepared_manifest(&source, slot, None)).await?;
         }
@@ -138,8 +144,8 @@ impl Loader {
             pieces = StoredPieces::Ignore;
             may_divide = false;
 
-            // The coordinator accepts the first manifest for a key, but none whose files are
-            // missing. The data is then prepared again.
+            // The coordinator accepts the first manifest for a key, but rejects a manifest whose
+            // files are missing. After a rejection, the data is prepared again.
             if let Some(json) = self.wait_accepted(key, bytes).await? {
                 return Ok(json);
             }
@@ -167,8 +173,8 @@ impl Loader {
         manifest.await.map_err(|e| failed(Failure::Io, e))
     }
 
-    /// Prepares all the data in the slot's executor, uploads it, and reports it. Returns its size
-    /// in bytes.
+    /// Prepares all the data in the slot's executor, uploads the result, and reports it. Returns
+    /// the size of the prepared data in bytes.
     pub(super) async fn prepare(
         &self,
         preparation: &Preparation,
@@ -203,7 +209,8 @@ impl Loader {
         })
     }
 
-    /// Returns the manifest as JSON, or the result of the part. Their files are uploaded.
+    /// Runs a task in the slot's executor. Returns the manifest as JSON, or the result of the part,
+    /// once the files are uploaded.
     pub(super) async fn run_task(&self, task: Task<'_>, slot: Slot) -> Result<String, AttemptEnd> {
         let preparation = task.preparation;
         let rows = task.files.iter().map(|file| file.rows).sum();
@@ -251,7 +258,7 @@ impl Loader {
         prepared.await.map_err(interrupted)?
     }
 
-    /// Returns the size of the data in bytes.
+    /// Reports prepared data to the agent. Returns the size of the data in bytes.
     async fn report_prepared(
         &self,
         key: Digest,

@@ -1,5 +1,5 @@
-//! Downloads what pretrained models need: the files of their network, and the features that it has
-//! computed.
+//! Downloads what pretrained models need: the files of their network, and the features that the
+//! network has computed.
 
 use bonfire_data::feature_piece_keys;
 use bonfire_domain::Slot;
@@ -13,17 +13,17 @@ use super::{Loader, read_manifest};
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 
-/// Whether features continue after the pieces that the fleet has recorded.
+/// Whether the computation of features resumes after the chunks that the fleet has recorded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoredPieces {
     Use,
-    /// Their files may be lost.
+    /// Compute all chunks again, because the files of the recorded chunks may be lost.
     Ignore,
 }
 
 impl Loader {
-    /// The manifests of the first pieces of features, as far as the fleet has them. `rows`: those
-    /// of the dataset.
+    /// The manifests of the leading chunks of features that the fleet already has. `rows` is the
+    /// number of rows in the dataset.
     pub(super) async fn stored_pieces(
         &self,
         preparation: &Preparation,
@@ -40,7 +40,8 @@ impl Loader {
     }
 
     /// Adds the files that a preparation reads besides its datasets to `files`. Returns the
-    /// manifests of its features, which are computed first if no worker has done so yet.
+    /// manifests of the preparation's features, which are computed first if no worker has done so
+    /// yet.
     pub(super) async fn load_network(
         &self,
         preparation: &Preparation,
@@ -54,6 +55,7 @@ impl Loader {
                 files.push(self.fetch_network_file(blob, pins).await?);
             }
         }
+
         let mut manifests = Vec::new();
         for source in preparation.sources_of_features() {
             let json = Box::pin(self.prepared_manifest(&source, slot, None)).await?;

@@ -15,7 +15,8 @@ use crate::agent::blobs::cache::{Cache, Pin};
 use crate::agent::blobs::on_cache;
 use crate::agent::proxy::Proxy;
 
-/// With less space in bytes, a disk counts as full for the time being, and attempts wait for it.
+/// A disk with fewer available bytes than this counts as temporarily full, and attempts wait for
+/// space.
 const AVAILABLE_MIN: u64 = 256 << 10;
 
 impl Loader {
@@ -84,12 +85,13 @@ impl Loader {
         })
     }
 
-    /// Refuses a dataset that would fill the disk. It may exceed the limit of the cache.
+    /// Rejects a dataset that would fill the disk. A dataset may exceed the limit of the cache.
     pub(super) async fn check_disk(&self, bytes: u64, remedy: &str) -> Result<(), AttemptEnd> {
         let available = on_cache(&self.fetcher.cache, Cache::available).await?;
         if bytes <= available || available < AVAILABLE_MIN {
             return Ok(());
         }
+
         let needed = bytes.div_ceil(1 << 20);
         let available = available >> 20;
         let text = format!(

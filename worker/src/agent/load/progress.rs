@@ -1,4 +1,4 @@
-//! How far an attempt is with its downloads and with preparing its data, for heartbeats.
+//! Tracks an attempt's progress with downloading and preparing its data, for heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use bonfire_domain::AttemptId;
 use bonfire_domain::messages::order::{Activity, Loading};
 
-/// An attempt that loads for less time reports nothing.
+/// An attempt reports no progress until it has been loading for this long.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
 
-/// An activity, how much of it is done, and its total or 0.
+/// An activity, the amount done, and the total amount (0 if unknown).
 pub type Status = (Activity, u64, u64);
 
 /// The progress of one attempt. Cheap to clone.
@@ -19,15 +19,15 @@ pub type Status = (Activity, u64, u64);
 pub struct LoadProgress(Arc<Mutex<LoadingState>>);
 
 struct LoadingState {
-    /// Those that are under way, in the order in which they began. The first one is shown, because
-    /// the others are parts of it.
+    /// The running stages, in the order in which they began. Only the first stage is shown, because
+    /// the later stages are parts of it.
     stages: BTreeMap<u64, Status>,
     next_stage: u64,
     began: Instant,
     last_change: Instant,
 }
 
-/// An activity that is reported until this is dropped.
+/// An activity that is reported until this value is dropped.
 pub struct Stage {
     progress: LoadProgress,
     number: u64,
@@ -71,12 +71,12 @@ impl LoadProgress {
         })
     }
 
-    /// Notes progress that no stage counts.
+    /// Records progress that no stage counts.
     pub fn touch(&self) {
         self.lock().last_change = Instant::now();
     }
 
-    /// For how long nothing has advanced.
+    /// The time since the last progress.
     pub fn stalled_for(&self) -> Duration {
         self.lock().last_change.elapsed()
     }
@@ -95,8 +95,8 @@ impl Stage {
         self.change(|old| *old = status);
     }
 
-    /// A function that gets the positions which the download of a blob reaches, and adds what is
-    /// new.
+    /// Returns a callback that takes the offset which a blob's download has reached, and adds the
+    /// new bytes to this stage.
     pub fn counter(self: &Arc<Self>) -> impl Fn(u64) + Clone + Send + Sync + use<> {
         let stage = Arc::downgrade(self);
         let reached = Arc::new(AtomicU64::new(0));

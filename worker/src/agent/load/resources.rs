@@ -30,7 +30,8 @@ impl Loader {
         if spec.program.is_some() || spec.data.is_none() || trains_on_gpu(spec) {
             return Threads::OfProcess;
         }
-        // The model may be searched. If the parameters are wrong, the executor reports that.
+        // The sweep may search over the model, so apply the trial's parameters. If they are wrong,
+        // the executor reports that.
         let Ok(trial) = spec.with_parameters(&order.parameters) else {
             return Threads::OfProcess;
         };
@@ -51,7 +52,7 @@ impl Loader {
     /// asked for a GPU.
     ///
     /// # Errors
-    /// The model cannot use the GPU of its slot. It must not train on the CPU instead.
+    /// The model cannot use the GPU of its slot. The model must not fall back to the CPU.
     pub(super) fn gpu_of(
         &self,
         order: &StartOrder,
@@ -63,6 +64,7 @@ impl Loader {
         if let Some(local) = self.gpu_at(order.slot) {
             return Ok(Some(local));
         }
+
         let device = self.device_of(order.slot).to_owned();
         let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
         let problem = gpu
@@ -74,8 +76,8 @@ impl Loader {
         ))
     }
 
-    /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such
-    /// a slot. They take the whole GPU, and its share of the cores.
+    /// The GPU of a slot, if built-in models can use that GPU. Only attempts that ask for a GPU get
+    /// such a slot. Such an attempt takes the whole GPU, and the GPU's share of the cores.
     pub(super) fn gpu_at(&self, slot: Slot) -> Option<LocalGpu> {
         let host = &self.host;
         let device = self.device_of(slot);
@@ -94,8 +96,9 @@ impl Loader {
         slot.map_or("", |slot| &slot.device)
     }
 
-    /// The members of an attempt on this machine that see each other's GPUs, including this one. A
-    /// process with a MIG slice sees no other GPU, so if one of them has a slice, each is alone.
+    /// The members of an attempt on this machine that see each other's GPUs, including this member.
+    /// A process with a MIG slice sees no other GPU, so if any local member has a slice, each
+    /// member is alone.
     fn local_members<'a>(&self, order: &'a StartOrder) -> Vec<&'a Member> {
         let members = order.members.iter();
         let mut local: Vec<&Member> = members
@@ -110,8 +113,8 @@ impl Loader {
         local
     }
 
-    /// The slots of the member that begins at `first`. They are adjacent, unless the order names
-    /// them.
+    /// The slots of the member whose first slot is `first`. The slots are adjacent, unless the
+    /// order lists them in `scattered`.
     fn slots_from(&self, order: &StartOrder, first: Slot, spec: &Spec) -> Vec<SlotInfo> {
         let all = &self.host.slots;
         if let Some(named) = order
@@ -159,20 +162,21 @@ impl Loader {
             .filter(|_| spec.build().is_some() && !spec.has_image())
         {
             local.kernel_variables = gpu.variables;
-            // The worker's compiled kernels are not for users to change.
+            // Users must not be able to change the worker's cache of compiled kernels.
             local
                 .kernel_variables
                 .retain(|(name, _)| local.account.is_none() || !name.contains("CACHE"));
         }
 
-        // Each member sees the GPUs of all members on this machine, and selects its own by its
+        // Each member sees the GPUs of all members on this machine, and selects its own GPU by its
         // local rank.
         let mut slots: Vec<SlotInfo> = Vec::new();
         for member in self.local_members(order) {
             slots.extend(slots_from(member.slot.slot));
         }
 
-        // But each torchrun counts the local ranks of its processes from 0.
+        // With torchrun, a member sees only its own GPUs, because each torchrun counts the local
+        // ranks of its processes from 0.
         let program = spec.program.as_ref();
         let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
         if slots.is_empty() || is_torchrun {
@@ -207,7 +211,8 @@ impl Loader {
         .await
     }
 
-    /// The rank of this member in an attempt on several workers. `None` if the attempt runs on one.
+    /// The rank of this member in an attempt on several workers. `None` if the attempt runs on a
+    /// single worker.
     pub(super) async fn member_info(&self, order: &StartOrder) -> Option<MemberInfo> {
         let host = &self.host;
         let worker = self.host.worker;
@@ -219,6 +224,7 @@ impl Loader {
             .into_iter()
             .map(|member| member.number)
             .collect();
+
         let id = order.id.attempt.member();
         Some(MemberInfo {
             id,

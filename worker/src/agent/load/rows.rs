@@ -1,5 +1,5 @@
-//! Decides which prepared rows of an attempt are downloaded whole, and how the others are read in
-//! pieces.
+//! Decides which prepared rows of an attempt are downloaded up front, and how the remaining rows
+//! are streamed in batches called pieces.
 
 use std::sync::PoisonError;
 
@@ -30,7 +30,7 @@ const PIECE_MEMORY_MAX: u64 = 64 << 20;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Download {
     All,
-    /// Those with validation and test rows.
+    /// Only the files with validation and test rows.
     Evaluated,
     None,
 }
@@ -52,8 +52,8 @@ impl Download {
 }
 
 impl Loader {
-    /// The rows of each fold, and the server from which the executor gets those that are not
-    /// downloaded yet.
+    /// Returns the rows of each fold, and the server from which the executor gets the rows that are
+    /// not downloaded yet.
     pub(super) async fn load_rows(
         &self,
         order: &StartOrder,
@@ -86,6 +86,7 @@ impl Loader {
             Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
             None => None,
         };
+
         let has_lanes = |manifest: &PreparedManifest| Order::of(&spec, manifest).has_lanes();
         let is_shared = order.members.len() > 1 && manifests.iter().any(has_lanes);
         let download = if is_shared && !self.has_all_files(&manifests).await? {
@@ -134,14 +135,15 @@ impl Loader {
         on_cache(&self.fetcher.cache, has_all).await
     }
 
-    /// Makes room for the chunks that a member downloads, so that later epochs and trials need only
-    /// those that are new to it. Returns the files for which there is room.
+    /// Claims cache space for the chunks that a member downloads, so that later epochs and trials
+    /// download only chunks that are new to the member. Returns the files that fit.
     async fn claim_chunks(
         &self,
         manifests: &[PreparedManifest],
         pins: &mut Vec<Pin>,
     ) -> Result<Vec<LocalBlob>, AttemptEnd> {
-        // The evaluated rows are worth most, because a member has the same ones in each epoch.
+        // The validation and test rows gain most from caching, because a member reads the same ones
+        // in each epoch.
         for download in [Download::All, Download::Evaluated] {
             let files = download.files(manifests);
             if self.claim(&files, pins).await? {
@@ -167,8 +169,9 @@ impl Loader {
         if self.claim(&all, pins).await? {
             return Ok(Download::All);
         }
-        // Without checksums, a piece needs whole files. That is so slow that the data may rather
-        // exceed the limit of the cache.
+
+        // Without checksums, reading a piece means downloading whole files. That is so slow that
+        // exceeding the cache limit is the better choice.
         if manifests
             .iter()
             .any(|manifest| manifest.checksums.is_empty())
@@ -176,7 +179,9 @@ impl Loader {
         {
             return Ok(Download::All);
         }
-        // Each evaluation reads these rows again. Most of the space is left for the pieces.
+
+        // Each evaluation reads the validation and test rows again, so cache them if most of the
+        // space remains for the pieces.
         let evaluated = Download::Evaluated.files(manifests);
         let is_small = total_bytes(&evaluated) <= on_cache(cache, Cache::capacity).await? / 4;
         if is_small && self.claim(&evaluated, pins).await? {
@@ -186,8 +191,8 @@ impl Loader {
         }
     }
 
-    /// The maximum size of a piece of each fold in memory, and on the disk. The disk is only used
-    /// if a shuffle window does not fit into memory.
+    /// The maximum size of each fold's piece in memory, and on disk. The disk is only used if a
+    /// shuffle window does not fit into memory.
     async fn piece_limits(
         &self,
         spec: &Spec,
@@ -204,14 +209,15 @@ impl Loader {
         if window <= memory || spec.model.is_trees() {
             return Ok((memory, 0));
         }
+
         let reserve = move |cache: &Cache| cache.reserve(2 * folds * window);
         let (reserved, pin) = on_cache(&self.fetcher.cache, reserve).await?;
         pins.push(pin);
         Ok((memory, reserved / (2 * folds)))
     }
 
-    /// Downloads files of a fold. If the fleet has lost some, the data is prepared again, which
-    /// gives the same files.
+    /// Downloads files of a fold. If the fleet has lost any of them, the data is prepared again,
+    /// which produces the same files.
     pub(super) async fn fetch_fold(
         &self,
         fold: &Preparation,
@@ -228,10 +234,12 @@ impl Loader {
                 fetched => return fetched.map_err(from_data_error),
             }
         }
+
         self.prepare(fold, slot, StoredPieces::Ignore).await?;
         for blob in manifest.blobs() {
             gone().remove(&blob.digest);
         }
+
         let fetched = self.fetch_files(files, pins).await;
         fetched.map_err(|error| match error {
             FetchError::Gone { .. } if fold.computes_features() => {
@@ -246,8 +254,8 @@ impl Loader {
     }
 }
 
-/// Refuses trees whose rows cannot fit into `memory` bytes, which is 0 if it is not known. They
-/// need at least 4 bytes for each value.
+/// Rejects a tree model whose training rows cannot fit into `memory` bytes. `memory` is 0 if it is
+/// unknown. Trees need at least 4 bytes for each value.
 fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), AttemptEnd> {
     let width = |encoding: &Encoding| encoding.embedded().map_or(1, Embedded::width) as u64;
     let values = manifests
@@ -257,6 +265,7 @@ fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), Attem
     if bytes <= memory || memory == 0 {
         return Ok(());
     }
+
     let needed = bytes.div_ceil(1 << 20);
     let memory = memory >> 20;
     let text = format!(

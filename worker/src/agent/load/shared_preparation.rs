@@ -1,5 +1,5 @@
-//! Prepares images or features together with the other workers that need them. Each takes the next
-//! free part until none is left.
+//! Prepares images or features together with the other workers that need them. Each worker takes
+//! the next unclaimed part until no part is left.
 
 use bonfire_data::{DataError, Division, PendingPart, PrepareStep};
 use bonfire_domain::Slot;
@@ -13,8 +13,8 @@ use super::lease::Waiting;
 use super::prepare::Task;
 
 impl Loader {
-    /// Returns the manifest as JSON, which is not reported yet. `None` if the fleet has the data by
-    /// now, or if one worker must prepare it.
+    /// Returns the manifest as JSON, without reporting it. Returns `None` if the fleet has the data
+    /// by now, or if a single worker must prepare the data.
     pub(super) async fn prepare_together(
         &self,
         preparation: &Preparation,
@@ -29,12 +29,14 @@ impl Loader {
         let Some(division) = Division::of(&dataset, valid.as_ref(), preparation) else {
             return Ok(None);
         };
+
         let mut results = Vec::new();
         for step in division.steps() {
             match self.do_step(&whole, &division, *step, &results, slot).await {
                 Ok(Some(of_step)) => results.push(of_step),
-                // Nothing refers to the files of earlier steps, so they may be gone. If it is the
-                // dataset, preparing it alone says so.
+                // Nothing refers to the files of earlier steps, so those files may have been
+                // deleted. If the dataset itself is damaged, the fallback to a single worker
+                // reports that.
                 Ok(None)
                 | Err(AttemptEnd::Failed {
                     failure: Failure::DamagedData,
@@ -43,13 +45,15 @@ impl Loader {
                 Err(end) => return Err(end),
             }
         }
+
         let manifest = division.join(&results).map_err(invalid)?;
         let json = serde_json::to_string(&manifest);
         json.map(Some).map_err(|e| failed(Failure::Io, e))
     }
 
-    /// Does free parts of the step after those with `results`, until all are done. Returns their
-    /// results, unless the work has ended.
+    /// Works on unclaimed parts of `step` until all its parts are done. `results` holds the results
+    /// of the earlier steps. Returns the results of the parts, or `None` if the shared preparation
+    /// has ended.
     async fn do_step(
         &self,
         whole: &Task<'_>,
@@ -76,6 +80,7 @@ impl Loader {
             if step != PrepareStep::Split {
                 stage.set((activity, reply.done, reply.total));
             }
+
             let lease = match (reply.answer, lease) {
                 (LeaseAnswer::Results(results), _) => return Ok(Some(results)),
                 (LeaseAnswer::Prepared, _) => return Ok(None),
@@ -85,6 +90,7 @@ impl Loader {
                     continue;
                 }
             };
+
             let number = lease.part as usize;
             let result = self.do_part(whole, division, PendingPart { results, number }, slot);
             if !lease.finish(result.await?).await {
@@ -105,6 +111,7 @@ impl Loader {
         {
             return Ok(stored);
         }
+
         let task = Task {
             dataset: whole.dataset.clone(),
             valid: whole.valid.clone(),

@@ -43,20 +43,24 @@ impl Agent {
         has_unsent: bool,
     ) -> Result<(Agent, Inputs), WorkerError> {
         let worker = info.worker;
-        // Only now, so that a start that fails early keeps the id that the coordinator knows.
+        // The owner is replaced only now, so that a start that fails early keeps the worker id that
+        // the coordinator knows.
         let replaces = folder.replace_owner(worker)?.filter(|id| *id != worker);
+
         let cache = folder.cache.clone();
         let health = Arc::new(health);
         let seed = worker.0;
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
         let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
         tracing::info!(worker = %worker, name = info.name, slots = count, numerics = info.numerics, "worker starts");
+
         let heartbeat_ms = u64::try_from(config.heartbeat.as_millis()).unwrap_or(u64::MAX);
         let session = Session::new(SessionConfig {
             heartbeat_ms,
             replaces,
             ..SessionConfig::new(worker, count)
         });
+
         let clock = Clock::start();
         let lifetime = config.lifetime();
         let link = Link::start(
@@ -70,6 +74,7 @@ impl Agent {
             },
             seed,
         );
+
         let reports = SharedReports::new(config.report_bytes_max);
         let report_task = tokio::spawn(
             reports
@@ -81,8 +86,10 @@ impl Agent {
         let (disk_sender, disk_error) = watch::channel(None);
         let data_dir = config.data_dir.clone();
         tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender));
+
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
+
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
         let outputs = OutputStorage::new(config, &folder.spool, fetcher.clone());
         let host = Host {
@@ -110,6 +117,7 @@ impl Agent {
             },
         };
         let loader = Loader::new(fetcher, host, request_sender);
+
         let (event_sender, slot_events) = mpsc::channel(QUEUE_MAX);
         let (result_sender, task_results) = mpsc::channel(QUEUE_MAX);
         let spawner =
@@ -117,6 +125,7 @@ impl Agent {
         let threads = machine::threads(cores, &slots, &slots[..1]);
         let slot_config = SlotConfig::new(&config.executor, threads);
         let (order_senders, slot_tasks) = spawner.start_slots(count, &slot_config, &event_sender);
+
         let agent = Agent {
             clock,
             session,
@@ -150,6 +159,7 @@ impl Agent {
             joins_again: false,
         };
         health::log_changes(&[], &agent.health_conditions);
+
         let inputs = Inputs {
             slot_events,
             task_results,
@@ -158,7 +168,7 @@ impl Agent {
         Ok((agent, inputs))
     }
 
-    /// Takes over the results of an earlier worker.
+    /// Takes over the unsent results of an earlier worker.
     pub(super) fn adopt(&mut self, unsent: Unsent) {
         tracing::info!("first sending the results that an earlier worker in this folder has left");
         self.joins_again = true;

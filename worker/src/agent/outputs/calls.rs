@@ -1,13 +1,14 @@
-//! The two calls to the coordinator. Both are repeated while the coordinator cannot be reached.
+//! The two calls to the coordinator about outputs. Both are retried while the coordinator is
+//! unreachable.
 
 use bonfire_domain::model::outputs::{Delivery, Inquiry, OutputPolicy, Writer};
 
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
-/// Proves that the coordinator's log has a delivery.
+/// Proves that a delivery is recorded in the coordinator's log.
 pub(super) struct DeliveryReceipt(());
 
-/// `bytes`: see [`Inquiry::bytes`].
+/// Asks the coordinator for the output policy of `writer`. For `bytes`, see [`Inquiry::bytes`].
 pub(super) async fn request_policy(
     fetcher: &BlobFetcher,
     writer: &Writer,

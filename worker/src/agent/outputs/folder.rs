@@ -22,13 +22,14 @@ use serde::{Deserialize, Serialize};
 use super::list::entries;
 use super::permission::DeletionPermits;
 
-/// The parent of the folders that are set aside. Lies in the worker's data folder, beside `spool`.
+/// The parent of the folders that are set aside. It is in the worker's data folder, next to
+/// `spool`.
 pub(super) const SET_ASIDE_FOLDER: &str = "outputs";
 pub(super) const TRASH_PREFIX: &str = "trash-";
 const RECORD_FILE: &str = "record.json";
 
-/// What a later process must know to store an attempt's outputs. Later versions read the record, so
-/// a new field needs a default.
+/// What a later process must know to store an attempt's outputs. Newer versions read old records,
+/// so every new field needs a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OutputRecord {
@@ -36,24 +37,25 @@ pub struct OutputRecord {
     pub writer: Option<Writer>,
     /// The name of the attempt's folder in `spool`.
     pub spool: String,
-    /// A digest of the worker's token. Another fleet has the same ids.
+    /// A digest of the worker's token. It identifies the fleet, because different fleets use the
+    /// same ids.
     pub fleet: String,
-    /// In the folder of an account, the seal proves that the user has not named another trial as
-    /// the writer.
+    /// In the folder of a user account, this keyed hash proves that the user has not changed
+    /// `writer` to another trial.
     pub seal: Option<String>,
     /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
     pub keep: Option<Vec<String>>,
     pub secrets: Vec<String>,
     pub secret_values: String,
     pub has_failed: bool,
-    /// Whether checkpoints may not have reached the fleet. True until the attempt has ended in
-    /// order.
+    /// Whether some checkpoints may not have reached the fleet. True until the attempt has ended
+    /// cleanly.
     pub is_cut_short: bool,
-    /// Whether the leader has told the attempt to give up its checkpoints.
+    /// Whether the leader has told the attempt to discard its checkpoints.
     pub is_discarded: bool,
     /// Whether the checkpoints that did not reach the fleet were turned back into files.
     pub is_unpacked: bool,
-    /// Since when the fleet has refused the files.
+    /// When the fleet first refused the files.
     pub since: Option<WallMs>,
 }
 
@@ -72,12 +74,13 @@ pub struct AttemptFolders {
 }
 
 impl AttemptFolders {
-    /// `trial`: a path in the worker's `spool`.
+    /// `trial` is the trial's folder in the worker's `spool`.
     pub fn new(trial: &Path, record: OutputRecord) -> AttemptFolders {
         let name = match &record.writer {
             Some(Writer { id, trial, .. }) => {
                 let trial = trial.as_deref().unwrap_or("trial").replace('/', "-");
-                // The digest tells members apart, and the attempts of a restored fleet.
+                // The digest distinguishes the members of an attempt, and the attempts of a
+                // restored fleet.
                 let digest = Digest::of(record.spool.as_bytes()).hex();
                 format!(
                     "{trial}-attempt-{}-{}",
@@ -87,6 +90,7 @@ impl AttemptFolders {
             }
             None => format!("unknown-{}", record.spool),
         };
+
         AttemptFolders {
             spool: trial.with_file_name(&record.spool),
             record_file: trial.with_extension("json"),
@@ -100,7 +104,7 @@ impl AttemptFolders {
         }
     }
 
-    /// A folder in `spool` that has a record.
+    /// Reads a trial's folder in `spool`. `None` if the folder has no record.
     pub(super) fn read(trial: &Path) -> Option<AttemptFolders> {
         let record =
             read_record(&trial.with_extension("json")).filter(|record| !record.spool.is_empty());
@@ -159,14 +163,16 @@ impl AttemptFolders {
         written.inspect_err(|_| drop(fs::remove_file(&partial_file)))
     }
 
-    /// The record moves last. So a later start finishes what a crash has interrupted, and nobody
-    /// sees half a folder.
+    /// Moves the folders aside. The record moves last, so the next start of the worker can finish a
+    /// move that a crash has interrupted, and nobody sees a half-moved folder.
     pub(super) fn set_aside(&self) -> io::Result<()> {
-        // On a full disk, the earlier record must do, which permits no more than the new record.
+        // If the disk is full, the earlier record stays. That is safe: it permits no more deletions
+        // than the new record.
         let _ = self.write_record();
         if self.is_aside() {
             return Ok(());
         }
+
         let mut aside = self.aside.clone();
         // Two fleets that have used this data folder may have given a trial the same name.
         while aside.join(RECORD_FILE).exists() {
@@ -176,17 +182,18 @@ impl AttemptFolders {
             .recursive(true)
             .mode(0o700)
             .create(&aside)?;
+
         let moved = AttemptFolders::at_aside_path(OutputRecord::default(), aside);
         move_if_present(&self.spool, &moved.spool)?;
         move_if_present(&self.trial, &moved.trial)?;
         fs::rename(&self.record_file, moved.record_file)
     }
 
-    /// Deletes what the permits cover and what is not an output, and sets the rest aside. No other
-    /// code deletes an attempt's outputs (I23). The files are listed anew, so a file that was
-    /// written after the permits were given stays.
+    /// Deletes the files that `permits` covers and the files that are not outputs, and sets the
+    /// rest aside. No other code deletes an attempt's outputs (I23). The files are listed again
+    /// here, so a file that was written after the permits were given is kept.
     ///
-    /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
+    /// Returns the folders that were renamed for deletion, which [`empty_trash`] must still remove.
     pub(super) fn delete(&self, permits: &DeletionPermits) -> io::Result<Vec<PathBuf>> {
         let mut staying: BTreeSet<PathBuf> = self
             .list()
@@ -202,8 +209,8 @@ impl AttemptFolders {
 
         if !staying.is_empty() {
             staying.extend(self.links().keys().map(|name| self.work().join(name)));
-            // The files at the top of the attempt's folder are metadata, and `work` may be a link.
-            // The next listing needs both.
+            // Keep the top-level files of the attempt's folder, which are metadata, and `work` if
+            // it is a link. The next listing needs both.
             let inner = entries(&self.trial)
                 .filter(|path| !path.is_symlink())
                 .chain(entries(&self.spool).filter(|path| path.is_dir()));

@@ -7,10 +7,11 @@ use super::folder::AttemptFolders;
 use super::list::walk;
 use super::recovery::running_folders;
 
-/// With less free space, a disk is full whatever the program has said.
+/// With less free space than this, the disk counts as full, whatever error the program has
+/// reported.
 const FREE_BYTES_MIN: u64 = 1 << 20;
-/// The files of the program that has filled the disk may be gone before a slower neighbour has
-/// exited.
+/// How long a full disk is remembered. The files of the program that filled the disk may be deleted
+/// before a slower program on the same disk has exited.
 const REMEMBER_FOR: Duration = Duration::from_secs(60);
 
 /// Whose files have filled the disk on which a program has failed.
@@ -25,8 +26,8 @@ pub enum FullDiskCause {
 pub(super) struct LastFullDisk(Arc<Mutex<Option<(Instant, u64)>>>);
 
 impl LastFullDisk {
-    /// `error`: how the program has failed. Returns `None` if the disk was not full. Blocks on the
-    /// disk.
+    /// Finds out whose files have filled the disk, for a program that has failed with `error`.
+    /// Returns `None` if the disk was not full. Does blocking I/O.
     pub fn find_cause(&self, folder: &AttemptFolders, error: &str) -> Option<FullDiskCause> {
         let (Some(spool), Some((free, total))) = (
             folder.trial.parent(),
@@ -40,8 +41,9 @@ impl LastFullDisk {
             .filter(|(at, _)| at.elapsed() < REMEMBER_FOR)
             .map(|(_, bytes)| bytes);
 
-        // The error alone may be about another disk. But the cache or the program may have freed a
-        // little space since.
+        // The error message alone is not enough, because it may be about another disk. But the
+        // threshold is generous, because the cache or the program may have freed some space since
+        // the error.
         let was_full = error.contains("No space left on device")
             && (free < total / 20 || earlier_bytes.is_some());
         if free >= FREE_BYTES_MIN && !was_full {

@@ -18,8 +18,8 @@ impl AttemptFolders {
         };
 
         let work = self.work();
-        // Unlike `work`, this is the path that the program has seen, also after the folder was set
-        // aside.
+        // The working directory's path as the program saw it. Unlike `work`, this path stays the
+        // same after the folder is set aside.
         let seen_work = fs::read_link(work_folder(&self.spool)).unwrap_or_else(|_| work.clone());
 
         // `bonfire.tune` makes links to its caller's files.
@@ -62,6 +62,7 @@ impl AttemptFolders {
             {
                 continue;
             }
+
             for entry in entries {
                 match entry.file_type() {
                     Ok(kind) if kind.is_dir() => folders.push(entry.path()),
@@ -77,7 +78,8 @@ impl AttemptFolders {
     }
 }
 
-/// The way from a link to its target. Both are relative to the working directory.
+/// The relative path from the link `name` to `target`. Both arguments are relative to the working
+/// directory.
 fn relative_target(name: &str, target: &Path) -> Option<String> {
     let mut above = Path::new(name).ancestors().skip(1).enumerate();
     let way = above.find_map(|(levels, folder)| {

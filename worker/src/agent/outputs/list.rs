@@ -14,20 +14,20 @@ use bonfire_runtime::protocol::spool::{
 
 use super::folder::AttemptFolders;
 
-/// The folder for checkpoints that did not reach the fleet: in the attempt's folder, and among the
-/// artifacts.
+/// The name of the folder for checkpoints that did not reach the fleet. It is used both in the
+/// attempt's folder and in artifact names.
 pub(super) const UNSTORED: &str = "unstored-checkpoints";
 /// In the attempt's folder, a plain `bonfire.save` of rank N writes `rank-N.json`, and links its
 /// files into `rank-N`.
 const RANK_PREFIX: &str = "rank-";
 /// Stands for `..` in the names of artifacts.
 const PARENT: &str = "parent";
-/// The trials of `bonfire.tune` have this folder in their working directory, and the caller's
-/// folders in `MIRROR` beside it.
+/// The trials of `bonfire.tune` have this folder in their working directory. The caller's folders
+/// are in `MIRROR`, next to the working directory.
 pub(super) const FUNCTION_FOLDER: &str = ".bonfire-function";
 const MIRROR: &str = "mirror";
-/// Beside a shared working directory, `bonfire.save` has folders here in which the ranks wait for
-/// each other.
+/// This folder is next to a shared working directory. `bonfire.save` creates subfolders in it as
+/// barriers, at which the ranks wait for each other.
 const BARRIER_FOLDER: &str = "meetings";
 
 /// A file that a program has written.
@@ -42,16 +42,17 @@ pub(super) struct OutputFile {
     pub role: OutputRole,
 }
 
-/// What kind of file an output is, above all in relation to the program's checkpoints.
+/// The kind of an output file, mainly its relation to the program's checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum OutputRole {
-    /// The last checkpoint that was made of this version of the file has this step.
+    /// The file is in a checkpoint. Holds the step of the last checkpoint with this version of the
+    /// file.
     Saved(u64),
     /// The file went into a checkpoint that another member reports.
     Shared,
     /// The file is meant for a checkpoint that was never made, and may be incomplete.
     Unsaved,
-    /// The file has the best weights if the checkpoints were given the wrong values.
+    /// The file may hold the best weights, in case the checkpoints were given the wrong values.
     PossiblyBest,
     Cache,
     Credentials,
@@ -82,6 +83,7 @@ impl AttemptFolders {
         let is_hidden =
             |path: &Path| path.parent() == Some(&home) && name_of(path).starts_with('.');
         files.extend(walk(&home, "home/", &is_hidden));
+
         let links = self.files_of_further_ranks();
         let inodes: BTreeSet<u64> = files
             .iter()
@@ -96,8 +98,9 @@ impl AttemptFolders {
         );
 
         if self.record.is_cut_short {
-            // Copies keep the time of their originals, but an archive keeps only whole seconds.
-            // Equal files are stored once in any case.
+            // Skip copies whose originals are listed. A copy keeps its original's modification
+            // time, but an archive keeps only whole seconds, so a copy may be missed. Identical
+            // files are stored only once anyway.
             let originals = files.iter().filter(|file| {
                 matches!(
                     file.role,
@@ -114,8 +117,8 @@ impl AttemptFolders {
         files
     }
 
-    /// What the local ranks have first passed to a plain `bonfire.save`, by the names of their
-    /// folders.
+    /// What each local rank first passed to a plain `bonfire.save`, keyed by the name of the rank's
+    /// folder.
     pub(super) fn rank_parts(&self) -> BTreeMap<String, RankPart> {
         let read = |path: PathBuf| {
             let rank = name_of(&path)
@@ -145,13 +148,14 @@ impl AttemptFolders {
         let work = self.work();
         let mut files = walk(&work, "", &|_| false);
         files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.modified)));
-        // A function that ends in order links the files that it has written in the mirror into the
+
+        // A function that ends cleanly links the files that it has written in the mirror into the
         // working directory.
         let is_linked =
             sent.keys().any(|name| name.starts_with(FUNCTION_FOLDER)) && !self.record.is_cut_short;
         let lock = guest_lock(&self.trial);
         let barriers = self.trial.join(BARRIER_FOLDER);
-        // The program may use these two names as well.
+        // The program may use these two names too, so only bonfire's own marker files are skipped.
         let is_marker = |path: &Path| {
             if path.parent() == Some(&barriers) {
                 ["-written", "-copied"]
@@ -173,6 +177,7 @@ impl AttemptFolders {
         saved.sort_by_key(|(_, step)| *step);
         let saved: BTreeMap<_, _> = saved.into_iter().collect();
         let finals = final_versions(&self.spool);
+
         let links = if saved.is_empty() {
             Links::new()
         } else {
@@ -183,6 +188,7 @@ impl AttemptFolders {
             .filter_map(|(name, target)| Some(link_target(name, target)?.into()))
             .filter(|target| sources.contains(target))
             .collect();
+
         for file in files
             .iter_mut()
             .filter(|file| file.role == OutputRole::Other)
@@ -192,17 +198,17 @@ impl AttemptFolders {
                 .strip_prefix(&work)
                 .map(Path::to_owned)
                 .unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
-            // A copy in another place, such as `best/model.pt`, may have the same version. The
-            // program wants that file to outlast the checkpoint.
+            // A copy elsewhere, such as `best/model.pt`, may have the same version as the
+            // checkpoint's source. The program wants that copy to outlast the checkpoint.
             let is_source = path.ancestors().any(|above| sources.contains(above));
-            // So does a link such as `best.pt`, and the end of a training. With `keep`, the spec
-            // itself says which files stay.
+            // The target of a link such as `best.pt`, and a file saved at the end of training, must
+            // also outlast the checkpoint. With `keep`, the spec itself says which files stay.
             let outlasts = self.record.keep.is_none()
                 && (finals.contains(&file.version())
                     || path.ancestors().any(|above| linked.contains(above)));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
-                // The file is also in a checkpoint. But that checkpoint has another value, so the
-                // fleet may delete it.
+                // The file is also in a checkpoint, but that checkpoint has a different value, so
+                // the fleet may delete the checkpoint.
                 _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
                 Some(_) if outlasts => OutputRole::Other,
                 Some(Some(step)) => OutputRole::Saved(*step),
@@ -213,11 +219,12 @@ impl AttemptFolders {
                 None => OutputRole::Other,
             };
         }
+
         files
     }
 
-    /// What further ranks have last passed to a plain `bonfire.save`, unless they have named the
-    /// same file as rank 0.
+    /// The files that ranks other than 0 last passed to a plain `bonfire.save`. Skips ranks that
+    /// named the same file as rank 0.
     fn files_of_further_ranks(&self) -> Vec<OutputFile> {
         let parts = self.rank_parts();
         let first = parts.get("rank-0").map(|part| &part.place);
@@ -304,7 +311,7 @@ pub(super) fn walk(
     files
 }
 
-/// Virtual environments count as caches.
+/// Whether `folder`, with the entries `inner`, is a cache. Virtual environments count as caches.
 pub(super) fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
     let is_marker = |path: &PathBuf| {
         ["CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"]

@@ -1,5 +1,5 @@
-//! The proofs without which no output is deleted (invariant I23). Each constructor takes the
-//! evidence for its case.
+//! The proofs that are required to delete an output (invariant I23). Each constructor takes the
+//! evidence for one reason to delete.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ impl Permission {
         }
     }
 
-    // A person has said so.
+    // A person has asked for the deletion.
 
     pub fn by_checkpoint_keep(role: OutputRole, facts: &AttemptFacts) -> Option<Permission> {
         let is_replaced =
@@ -64,15 +64,15 @@ impl Permission {
         (is_named == Some(false)).then_some(Permission("does not match keep"))
     }
 
-    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. A lost
-    /// worker gets the same order.
+    /// `is_discarded`: whether the leader has told the attempt to discard its checkpoints. That
+    /// alone is not enough, because a lost worker gets the same order.
     pub fn by_cancel(is_discarded: bool, facts: &AttemptFacts) -> Option<Permission> {
         (is_discarded && facts.is_cancelled && !facts.is_broken)
             .then_some(Permission("belongs to a checkpoint that was given up"))
     }
 
-    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the fleet for which the
-    /// folder was made.
+    /// `is_same_fleet`: whether the fleet that has deleted the sweep is the fleet for which the
+    /// folder was created.
     pub fn by_deletion(is_same_fleet: bool) -> Option<Permission> {
         is_same_fleet.then_some(Permission("its sweep is deleted"))
     }
@@ -82,7 +82,7 @@ impl Permission {
         is_over.then_some(Permission("not stored within limits.output_keep_seconds"))
     }
 
-    // A search has beaten the trial.
+    // The trial has lost in a search.
 
     pub fn beaten(facts: &AttemptFacts) -> Option<Permission> {
         facts.is_beaten.then_some(Permission(ONLY_FOR_THE_BEST))
@@ -98,8 +98,8 @@ impl Permission {
         }
     }
 
-    /// For a checkpoint that the program had only opened. Beside other files, an empty file may be
-    /// a marker.
+    /// Permits deleting a checkpoint that the program had opened but not written. All its files
+    /// must be empty, because an empty file next to other files may be a marker.
     pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a OutputFile>) -> Option<Permission> {
         checkpoint
             .all(|file| file.bytes == 0)

@@ -11,7 +11,7 @@ use super::folder::{AttemptFolders, OutputRecord, SET_ASIDE_FOLDER, TRASH_PREFIX
 use super::list::{entries, name_of};
 use super::permission::{DeletionPermits, Permission};
 
-/// The start of the names of the folders with working directories.
+/// The name prefix of the folders that contain working directories.
 pub const TRIAL_PREFIX: &str = "trial-";
 const SPOOL: &str = "spool";
 
@@ -26,8 +26,8 @@ pub fn tidy_folder(data_folder: &Path) -> bool {
         }
     }
 
-    // A program that writes to `../../results` makes a folder here. So only the worker's own names
-    // are deleted.
+    // A program that writes to `../../results` creates a folder in `spool`, so delete only entries
+    // with names that the worker itself uses.
     let is_ours = |path: &PathBuf| {
         let name = name_of(path);
         let is_attempt =
@@ -49,7 +49,7 @@ pub fn tidy_folder(data_folder: &Path) -> bool {
             .collect(),
     );
 
-    // Only an empty folder can be removed in this way.
+    // `remove_dir` succeeds only for an empty folder.
     let stays = |folder: PathBuf| fs::remove_dir(&folder).is_err() && folder.exists();
     stays(spool) | stays(data_folder.join(SET_ASIDE_FOLDER))
 }
@@ -76,8 +76,8 @@ pub fn delete_outputs_of_sweep(data_folder: &Path, sweep: &str) {
     }
 }
 
-/// Lets the worker of the data folder `to` store what a crash has left in `from`. The caller must
-/// hold the lock of `from`.
+/// Moves the outputs that a crash has left in the data folder `from` to the data folder `to`, so
+/// that the worker of `to` stores them. The caller must hold the lock of `from`.
 pub fn hand_over_outputs(from: &Path, to: &Path) {
     tidy_folder(from);
     let target = to.join(SET_ASIDE_FOLDER);
@@ -120,7 +120,7 @@ pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
 }
 
 impl super::OutputStorage {
-    /// The folder of an attempt that an earlier worker has left to send.
+    /// The folder of an attempt whose results an earlier worker has left unsent.
     pub fn folder_of(&self, id: AttemptId) -> Option<AttemptFolders> {
         running_folders(&self.data_folder.join(SPOOL)).find(|folder| folder.id() == Some(id))
     }
@@ -139,7 +139,7 @@ pub(super) fn running_folders(spool: &Path) -> impl Iterator<Item = AttemptFolde
         .filter_map(|trial| AttemptFolders::read(&trial))
 }
 
-/// Includes folders of which only the record is left.
+/// The trial folders in `spool`, including folders of which only the record is left.
 fn trial_folders(spool: &Path) -> std::collections::BTreeSet<PathBuf> {
     let paths = entries(spool).filter(|path| name_of(path).starts_with(TRIAL_PREFIX));
     paths.map(|path| path.with_extension("")).collect()

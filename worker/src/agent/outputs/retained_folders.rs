@@ -21,8 +21,8 @@ const POLL_INTERVAL_PER_FOLDER: Duration = Duration::from_millis(200);
 /// The time after which a failed upload is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The last try for each folder. Reading a folder may take long, so a folder is only read again if
-/// the result may differ.
+/// The last try to store each folder. Reading a folder can be slow, so a folder is read again only
+/// if the result may differ.
 pub(super) type StoreTriesByFolder = BTreeMap<PathBuf, LastStoreTry>;
 
 /// The policy under which the worker last tried to store a folder, and when that try failed, if it
@@ -35,7 +35,7 @@ pub(super) struct LastStoreTry {
 impl LastStoreTry {
     fn is_outdated(&self, policy: Option<&OutputPolicy>) -> bool {
         let has_changed = match (&self.policy, policy) {
-            // The free space changes all the time, so only a clear gain counts.
+            // The free space changes constantly, so only a clear increase counts as a change.
             (Some(old), Some(new)) => {
                 let gain = new.room_bytes.saturating_sub(old.room_bytes);
                 gain > old.room_bytes / 20
@@ -56,12 +56,13 @@ impl OutputStorage {
         }
     }
 
-    /// Whether files that are set aside are being stored.
+    /// Whether files that were set aside are being stored right now.
     pub fn is_busy(&self) -> bool {
         self.is_storing.load(Ordering::Relaxed)
     }
 
-    /// The last poll before the worker exits. Gives up after `stall_timeout` without progress.
+    /// Polls one last time before the worker exits. Gives up after `stall_timeout` without
+    /// progress.
     pub async fn finish(&self, stall_timeout: Duration) {
         self.deletions.close();
         let mut last = std::pin::pin!(async {
@@ -78,7 +79,7 @@ impl OutputStorage {
         }
     }
 
-    /// Returns the number of folders.
+    /// Polls each folder once, and returns the number of folders.
     async fn poll_folders(&self) -> u32 {
         let mut last_tries = self.last_tries.lock().await;
         let data_folder = self.data_folder.clone();
@@ -117,8 +118,8 @@ impl OutputStorage {
 
         self.is_storing.store(true, Ordering::Relaxed);
         let (mut permits, report) = self.store_folder(&mut folder).await;
-        // No fleet will ask for these files. The files of a known attempt expire in `store_folder`,
-        // after a last try to store them.
+        // No fleet will ask for the files of an unknown attempt, so they expire here. The files of
+        // a known attempt expire in `store_folder`, after a last try to store them.
         let is_foreign = folder.record.writer.is_none()
             || policy
                 .as_ref()

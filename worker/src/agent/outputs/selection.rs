@@ -12,7 +12,7 @@ use super::list::{OutputFile, OutputRole};
 use super::permission::Permission;
 
 const MB: u64 = 1_000_000;
-/// The number of files and of bytes that a beaten trial keeps.
+/// How many files and bytes are kept for a trial that has lost in a search.
 const USUAL_BUDGET: StorageBudget = StorageBudget {
     files: 100,
     bytes: 100 * MB,
@@ -25,7 +25,7 @@ const NO_FREE_SPACE: &str = "the coordinator's disk has no room";
 /// What happens to one output file.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum OutputDecision {
-    /// `is_large`: the fleet keeps the file only until the trial is beaten.
+    /// `is_large`: the fleet keeps the file only until the trial loses in its search.
     Store {
         is_large: bool,
     },
@@ -41,7 +41,7 @@ pub(super) struct SelectionRules<'a> {
     pub record: &'a OutputRecord,
     pub policy: &'a OutputPolicy,
     pub facts: &'a AttemptFacts,
-    /// The start of the names of the artifacts.
+    /// The prefix of the artifact names.
     pub prefix: &'a str,
     /// A temporary worker's disk may disappear with the worker, so the operator's limit does not
     /// apply.
@@ -78,10 +78,12 @@ impl SelectionRules<'_> {
             .keep
             .as_ref()
             .map(|patterns| compile_patterns(patterns, &mut problems));
-        // A pattern with a mistake may have been meant to name the weights.
+        // Ignore `keep` if a pattern is invalid: that pattern may have been meant to match the
+        // weights.
         let keep = keep.filter(|_| problems.is_empty());
-        // Of equally important files the newest come first, because a training writes its result at
-        // the end.
+
+        // Among equally important files the newest come first, because training writes its result
+        // at the end.
         files.sort_by_cached_key(|file| {
             (
                 !self.is_rescued(file),
@@ -102,15 +104,18 @@ impl SelectionRules<'_> {
         });
         let mut allowed_bytes = self.policy.bytes_max.saturating_sub(facts.stored_bytes);
         let mut free_bytes = self.policy.room_bytes;
+
         let mut decide = |file: &OutputFile| {
             if let Some(decision) = self.decide_without_limits(file, keep.as_ref(), empty) {
                 return decision;
             }
+
             let is_wanted = keep.is_some() || self.is_rescued(file);
             let is_large = !is_wanted && facts.competes && !usual_budget.take(file);
             if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
                 return OutputDecision::Delete(permission);
             }
+
             let reason = match check_artifact_name(&format!("{}{}", self.prefix, file.name)) {
                 _ if file.role == OutputRole::Unreadable => "the folder cannot be read",
                 _ if file.name.contains(char::REPLACEMENT_CHARACTER) => "its name is not UTF-8",
@@ -133,11 +138,13 @@ impl SelectionRules<'_> {
             };
             OutputDecision::Leave(reason.to_owned())
         };
+
         let decisions: Vec<OutputDecision> = files.iter().map(&mut decide).collect();
         (files.into_iter().zip(decisions).collect(), problems)
     }
 
-    /// `None` for a file that is stored if the limits allow.
+    /// Decides about a file without regard to size limits. `None` means: store the file if the
+    /// limits allow.
     fn decide_without_limits(
         &self,
         file: &OutputFile,
@@ -166,8 +173,8 @@ impl SelectionRules<'_> {
             }
             OutputRole::Unsaved if empty.is_some() => empty,
             _ if is_named == Some(true) => None,
-            // `keep: []` gives up what may be a checkpoint. After a crash or a loss, the file may
-            // be the newest whole checkpoint.
+            // `keep: []` discards files that may be a checkpoint, except after a crash or a lost
+            // worker: then such a file may be the newest complete checkpoint.
             OutputRole::Unsaved | OutputRole::PossiblyBest
                 if keeps_nothing && !self.record.is_cut_short =>
             {
@@ -175,8 +182,8 @@ impl SelectionRules<'_> {
             }
             OutputRole::Unreadable if keeps_nothing => Permission::by_keep(is_named),
             OutputRole::Shared if facts.is_running => return Some(OutputDecision::Wait),
-            // `keep` does not apply to checkpoints, and so never gives up a checkpoint that the
-            // fleet lacks.
+            // `keep` does not apply to checkpoints, so it never discards a checkpoint that the
+            // fleet has not stored.
             OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved => {
                 checkpoint_permission.or(Permission::by_cancel(self.record.is_discarded, facts))
             }

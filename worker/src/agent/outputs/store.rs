@@ -64,9 +64,10 @@ impl FolderStoreTask<'_> {
         {
             unstored_checkpoints::unpack_all(fetcher, self.folder, facts).await;
         }
+
         let mut decisions = self.choose(self.undecided().await, &policy, facts).await;
         if bytes_to_store(&decisions) >= RESERVED_BYTES_MIN {
-            // Other workers may have taken the free space since the first answer.
+            // Other workers may have used up the free space since the policy was first requested.
             policy.room_bytes = request_policy(fetcher, &self.writer, bytes_to_store(&decisions))
                 .await?
                 .room_bytes;
@@ -78,6 +79,7 @@ impl FolderStoreTask<'_> {
                 )
                 .await;
         }
+
         fetcher
             .left_bytes
             .store(bytes_to_store(&decisions), Ordering::Relaxed);
@@ -94,9 +96,11 @@ impl FolderStoreTask<'_> {
                 OutputDecision::Wait => {}
             }
         }
+
         let (mut delivery, uploaded) = self
             .upload(sets, &policy, facts.entries_left, &mut left)
             .await?;
+
         let expired =
             self.folder.record.since.and_then(|since| {
                 Permission::by_time_limit(since, clock::wall(), policy.keep_seconds)
@@ -104,6 +108,7 @@ impl FolderStoreTask<'_> {
         if let Some(permission) = expired {
             deleted.extend(left.drain(..).map(|(file, _)| (file, permission)));
         }
+
         for (reason, files) in group_by_reason(
             deleted
                 .iter()
@@ -116,7 +121,8 @@ impl FolderStoreTask<'_> {
                     .map(|file| file.name.clone())
                     .collect::<Vec<_>>(),
             );
-            // The other deletions are what the spec has asked for, so only the log names them.
+            // Only losses are reported in the delivery. The spec has asked for the other deletions,
+            // so they appear only in the trial's log.
             let is_loss = [Permission::beaten(facts), expired]
                 .iter()
                 .flatten()
@@ -124,16 +130,19 @@ impl FolderStoreTask<'_> {
             delivery.deleted.extend(is_loss.then(|| note.clone()));
             self.messages.push(note);
         }
+
         self.note_replaced(&deleted, facts);
         delivery.left = self.notes_on(&left);
         delivery.parts = self.folder.rank_parts().into_values().collect();
-        // An empty delivery says that a lost worker had nothing, or that nothing is left any more.
+        // Even an empty delivery can be needed: it tells the coordinator that a lost worker had no
+        // outputs, or that no files remain on the worker.
         if self.folder.is_aside()
             || facts.is_broken
             || delivery != Delivery::new(self.writer.clone())
         {
             self.deliver(&delivery, uploaded).await?;
         }
+
         deleted
             .iter()
             .for_each(|(file, permission)| self.permits.add(file, *permission));
@@ -169,7 +178,7 @@ impl FolderStoreTask<'_> {
         }
     }
 
-    /// The outputs without a permit.
+    /// The outputs that have no deletion permit yet.
     pub async fn undecided(&self) -> Vec<OutputFile> {
         let folder = self.folder.clone();
         let mut files = blocking(move || folder.list()).await;
@@ -177,7 +186,8 @@ impl FolderStoreTask<'_> {
         files
     }
 
-    /// For each reason, a note with the machine and the path of the files that stay.
+    /// One note for each reason why files stay on the worker, with the machine and the path of
+    /// those files.
     pub fn notes_on(&self, left: &RefusedFiles) -> Vec<String> {
         let note = |(reason, files): (&str, Vec<&OutputFile>)| {
             let paths: Vec<PathBuf> = files
@@ -192,6 +202,7 @@ impl FolderStoreTask<'_> {
                 .iter()
                 .filter_map(|path| Some(path.strip_prefix(common).ok()?.display().to_string()))
                 .collect();
+
             let machine = &self.outputs.machine;
             let common = common.display();
             let names = list_names(&names);
@@ -202,6 +213,7 @@ impl FolderStoreTask<'_> {
             };
             format!("not stored ({reason}{risk}), but left in {machine}:{common}: {names}")
         };
+
         let groups = group_by_reason(left.iter().map(|(file, reason)| (file, reason.as_str())));
         groups
             .into_iter()
@@ -231,13 +243,14 @@ impl FolderStoreTask<'_> {
             }
             .choose(files)
         };
+
         let decisions;
         (decisions, self.messages) = blocking(choose).await;
         decisions
     }
 
-    /// Uploads the usual and the large files. Returns the delivery that is still to be made, and
-    /// its files.
+    /// Uploads the usual and the large files. Returns the delivery that has not been sent yet, and
+    /// the files in that delivery.
     async fn upload(
         &mut self,
         sets: FilesToUpload,
@@ -258,13 +271,15 @@ impl FolderStoreTask<'_> {
         let mut uploaded = Vec::new();
         let mut since = Instant::now();
         let folder = self.folder.clone();
-        // A folder whose other files the fleet refuses comes here again and again.
+        // A folder with refused files is processed repeatedly. Its links are stored only the first
+        // time.
         let is_repeat = folder.record.since.is_some();
         let mut links = if is_repeat {
             Links::new()
         } else {
             blocking(move || folder.links()).await
         };
+
         let outward: Vec<_> = links
             .iter()
             .filter(|(name, target)| link_target(name, target).is_none())
@@ -292,10 +307,11 @@ impl FolderStoreTask<'_> {
                     Ok(()) => uploaded.push(file),
                     Err(reason) => left.push((file, reason)),
                 }
+
                 if since.elapsed() > PARTIAL_DELIVERY_INTERVAL {
                     let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
                     self.deliver(&part, std::mem::take(&mut uploaded)).await?;
-                    // The delivery has ended the reservation.
+                    // The delivery has released the reserved disk space, so reserve it again.
                     request_policy(
                         &uploader.fetcher,
                         &self.writer,

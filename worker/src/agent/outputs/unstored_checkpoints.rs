@@ -1,5 +1,5 @@
-//! Turns checkpoints that did not reach the fleet back into files. The program may have overwritten
-//! or deleted its own files since.
+//! Turns checkpoints that did not reach the fleet back into files, because the program may have
+//! overwritten or deleted the original files in the meantime.
 
 use std::fs;
 use std::io;
@@ -19,7 +19,8 @@ use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::publish::kept_files;
 
-/// A checkpoint that cannot be moved or unpacked stays, and counts as an output under another name.
+/// Unpacks all unstored checkpoints of an attempt. A checkpoint that cannot be moved or unpacked
+/// stays in place, and counts as an output under another name.
 pub(super) async fn unpack_all(
     fetcher: &BlobFetcher,
     folder: &AttemptFolders,
@@ -29,8 +30,8 @@ pub(super) async fn unpack_all(
     // Most entries are not checkpoints.
     blocking(move || entries(&spool).for_each(|path| drop(move_draft(&spool, &path)))).await;
     for checkpoint in packed_checkpoints(&folder.spool) {
-        // An uploaded checkpoint has no folder any more. But the coordinator has ignored the
-        // checkpoint if the worker counted as lost.
+        // An uploaded checkpoint no longer has a folder, but may still need unpacking: the
+        // coordinator has ignored the checkpoint if it considered the worker lost.
         let is_waiting = folder.spool.join(&checkpoint.folder).exists();
         if (is_waiting || Some(checkpoint.step) > facts.newest_step)
             && let Err(error) = unpack(fetcher, &folder.spool, &checkpoint).await
@@ -66,8 +67,8 @@ async fn unpack(
     let checkpoint_folder = spool.join(&checkpoint.folder);
     let cache = &fetcher.cache;
     let digest = checkpoint.manifest.digest;
-    // The manifest of a shared checkpoint waits here, and so do the chunks that an earlier version
-    // has written.
+    // The checkpoint's folder holds the manifest of a shared checkpoint, and any chunks that an
+    // earlier version of bonfire has written.
     let waiting: Vec<_> = entries(&checkpoint_folder)
         .filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?))
         .collect();
@@ -83,6 +84,7 @@ async fn unpack(
         .await
         .map_err(io::Error::other)?;
     let manifest: CheckpointManifest = serde_json::from_slice(&fs::read(cache.path(digest))?)?;
+
     let partial = spool.join("unpacking");
     crate::agent::blobs::remove(&partial).await;
     let parts: Vec<_> = manifest

@@ -18,7 +18,7 @@ use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
 /// Larger files are not searched for secrets: weights would contain a short secret by chance.
 const SEARCHED_BYTES_MAX: u64 = 16 << 20;
-/// Three chunks may be in memory at a time.
+/// The maximum size of a chunk. Up to three chunks are in memory at a time.
 const CHUNK_BYTES_MAX: u64 = 64 << 20;
 
 /// Files that stay on the worker, each with the reason.
@@ -29,16 +29,17 @@ pub(super) type RefusedFiles = Vec<(OutputFile, String)>;
 #[derive(Clone)]
 pub(super) struct OutputUploader {
     pub fetcher: BlobFetcher,
-    /// The start of the names of the artifacts.
+    /// The prefix of the artifact names.
     pub prefix: String,
-    /// `None` if the program has had secrets that this worker does not know.
+    /// The secret values to search for. `None` if the program had secrets that this worker does not
+    /// know.
     pub secrets: Option<Arc<[String]>>,
     pub blob_bytes_max: u64,
 }
 
 impl OutputUploader {
-    /// Uploads a file as one blob, and adds the blob to the set. The inner error says why the file
-    /// must stay.
+    /// Uploads a file as one blob, and adds the blob to `set`. The inner error says why the file
+    /// must stay on the worker.
     pub async fn add_entry(
         &self,
         file: &OutputFile,
@@ -50,6 +51,7 @@ impl OutputUploader {
             Ok(blob) => blob,
             Err(reason) => return Ok(Err(reason)),
         };
+
         self.fetcher.upload(blob.digest, &file.path).await?;
         set.entries
             .push((format!("{}{}", self.prefix, file.name), blob));
@@ -174,9 +176,10 @@ impl OutputUploader {
                     );
                 }
             }
+
             hasher.update(&piece);
             take(&piece).map_err(unreadable)?;
-            // A worker that leaves waits as long as this number grows.
+            // A worker that is shutting down keeps waiting as long as this counter grows.
             self.fetcher.sent_bytes.fetch_add(1, Ordering::Relaxed);
             piece.clear();
         }

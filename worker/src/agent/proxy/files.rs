@@ -1,5 +1,5 @@
-//! Answers the reader of a program with `data.stream`. Its address is in `BONFIRE_FILES`;
-//! `docs/contributing/protocol.md` has the requests.
+//! Serves the data reader of a program that uses `data.stream`. The program finds the URL in
+//! `BONFIRE_FILES`; `docs/contributing/protocol.md` describes the requests.
 
 mod tree;
 
@@ -25,22 +25,24 @@ pub use tree::{Source, Tree};
 
 /// Maximum number of ranges in a request.
 const RANGES_MAX: usize = 1 << 18;
-/// A range is four numbers: its position and length, and those of its piece.
+/// The encoded size of a range. A range is four numbers: its position and length, and the position
+/// and length of the chunk that contains it.
 const RANGE_BYTES: usize = 32;
-/// An answer is read and sent in parts of this size, so that it needs little memory.
+/// A response is read and sent in parts of this size, so that it needs little memory.
 const PART_BYTES: u64 = 16 << 20;
 const INDEX_PART_BYTES: usize = 1 << 20;
-/// Downloads count as wasted above this multiple of what the program has read. With more machines
-/// than the reader has lanes, each piece has rows of two machines, which is no fault of the cache.
+/// Downloads count as wasted above this multiple of the bytes that the program has read. The factor
+/// leaves a margin: with more machines than the reader has lanes, each chunk holds rows for two
+/// machines, and the cache is not to blame for that.
 const WASTE_FACTOR: u64 = 3;
 
-/// In a smaller cache, pieces that are downloaded ahead could push out the windows in which rows
-/// are shuffled.
+/// The minimum cache size for prefetching. In a smaller cache, prefetched chunks could evict the
+/// windows in which rows are shuffled.
 const AHEAD_CACHE_BYTES_MIN: u64 = 2 << 30;
-/// Maximum number of waiting requests to download ahead. Further ones are dropped.
+/// Maximum number of queued prefetch requests. Further requests are dropped.
 const AHEAD_REQUESTS_MAX: usize = 1_024;
 
-/// Shows a text with the sweep, once for each topic.
+/// Shows a warning on the sweep, once for each topic.
 pub type Warn = Box<dyn Fn(&str, String) + Send + Sync>;
 
 /// The files that one attempt may read.
@@ -56,8 +58,8 @@ pub struct FileStream {
     has_told_error: AtomicBool,
 }
 
-/// The ranges of a request that are not answered yet, each with its piece. The next one is the
-/// last.
+/// The unanswered ranges of a request, each with the chunk that contains it. They are in reverse
+/// order: the last element is served next.
 type Ranges = Vec<(Range<u64>, Range<u64>)>;
 
 type Refusal = (StatusCode, String);
@@ -96,7 +98,7 @@ pub(super) async fn respond(
 }
 
 impl FileStream {
-    /// - `cache_bytes`: what the cache of this worker may hold.
+    /// - `cache_bytes`: the capacity of this worker's cache.
     pub fn new(tree: Arc<Tree>, reader: PieceReader, cache_bytes: u64, warn: Warn) -> FileStream {
         let reader = Arc::new(reader);
         let (ahead, requests) = mpsc::channel(AHEAD_REQUESTS_MAX);
@@ -115,7 +117,7 @@ impl FileStream {
         }
     }
 
-    /// The number of files, their sizes, and their paths, each ended by a zero.
+    /// Responds with the number of files, their sizes, and their zero-terminated paths.
     async fn index(&self) -> Result<Response<Body>, Refusal> {
         let measure = |tree: &Tree| {
             let lengths = tree
@@ -129,7 +131,7 @@ impl FileStream {
         let tree = Arc::clone(&self.tree);
         let (sender, parts) = mpsc::channel(1);
 
-        // It ends when the program has gone.
+        // The task stops when the program disconnects.
         tokio::task::spawn_blocking(move || {
             let mut part = count.to_le_bytes().to_vec();
             let mut add = |items: &[&[u8]]| {
@@ -155,14 +157,15 @@ impl FileStream {
         Ok(Parts { parts, _task: None }.into_response(bytes))
     }
 
-    /// Looks at all files on another thread, because there may be millions.
+    /// Runs `work` on a blocking thread, because the tree may have millions of files.
     async fn on_tree<T: Send + 'static>(&self, work: fn(&Tree) -> T) -> Result<T, Refusal> {
         let tree = Arc::clone(&self.tree);
         let done = tokio::task::spawn_blocking(move || work(&tree)).await;
         done.map_err(|_| self.refusal(&FetchError::ShuttingDown))
     }
 
-    /// Where each row of a tar file begins, and where the last one ends.
+    /// Responds with the offset of each row of a tar file, and the offset at which the last row
+    /// ends.
     fn members(&self, call: &str) -> Result<Response<Body>, Refusal> {
         let number = call.strip_prefix("members/").and_then(|n| n.parse().ok());
         let file = number.and_then(|number| self.tree.file(number));
@@ -195,7 +198,7 @@ impl FileStream {
             self.tree.locate(range, &piece, &mut wanted);
         }
         if self.cache_bytes >= AHEAD_CACHE_BYTES_MIN {
-            // What is dropped is downloaded when it is read.
+            // If the prefetch request is dropped, its ranges are downloaded when they are read.
             let _ = self.ahead.try_send(wanted);
         }
         Ok(whole(Bytes::new()))
@@ -209,10 +212,11 @@ impl FileStream {
         if ranges.is_empty() {
             return Ok(whole(first));
         }
+
         let (sender, parts) = mpsc::channel(1);
         let task = tokio::spawn(async move {
             let mut part = Ok(first);
-            // An error closes the connection, and the warning has its reason.
+            // An error closes the connection. The warning on the sweep gives the reason.
             while sender.send(part).await.is_ok() && !ranges.is_empty() {
                 let read = self.read_part(&mut ranges).await;
                 part = read.map_err(|(_, text)| io::Error::other(text));
@@ -235,6 +239,7 @@ impl FileStream {
                 break;
             }
         }
+
         let bytes = self
             .reader
             .read(wanted)
@@ -244,8 +249,8 @@ impl FileStream {
         Ok(bytes.into())
     }
 
-    /// Warns if pieces leave the cache before their rows are used. What is downloaded ahead of its
-    /// use fits into the cache otherwise.
+    /// Counts the bytes read, and warns if chunks are evicted from the cache before their rows are
+    /// used. Without such evictions, everything downloaded but not yet used fits into the cache.
     fn count(&self, bytes: u64) {
         let read = self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let downloaded = self.reader.downloaded_bytes();
@@ -261,7 +266,8 @@ impl FileStream {
         }
     }
 
-    /// Also warns, since the program may hide the error.
+    /// Turns an error into a response. Also shows a warning, because the program may hide the
+    /// error.
     fn refusal(&self, error: &FetchError) -> Refusal {
         let text = match error {
             FetchError::Gone { .. } => format!(
@@ -277,7 +283,7 @@ impl FileStream {
     }
 }
 
-/// For each row group of Parquet, and each run of JSON Lines: the number of the file, and its rows,
+/// Lists each Parquet row group and each run of JSON Lines as four numbers: file number, row count,
 /// offset and size.
 fn row_groups(tree: &Tree) -> Bytes {
     let groups = tree.files().zip(0_u64..).flat_map(|((_, file), number)| {

@@ -20,8 +20,8 @@ pub(super) struct StepNumbers {
     /// The step and the epoch of the checkpoint from which the program continues, or 0.
     from_step: u64,
     from_epoch: u64,
-    /// For each metric, how often it had step 0. If a program that starts at 0 continues, the first
-    /// value is `from_step`.
+    /// For each metric, how often it was logged with step 0. If a program that counts from 0
+    /// resumes from a checkpoint, the count starts at `from_step`.
     zero_steps: BTreeMap<String, u64>,
     /// Whether the program calls its first epoch 0, as Lightning does. `None` before it has logged
     /// an epoch.
@@ -34,7 +34,7 @@ struct Metric<'a> {
     key: &'a str,
     value: &'a Value,
     timestamp: &'a Value,
-    /// The step as the program has logged it, and counted from 1.
+    /// `step` is the step as the program has logged it; `number` is that step counted from 1.
     step: u64,
     number: u64,
 }
@@ -58,8 +58,8 @@ impl StepNumbers {
         }
     }
 
-    /// The lines for the metrics file, for a call that logs one or several metrics. They may belong
-    /// to different steps.
+    /// The lines for the metrics file, for a call that logs one or several metrics. The metrics may
+    /// belong to different steps.
     pub fn metrics_lines(&mut self, call: &Map<String, Value>) -> String {
         let single = [Value::Object(call.clone())];
         let metrics = call
@@ -114,8 +114,9 @@ impl StepNumbers {
             step => step.as_i64().unwrap_or(0),
         };
         let step = u64::try_from(step).unwrap_or(0);
-        // After a checkpoint, a program that starts at 0 continues with `from_step`, and one that
-        // starts at 1 with the next step.
+
+        // After a checkpoint, a program that counts from 0 continues with `from_step`, and a
+        // program that counts from 1 continues with the next step.
         let starts_at_zero = step == 0 || step == self.from_step;
         let earlier = if starts_at_zero { self.from_step } else { 0 };
         let zeros = self.zero_steps.entry(key.to_owned()).or_insert(earlier);
@@ -126,6 +127,7 @@ impl StepNumbers {
             }
             step => step + u64::from(*zeros > 0),
         };
+
         Some(Metric {
             key,
             value: &metric["value"],
@@ -138,7 +140,7 @@ impl StepNumbers {
     /// Counts a logged epoch from 1. `None` if the value cannot be an epoch.
     fn count_epoch(&mut self, metric: &Metric<'_>) -> Option<LoggedEpoch> {
         let epoch = metric.value.as_f64().filter(|epoch| *epoch >= 0.0)?;
-        // A fraction says how much of the training is done, so the first epoch ends at 1.
+        // A fractional epoch measures the training's progress, so the first epoch ends at 1.
         if epoch.fract() != 0.0 {
             self.has_epoch_zero = Some(false);
         }
@@ -151,11 +153,12 @@ impl StepNumbers {
         })
     }
 
-    /// The epoch of a metric that is logged without one: the last logged epoch, unless the steps
-    /// seem to count epochs, too. Such a program may log the epoch after its other metrics.
+    /// The epoch for a metric that is logged without an epoch. This is the last logged epoch,
+    /// unless the program's steps seem to count epochs too: such a program may log the epoch after
+    /// its other metrics.
     fn epoch_from_earlier_calls(&self, metric: &Metric<'_>) -> f64 {
         let steps_are_epochs = |last: &LoggedEpoch| {
-            // At step 0, both ways to count agree.
+            // At step 0, counting batches and counting epochs give the same number.
             let is_telling = last.step > 0 || metric.number <= last.number + 1;
             metric.step == 0 || (last.epoch as u64 == last.number && is_telling)
         };

@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
 use bonfire_runtime::protocol::ends::{LAST_LINES, NO_MEMORY};
 
-/// Maximum length of the quoted log lines. If they are longer, the start is cut.
+/// Maximum length of the quoted log lines. A longer quote loses its beginning.
 const QUOTE_BYTES_MAX: usize = 2_000;
 
 /// Why the agent killed a process.
@@ -15,12 +15,12 @@ pub enum KillReason {
     TimeLimit,
     NoProgress,
     Memory,
-    /// It did not end in time when it was told to. `save`: it was allowed to write a checkpoint
-    /// first.
+    /// The process did not end in time when it was told to. `save`: whether it was allowed to write
+    /// a checkpoint first.
     DidNotEnd {
         save: bool,
     },
-    /// It sent an invalid message.
+    /// The process sent an invalid message.
     InvalidMessage,
 }
 
@@ -28,14 +28,14 @@ pub enum KillReason {
 #[derive(Clone, Copy, Debug)]
 pub struct Evidence<'a> {
     pub kill_reason: Option<KillReason>,
-    /// `None` if it is unknown.
+    /// `None` if the exit status is unknown.
     pub status: Option<ExitStatus>,
     /// Last measured memory use in bytes.
     pub memory: u64,
     /// The limit in `resources.memory`.
     pub memory_max: Option<u64>,
-    /// Whether the kernel has killed a process of our control group for lack of memory while this
-    /// process was running.
+    /// Whether the kernel's OOM killer has killed a process of our cgroup while this process was
+    /// running.
     pub kernel_oom: bool,
     /// The last log lines of the process.
     pub lines: &'a [String],
@@ -78,9 +78,9 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
         (Some(libc::SIGKILL), _) if kernel_oom || memory_max.is_some_and(|max| memory > max) => {
             with_log(Failure::OutOfMemory)
         }
-        // From a user, a batch system, or a kernel that does not report a lack of memory.
+        // The signal came from a user, a batch system, or a kernel that does not report OOM kills.
         (Some(libc::SIGKILL), _) => AttemptEnd::Lost(LostCause::Sigkill),
-        // These are sent to all processes when a service or a session ends.
+        // These signals are sent to all processes when a service or a session ends.
         (Some(libc::SIGTERM | libc::SIGINT | libc::SIGHUP), _) => {
             AttemptEnd::Lost(LostCause::Killed)
         }

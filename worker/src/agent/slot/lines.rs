@@ -6,13 +6,13 @@ use bonfire_domain::WallMs;
 use bonfire_domain::model::metric::LogLine;
 use bonfire_runtime::protocol::ends::LAST_LINES;
 
-/// Longer lines are cut. With the mark and the rank of a process, a line is still shorter than
-/// `LOG_LINE_BYTES_MAX`.
+/// Longer lines are cut. Even with the `CUT` suffix and the rank of a process, a line is shorter
+/// than `LOG_LINE_BYTES_MAX`.
 const LINE_BYTES_MAX: usize = 4_000;
-/// The end of a line that was cut.
+/// The suffix of a line that was cut.
 const CUT: &str = " [cut]";
 
-/// Joins pieces of the log into lines, and remembers the last ones.
+/// Joins chunks of the log into lines, and remembers the last lines.
 #[derive(Debug, Default)]
 pub struct Lines {
     partial: Vec<u8>,
@@ -22,7 +22,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Adds bytes, and returns the complete lines. Lines are cut at the maximum length.
+    /// Adds bytes, and appends the complete lines to `out`. Lines are cut at the maximum length.
     pub fn push(&mut self, bytes: &[u8], time: WallMs, out: &mut Vec<LogLine>) {
         for part in bytes.split_inclusive(|b| *b == b'\n') {
             let (body, is_complete) = match part.split_last() {
@@ -41,7 +41,8 @@ impl Lines {
         }
     }
 
-    /// Completes a line. At the end of the log, the last one may have no line break.
+    /// Completes the current line. Also needed at the end of the log, where the last line may have
+    /// no line break.
     pub fn finish(&mut self, time: WallMs, out: &mut Vec<LogLine>) {
         let is_cut = std::mem::take(&mut self.skips_rest);
         let bytes = std::mem::take(&mut self.partial);
@@ -49,12 +50,14 @@ impl Lines {
         if text.is_empty() {
             return;
         }
+
         if is_cut {
             // The last character may be incomplete.
             let complete = text.trim_end_matches(char::REPLACEMENT_CHARACTER).len();
             text.truncate(complete);
             text.push_str(CUT);
         }
+
         if self.last.len() == LAST_LINES {
             self.last.pop_front();
         }

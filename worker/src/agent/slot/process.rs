@@ -1,5 +1,5 @@
 //! The agent's side of an executor process: sends orders, reads messages and the log, and waits for
-//! the end.
+//! the process to exit.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -28,8 +28,8 @@ const READ_BYTES: usize = 64 << 10;
 /// Maximum number of reads from the log's pipe at once, in case the process writes all the time.
 /// Enough to empty the pipe's buffer.
 const LOG_READS_MAX: usize = 16;
-/// How long the pipes are read after the end of the process. Other processes may still have them
-/// open.
+/// How long the pipes are read after the process has exited. Other processes may still have the
+/// pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running executor.
@@ -60,8 +60,8 @@ pub(super) struct Process {
 pub(super) struct ProcessOutput {
     pub(super) messages: Vec<ExecutorMessage>,
     pub(super) logs: Vec<LogLine>,
-    /// Set if the process has ended and its pipes were read to the end. The inner `None`: the exit
-    /// status is unknown.
+    /// Set if the process has ended and its pipes were read to the end. `Some(None)` means that the
+    /// exit status is unknown.
     pub(super) exited: Option<Option<ExitStatus>>,
     /// Set if the process has sent an invalid message.
     pub(super) error: Option<FrameError>,
@@ -91,12 +91,13 @@ impl Process {
             drain_deadline: None,
             child,
         };
+
         let open_files = bonfire_store::open_files::original_limit();
         process.send_order(&ExecutorOrder::Setup { nice, open_files });
         Ok(process)
     }
 
-    /// Queues an order. [`Process::next_output`] writes it to the pipe.
+    /// Queues an order. [`Process::next_output`] writes the order to the pipe.
     pub(super) fn send_order(&mut self, order: &ExecutorOrder) {
         if let Err(error) = encode(order, &mut self.stdin_buffer) {
             tracing::error!(pid = self.pid, %error, "cannot send an order to an executor");
@@ -171,9 +172,9 @@ impl Process {
             .push(&self.stderr_buffer[..count], time, &mut output.logs);
     }
 
-    /// Reads what is already in the log's pipe. Otherwise, the last lines of an attempt might be
-    /// handled after the message of its end, because the order in which the pipes are read is not
-    /// defined.
+    /// Reads what is already in the log's pipe. The pipes are read in no defined order, so without
+    /// this the last log lines of an attempt might be handled after the message that ends the
+    /// attempt.
     fn read_waiting_log(&mut self, time: WallMs, output: &mut ProcessOutput) {
         for _ in 0..LOG_READS_MAX {
             // The pipe is in non-blocking mode.
@@ -207,18 +208,19 @@ impl Process {
                 self.drained = output;
             }
         };
-        // Later data is ignored.
+
+        // Data that arrives after the deadline is ignored.
         let _ = tokio::time::timeout_at(deadline, reading).await;
     }
 
-    /// Kills the process and everything that it has started. [`Process::next_output`] reports its
-    /// end.
+    /// Kills the process and everything that it has started. [`Process::next_output`] reports the
+    /// exit.
     pub(super) fn kill(&mut self) {
         if let Ok(pid) = i32::try_from(self.pid)
             && pid > 0
             && self.child.id().is_some()
         {
-            // It may already have ended.
+            // The process may already have ended.
             let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
@@ -237,8 +239,8 @@ impl Process {
         }
     }
 
-    /// Whether the kernel has killed a process of our control group for lack of memory since this
-    /// process was started.
+    /// Whether the kernel's OOM killer has killed a process of our cgroup since this process was
+    /// started.
     pub(super) fn kernel_oom(&self) -> bool {
         memory::has_new_oom_kill(self.earlier_oom_kills)
     }

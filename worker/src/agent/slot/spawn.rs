@@ -1,7 +1,7 @@
 //! Starts executor processes from a single thread that lives as long as the agent.
 //!
-//! The system kills an executor when the thread that has started it ends. So this thread cannot be
-//! one of tokio's, because tokio may end threads that are idle.
+//! The OS kills an executor when the thread that has started the executor ends. So this thread
+//! cannot be a tokio thread, because tokio may end threads that are idle.
 
 use std::io;
 use std::sync::mpsc;
@@ -21,7 +21,7 @@ const ORDERS_MAX: usize = 16;
 
 type ChildSender = oneshot::Sender<io::Result<Child>>;
 
-/// A handle to the thread. The thread ends when all handles are dropped.
+/// A handle to the thread that starts executors. The thread ends when all handles are dropped.
 #[derive(Clone, Debug)]
 pub struct Spawner {
     requests: mpsc::Sender<(Launch, ChildSender)>,
@@ -64,7 +64,7 @@ impl Spawner {
     /// Starts a process with its own process group and three pipes.
     ///
     /// # Errors
-    /// Errors of the system, or the thread has ended.
+    /// The OS cannot start the process, or the spawner thread has ended.
     pub async fn spawn(&self, launch: &Launch) -> io::Result<Child> {
         let (child_sender, child) = oneshot::channel();
         let ended = || {

@@ -10,21 +10,21 @@ use tokio::time::Instant;
 use super::process::{Process, ProcessOutput};
 use super::{SlotConfig, SlotEvent, SlotEvents, SlotOrder, SlotState, Spawner};
 
-/// So many slots always have an executor, so that a trial starts at once. The other slots start one
-/// when they get work.
+/// The number of slots that always have an executor, so that a trial starts at once. The other
+/// slots start an executor when they get work.
 const WARM_SLOTS: u16 = 4;
-/// The other slots end an executor that has had no work for this time. By then, the executor has
-/// ended its preloader.
+/// A slot that is not warm ends its executor after this long without work. By then, the executor
+/// has ended its preloader.
 const IDLE_MAX: Duration = Duration::from_secs(65);
 /// Time between two checks of memory and time limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause before a process is started again. It doubles each time a process cannot be started, up to
-/// the maximum.
+/// Pause before a process is started again. The pause doubles each time a process cannot be
+/// started, up to the maximum.
 const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for a killed process to release its GPU.
 const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
 
-/// Runs a slot until the channel for its orders is closed. Then ends its process.
+/// Runs a slot until the channel for its orders is closed. Then ends the slot's process.
 pub async fn run_slot(
     slot: Slot,
     config: SlotConfig,
@@ -38,6 +38,7 @@ pub async fn run_slot(
     let mut failed_starts: u32 = 0;
     let mut start_at = Instant::now();
     let mut last_work = Instant::now();
+
     let is_warm = slot.0 < WARM_SLOTS;
     if !is_warm {
         state.unsent_events.push((None, SlotEvent::Dormant));
@@ -106,7 +107,7 @@ pub async fn run_slot(
         if state.must_replace {
             state.must_replace = false;
             match state.process.take() {
-                // The GPU's memory must be free before the agent learns that the slot is.
+                // The GPU's memory must be free before the agent learns that the slot is free.
                 Some(process) if state.is_single_use => {
                     let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
                 }

@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Usage {
-    /// The mean since the last measurement; 100 is one core.
+    /// The mean CPU use since the last measurement; 100 is one core.
     pub cpu_percent: f64,
     /// Shared pages count once.
     pub memory_bytes: u64,
@@ -22,7 +22,8 @@ pub struct Usage {
 pub(super) struct UsageMeter {
     /// The time of the last measurement, and the processor time until then in clock ticks.
     last: Option<(Instant, u64)>,
-    /// Counting the pages of large processes takes seconds, so the slot does not wait for it.
+    /// The thread that counts memory pages. Counting takes seconds for large processes, so the slot
+    /// does not wait for the result.
     counting: Option<JoinHandle<Usage>>,
 }
 
@@ -39,7 +40,8 @@ impl UsageMeter {
             .ok()
     }
 
-    /// What computes the usage, if the interval has passed. The first call starts the interval.
+    /// Returns a closure that computes the usage, if the interval has passed. The first call starts
+    /// the interval.
     fn measure(
         &mut self,
         now: Instant,
@@ -48,10 +50,12 @@ impl UsageMeter {
         if self.last.is_some_and(|(time, _)| now - time < INTERVAL) {
             return None;
         }
+
         let pids = pids();
         let stat = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
         let ticks: u64 = pids.iter().filter_map(|pid| parse_ticks(&stat(pid)?)).sum();
         let (time, earlier_ticks) = self.last.replace((now, ticks))?;
+
         let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok()??;
         let seconds = ticks.saturating_sub(earlier_ticks) as f64 / ticks_per_second as f64;
         let bytes = |pid: &u32| memory::share(*pid).or_else(|| memory::used(*pid));
@@ -65,7 +69,7 @@ impl UsageMeter {
 
 /// The processor time of a process and of its children that have ended, from `/proc/PID/stat`.
 fn parse_ticks(stat: &str) -> Option<u64> {
-    // The name, in parentheses, may contain anything.
+    // The process name, in parentheses, may contain any character.
     let fields = stat.rsplit_once(')')?.1.split_whitespace();
     fields
         .skip(11)

@@ -1,4 +1,5 @@
-//! Watches the running attempt of a slot: its limits, what it uses, and where it hangs.
+//! Watches the running attempt of a slot: enforces its limits, measures its resource usage, and
+//! collects stack traces if it hangs.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,15 +19,15 @@ use super::cause::KillReason;
 use super::{CurrentAttempt, Limits, SlotEvent, SlotOrder, SlotState};
 use crate::agent::stacks::collect_stacks;
 
-/// A process that uses less of a core is waiting.
+/// A process that uses less than this percentage of a core counts as waiting.
 const BUSY_PERCENT_MIN: f64 = 10.0;
 
 /// The program that an attempt runs.
 #[derive(Clone)]
 pub(super) struct RunningProgram {
     pub spool: PathBuf,
-    /// Whether its processes may not be descendants of the executor, because Docker or Podman
-    /// starts them.
+    /// Whether Docker or Podman starts the program's processes, so that they need not be
+    /// descendants of the executor.
     is_detached: bool,
     has_account: bool,
     /// Names of the variables with secrets.
@@ -44,12 +45,14 @@ impl RunningProgram {
         })
     }
 
-    /// Must be called if an executor has died during an attempt. Forks have the variables of the
+    /// Kills the preloader and its forks, and deletes the preloader's folder. Must be called if an
+    /// executor has died during an attempt, because the forks have the environment variables of the
     /// preloader, and not those of their trial.
     pub fn remove_preloader(&self, executor: u32) {
         let folder = bonfire_runtime::protocol::spool::preloader_folder(&self.spool, executor);
         bonfire_runtime::protocol::leftovers::kill_leftovers(&folder);
-        // The next start of the worker deletes what is left, with the rights of its user.
+        // Under an account, the next start of the worker deletes what is left, with the rights of
+        // the account's user.
         if !self.has_account {
             let _ = std::fs::remove_dir_all(&folder);
         }
@@ -67,16 +70,17 @@ impl RunningProgram {
     }
 }
 
-/// Whether a process only waits for the next trial of a Python function. `_preload.py` gives it
-/// this name.
+/// Whether a process only waits for the next trial of a Python function. `_preload.py` names such a
+/// process `bonfire-spare`.
 fn is_spare(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"bonfire-spare\n")
 }
 
 impl Limits {
-    /// Takes those of the time limits that are higher. Returns whether one was.
+    /// Raises each time limit to the value in `to`, if that value is higher. Returns whether a
+    /// limit has changed.
     pub fn raise(&mut self, to: AttemptLimits) -> bool {
-        // Without a limit on either side, there is none.
+        // If either side has no limit, the result has no limit.
         let higher = |own: Option<Duration>, other: Option<Millis>| {
             Some(own?.max(Duration::from_millis(other?.0)))
         };
@@ -88,7 +92,7 @@ impl Limits {
 }
 
 impl CurrentAttempt {
-    /// All members are ready, so the time counts again.
+    /// Resumes the clock of the time limit, because all members are ready.
     pub(super) fn stop_waiting(&mut self) {
         if let Some(since) = self.waits_since.take() {
             self.started += since.elapsed();
@@ -97,7 +101,7 @@ impl CurrentAttempt {
 }
 
 impl SlotState {
-    /// Measures what the attempt uses, and ends it if it has reached a limit.
+    /// Measures the attempt's resource usage, and ends the attempt if it has reached a limit.
     pub(super) async fn check_limits(&mut self, is_agent_busy: bool) {
         let Some(pid) = self.process.as_ref().map(|process| process.pid) else {
             return;
@@ -111,7 +115,8 @@ impl SlotState {
             current.last_progress = now; // its reports of progress are not read at the moment
         }
 
-        // The reason of a kill names the memory at that time.
+        // After a kill, the value stays frozen, because the kill's reason names the memory use at
+        // that time.
         if self.kill_reason.is_none() {
             self.memory = bytes;
         }
@@ -140,8 +145,8 @@ impl SlotState {
         };
 
         if let Some(usage) = current.usage.poll(now, &pids) {
-            // In most programs only the first process prints. If the others wait for each other, it
-            // stops printing.
+            // In most programs only the first process prints, so CPU use counts as progress for the
+            // other members. If those members deadlock, the first process stops printing.
             let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
             if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {
                 current.last_busy = now;
@@ -171,11 +176,13 @@ impl SlotState {
         } else {
             return;
         };
+
         self.end_by_force(reason);
     }
 
-    /// If one member reaches `limits.no_progress`, the others are stopped, perhaps just before they
-    /// reach it. Their stacks are needed, too.
+    /// Logs the stacks of a silent member before `order` stops it. If one member reaches
+    /// `limits.no_progress`, the other members are stopped, perhaps just before they reach that
+    /// limit. Their stacks are needed, too.
     pub(super) async fn log_stacks_before(&mut self, order: &SlotOrder) {
         let is_stop = matches!(
             order,
@@ -190,7 +197,7 @@ impl SlotState {
         }
     }
 
-    /// The stacks of the program's Python processes; none if no program runs.
+    /// The stacks of the program's Python processes. Empty if no program runs.
     pub(super) fn stacks(&self) -> impl Future<Output = Vec<ProcessStack>> + use<> {
         let program = self
             .current
@@ -201,6 +208,7 @@ impl SlotState {
             let Some((program, executor)) = running else {
                 return Vec::new();
             };
+
             let work = work_folder(&program.spool);
             let secrets = secrets_of(&program.secrets);
             let work = std::fs::read_link(&work).unwrap_or(work);
@@ -218,16 +226,19 @@ impl SlotState {
         if self.kill_reason.is_some() {
             return;
         }
+
         let stacks = self.stacks().await;
         let Some(current) = self.current.as_ref().filter(|_| !stacks.is_empty()) else {
             return;
         };
+
         let seconds = current.last_progress.elapsed().as_secs();
         let stacks: Vec<_> = stacks.iter().map(|stack| ("", stack)).collect();
         let text = format!(
             "stacks after {seconds} s without output:\n{}",
             describe(&stacks)
         );
+
         let time = clock::wall();
         for line in text.lines().filter(|line| !line.is_empty()) {
             let text = line.to_owned();

@@ -1,4 +1,4 @@
-//! Connects the stream of a client to the executor of its trial.
+//! Connects a client's stream to the executor of the client's trial.
 
 use std::io;
 use std::time::Duration;
@@ -15,12 +15,14 @@ use tokio::time::timeout;
 use super::SlotSupervisors;
 use crate::agent::slot::SlotOrder;
 
-/// An executor only answers while its program runs or waits for a client, and not during `setup`.
+/// How long to wait for the executor to connect. An executor only answers while its program runs or
+/// waits for a client, and not during `setup`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SlotSupervisors {
-    /// The stream ends at once unless an executor has the attempt's program. On a worker with
-    /// `--no-programs`, none ever has.
+    /// Relays the client's stream to the attempt's executor. The stream ends at once unless an
+    /// executor has the attempt's program, which is never the case on a worker with
+    /// `--no-programs`.
     pub(in crate::agent) fn attach(&self, id: AttemptId, request: u64) {
         let mut slots = self.supervisors.iter();
         let slot = slots.find(|slot| {
@@ -28,9 +30,12 @@ impl SlotSupervisors {
                 .iter()
                 .any(|one| one.id == id && one.folder.is_some() && one.end.is_none())
         });
-        // The order is sent here. A moment later, the slot may have the trial of another user.
+
+        // The order is sent before the task starts, because a moment later the slot may run the
+        // trial of another user.
         let waiting = slot.and_then(|slot| invite(&slot.orders).ok());
         let upstream = self.loaders.own.fetcher.upstream.borrow().clone();
+
         tokio::spawn(async move {
             let client = upstream?.fleet.answer(request).await.ok()?;
             let (listener, secret) = waiting?;
@@ -45,10 +50,11 @@ impl SlotSupervisors {
 }
 
 fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<(UnixListener, u128)> {
-    // The order to end must always find room.
+    // The queue must always have capacity for the order to end.
     if orders.capacity() < orders.max_capacity() / 2 {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
+
     let name = format!("bonfire-attach-{:016x}", random()?);
     let secret = (u128::from(random()?) << 64) | u128::from(random()?);
     let listener = UnixListener::bind(format!("\0{name}"))?;

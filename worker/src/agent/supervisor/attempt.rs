@@ -25,7 +25,8 @@ use crate::agent::load::{DataFiles, LoadProgress, Loader};
 use crate::agent::outputs::LockedTrialFolder;
 use crate::agent::slot::Limits;
 
-/// An executor that waits for space repeats that more often.
+/// How long an executor's report of a full disk stays valid. An executor that waits for disk space
+/// repeats the report at shorter intervals.
 const NO_SPACE_VALID: Duration = Duration::from_secs(3);
 
 /// An attempt on its slot.
@@ -34,50 +35,53 @@ pub(super) struct ActiveAttempt {
     pub(super) loader: Loader,
     pub(super) limits: Limits,
     pub(super) program: Option<ProgramAtRisk>,
-    /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after
-    /// them.
+    /// The folder for the attempt's temporary files. `None` if the attempt writes no such files, or
+    /// if `folder` manages them.
     pub(super) spool: Option<PathBuf>,
-    /// The task that downloads its files. Set until the executor gets the order to begin.
+    /// The task that downloads the attempt's files. Set until the executor gets the order to begin.
     pub(super) loading: Option<AbortOnDropHandle<()>>,
     pub(super) load_progress: LoadProgress,
-    /// Keep its files in the cache.
+    /// The pins that keep the attempt's files in the cache.
     pub(super) pins: Vec<Pin>,
-    /// Downloads its rows, if they are read in pieces.
+    /// Downloads the attempt's rows, if the rows are read in chunks.
     pub(super) blob_server: Option<BlobServer>,
-    /// Has the working directory of its program. Set until the outputs are stored.
+    /// The folder with the program's working directory. Set until the outputs are stored.
     pub(super) folder: Option<LockedTrialFolder>,
-    /// Lets its program read `data.files`.
+    /// Lets the attempt's program read `data.files`.
     pub(super) data_files: Vec<DataFiles>,
-    /// Whether its executor has got the order to begin.
+    /// Whether the executor has received the order to begin.
     pub(super) has_begun: bool,
     pub(super) uploads: CheckpointUploads<WrittenCheckpoint>,
     /// The task of the current upload.
     pub(super) upload_task: Option<AbortOnDropHandle<()>>,
     pub(super) progress: Progress,
-    /// Set while the outputs of its program are stored.
+    /// Set while the program's outputs are being stored.
     pub(super) keeping: Option<Keeping>,
-    /// The cores that come with its slots.
+    /// The number of cores that come with the attempt's slots.
     pub(super) cores: usize,
-    /// The cores that its executor was last lent. `None` if the attempt cannot borrow any.
+    /// The number of idle cores last lent to the executor. `None` if the attempt cannot borrow
+    /// cores.
     pub(super) lent_cores: Option<usize>,
-    /// Its GPUs, such as `cuda:0`.
+    /// The attempt's GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
-    /// Whether a warning has said that it uses a GPU besides those.
+    /// Whether the attempt was already warned about for using a GPU outside `devices`.
     pub(super) has_used_other_gpu: bool,
-    /// The epoch of its last metric.
+    /// The epoch of the attempt's last metric.
     pub(super) epoch: f64,
-    /// With several workers: the address of this member, and the ids in the last member list that
-    /// its executor got.
+    /// In a multi-worker attempt: the address of this member, and the ids in the last member list
+    /// that the executor received.
     pub(super) listening: Option<(String, Vec<u16>)>,
-    /// With several workers: the member to which this one cannot connect.
+    /// In a multi-worker attempt: the member to which this member cannot connect.
     pub(super) unreachable: Option<Unreachable>,
-    /// When its executor last said that it waits for space.
+    /// When the executor last reported that it waits for disk space.
     pub(super) no_space_at: Option<Instant>,
-    /// With several workers: the member's id, as a prefix of log lines.
+    /// In a multi-worker attempt: the member's id, as a prefix of log lines.
     pub(super) log_prefix: String,
-    /// Set when the executor has finished. Reported after the last upload.
+    /// How the attempt ended. Set when the executor has finished, and reported after the last
+    /// upload.
     pub(super) end: Option<AttemptEnd>,
-    /// Whether the next attempt may use its slot. The slot must get no further orders for it.
+    /// Whether the next attempt may use the slot. If so, the slot must get no further orders for
+    /// this attempt.
     pub(super) has_released_slot: bool,
     pub(super) diagnosis: Diagnosis,
 }
@@ -121,7 +125,7 @@ impl ActiveAttempt {
         self.load_progress.report(self.id)
     }
 
-    /// Whether it cannot go on while the disk cannot be written.
+    /// Whether the attempt is blocked while the disk cannot be written.
     pub(super) fn needs_disk(&self) -> bool {
         let is_recent = |at: Instant| at.elapsed() < NO_SPACE_VALID;
         self.loading.is_some() || self.no_space_at.is_some_and(is_recent)

@@ -1,4 +1,5 @@
-//! Looks at the machine and the GPUs of an attempt just before it starts, and after it has failed.
+//! Checks the health of the machine and of an attempt's GPUs, just before the attempt starts and
+//! after it has failed.
 
 use std::time::Duration;
 
@@ -11,13 +12,15 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{SlotSupervisor, SlotSupervisors, TaskResult};
 use crate::agent::link::SharedReports;
 
-/// An earlier coordinator does not know about trouble, and sends a trial again at once. So each
-/// further one in a row waits twice as long for the trouble to end, up to about a minute.
+/// A coordinator of an older version does not know about health conditions, and sends a trial again
+/// at once. So each further attempt in a row waits twice as long for the condition to clear, up to
+/// about a minute.
 const WAIT_DOUBLINGS_MAX: u32 = 6;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the machine was looked at after an attempt has failed. Its end waits for that, because
-/// the coordinator does not count a failure on a machine with trouble.
+/// The state of the machine's health check after an attempt has failed. The attempt's end is only
+/// reported after the check, because the coordinator does not count a failure on a machine with a
+/// health condition.
 #[derive(Default)]
 pub(super) enum Diagnosis {
     #[default]
@@ -28,11 +31,12 @@ pub(super) enum Diagnosis {
     Done,
 }
 
-/// Returns what `look` finds, unless that is a problem. `hand_backs`: how many attempts in a row
-/// the slot has handed back.
+/// Repeats the health check `look` until it passes, and returns its result. `hand_backs`: how many
+/// attempts in a row the slot has handed back; each doubles the number of tries.
 ///
 /// # Errors
-/// The end with which the attempt is handed back. It costs the trial nothing.
+/// The end with which the attempt is handed back if the check keeps failing. This end does not
+/// count against the trial.
 pub(super) async fn allow_start<T, F: Future<Output = Result<T, String>>>(
     look: impl Fn() -> F,
     reports: &SharedReports,
@@ -45,6 +49,7 @@ pub(super) async fn allow_start<T, F: Future<Output = Result<T, String>>>(
             Ok(found) => return Ok(found),
             Err(problem) => problem,
         };
+
         looks_left -= 1;
         if looks_left == 0 {
             let text = format!("not started on this worker: {problem}");
@@ -67,13 +72,14 @@ impl SlotSupervisor {
 }
 
 impl SlotSupervisors {
-    /// Must be called when something begins or ends on a slot.
+    /// Tells the health monitor which GPUs are in use. Must be called when something begins or ends
+    /// on a slot.
     pub(super) fn note_gpu_use(&self) {
         let is_used = |device: &String| self.supervisors.iter().any(|one| one.runs_on(device));
         self.health.note_use(is_used);
     }
 
-    /// Begins the diagnosis if the slot's attempt has failed.
+    /// Starts the health check if the attempt has failed.
     pub(super) fn diagnose(&mut self, slot: Slot, id: AttemptId) {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
         let Some(attempt) = supervisor.and_then(|supervisor| {
@@ -84,6 +90,7 @@ impl SlotSupervisors {
         }) else {
             return;
         };
+
         if matches!(attempt.end, Some(AttemptEnd::Failed { .. }))
             && matches!(attempt.diagnosis, Diagnosis::NotBegun)
             && let Some(look) = self.health.after_failure(attempt.devices.clone())

@@ -7,13 +7,15 @@ use super::SlotSupervisors;
 use crate::agent::slot::SlotOrder;
 
 impl SlotSupervisors {
-    /// Must be called after anything has begun or ended on a slot.
+    /// Shares the idle cores among the attempts that can borrow cores. Must be called after
+    /// anything has begun or ended on a slot.
     pub(in crate::agent) fn lend_cores(&mut self) {
         let running = || self.attempts().filter(|attempt| attempt.end.is_none());
         let borrowers = running()
             .filter(|attempt| attempt.lent_cores.is_some())
             .count();
         let reserved: usize = running().map(|attempt| attempt.cores).sum();
+
         // Preparing data uses all cores of the worker.
         let is_preparing = self.supervisors.iter().any(|slot| slot.preparing.is_some());
         let idle = if is_preparing {
@@ -31,8 +33,8 @@ impl SlotSupervisors {
                 .filter(|attempt| attempt.end.is_none())
                 .filter_map(|attempt| attempt.lent_cores.as_mut());
             for (lent, share) in loans.zip(&mut shares) {
-                // A later call repeats this order. Other orders are sent once, and need the
-                // capacity.
+                // Half of the queue stays free for other orders, which are sent only once. A later
+                // call repeats this order.
                 let has_capacity = 2 * orders.capacity() > orders.max_capacity();
                 let order = SlotOrder::Executor(ExecutorOrder::Lend(share));
                 if *lent != share && has_capacity && orders.try_send(order).is_ok() {

@@ -1,4 +1,4 @@
-//! Names the programs that lose work when the worker stops.
+//! Warns about the programs that lose work when the worker stops.
 
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::spec::Spec;
@@ -32,6 +32,7 @@ impl SlotSupervisors {
             let Some(program) = &attempt.program else {
                 continue;
             };
+
             let label = &program.label;
             let has_saved = !attempt.uploads.is_done() || !attempt.uploads.published().is_empty();
             // Only the first member knows the checkpoints.

@@ -1,4 +1,4 @@
-//! The last step of a program's attempt: the upload of the files that it has written.
+//! The last step of a program's attempt: the upload of the files that the program has written.
 
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{AttemptEnd, Failure};
@@ -19,12 +19,12 @@ pub(super) struct Keeping {
     _task: AbortOnDropHandle<()>,
     /// Tells the task that the coordinator has all events of the attempt.
     acknowledged: Option<oneshot::Sender<()>>,
-    /// The number of an event that the coordinator did not have at the last look.
+    /// The number of an event that the coordinator had not acknowledged at the last check.
     awaited: Option<u64>,
 }
 
 impl SlotSupervisors {
-    /// Starts the upload if the slot's attempt has ended, and its checkpoints are uploaded.
+    /// Starts the upload of the outputs if the attempt has ended and its checkpoints are uploaded.
     pub(super) fn keep_files(&mut self, slot: Slot, id: AttemptId) {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
         let Some(attempt) = supervisor.and_then(|supervisor| {
@@ -63,6 +63,7 @@ impl SlotSupervisors {
 
         let mut outputs = attempt.loader.outputs();
         outputs.fetcher = attempt.progress.next_upload(&outputs.fetcher, 0);
+
         let id = attempt.id;
         let results = self.results.clone();
         let (acknowledged, is_acknowledged) = oneshot::channel();
@@ -71,6 +72,7 @@ impl SlotSupervisors {
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
         });
+
         attempt.keeping = Some(Keeping {
             _task: AbortOnDropHandle::new(task),
             acknowledged: Some(acknowledged),
@@ -78,7 +80,7 @@ impl SlotSupervisors {
         });
     }
 
-    /// Lets the uploads begin whose attempts have no unacknowledged events.
+    /// Lets the upload of outputs begin for each attempt whose events are all acknowledged.
     pub(in crate::agent) fn note_acknowledged(&mut self, session: &Session) {
         for attempt in self
             .supervisors
@@ -100,7 +102,7 @@ impl SlotSupervisors {
         }
     }
 
-    /// Another member of an attempt has failed.
+    /// Records that another member of the attempt has failed.
     pub(in crate::agent) fn note_failure(&mut self, id: AttemptId) {
         let attempts = self.supervisors.iter_mut().flat_map(|s| &mut s.attempts);
         for attempt in attempts.filter(|a| a.id == id) {
@@ -118,6 +120,7 @@ impl SlotSupervisors {
             return vec![];
         };
         attempt.keeping = None;
+
         if let Some(AttemptEnd::Failed { failure, detail }) = &mut attempt.end {
             match kept.full_disk_cause {
                 Some(FullDiskCause::OwnFiles) => {
@@ -131,6 +134,7 @@ impl SlotSupervisors {
                 None => {}
             }
         }
+
         let prefix = attempt.log_prefix.clone();
         for message in kept.messages {
             let time = clock::wall();
@@ -138,6 +142,7 @@ impl SlotSupervisors {
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
+
         let is_empty = kept.undelivered.is_empty();
         let event = WorkerEvent::kept(id, Vec::new(), Vec::new(), kept.undelivered);
         let event = (!is_empty).then(|| event_input(slot, event));

@@ -8,18 +8,20 @@ use bonfire_store::free_bytes;
 
 use super::SlotSupervisors;
 
-/// If so many attempts of a slot upload, the network is the limit, and further ones would only put
-/// more results at risk.
+/// Maximum number of attempts of a slot that upload at once. At this number the network is the
+/// bottleneck, and further attempts would only put more results at risk.
 const UPLOADING_MAX: usize = 3;
-/// A next trial like this one needs room for its own files, for its newest checkpoint and for its
-/// best one.
+/// The free space to leave for the next trial, as a multiple of this trial's largest upload. A
+/// similar trial needs space for its own files, its newest checkpoint and its best checkpoint.
 const COPIES: u64 = 3;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 impl SlotSupervisors {
-    /// Must be called regularly.
+    /// Releases the slots of attempts that only upload, if the disk has enough free space. Must be
+    /// called regularly.
     pub(in crate::agent) fn release_slots(&mut self) -> Vec<SessionInput> {
-        // The successors of other attempts may not have written anything yet.
+        // Disk space is set aside for attempts on released slots, which may not have written
+        // anything yet.
         let released = self.attempts().filter(|attempt| attempt.has_released_slot);
         let mut promised: u64 = released
             .map(|attempt| COPIES * attempt.progress.largest_bytes)
@@ -36,8 +38,8 @@ impl SlotSupervisors {
                 continue;
             };
 
-            // After a failure, the machine is looked at first, and the coordinator may set the slot
-            // aside.
+            // A failed attempt keeps its slot: the machine's health is checked first, and the
+            // coordinator may take the slot out of use.
             let has_ended_well = matches!(
                 attempt.end,
                 Some(AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped)

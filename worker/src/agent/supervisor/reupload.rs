@@ -1,4 +1,4 @@
-//! Uploads blobs again that the coordinator has deleted.
+//! Uploads blobs again after the coordinator has deleted them.
 
 use bonfire_domain::{AttemptId, Digest};
 
@@ -31,18 +31,20 @@ impl SlotSupervisors {
                     break;
                 }
             }
+
             let lost_step = match result {
                 Ok(()) => None,
                 Err(FetchError::Gone { digest, reason }) => {
                     tracing::error!(trial = ?id.trial, step, blob = digest.short(), reason, "a checkpoint is lost");
                     Some(step)
                 }
-                // The coordinator repeats its order.
+                // The coordinator will repeat the order to upload.
                 Err(error) => {
                     tracing::error!(%error, "cannot upload the blobs of a checkpoint again");
                     None
                 }
             };
+
             // Fails only if the agent has ended.
             let _ = results
                 .send(TaskResult::UploadedAgain { id, lost_step })

@@ -1,4 +1,5 @@
-//! Describes what the attempts still have to upload, so that a later process can do it.
+//! Describes what the attempts still have to upload, so that a later worker process can finish the
+//! uploads.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,8 +34,8 @@ pub(in crate::agent) struct UnsentAttempt {
     end: AttemptEnd,
 }
 
-/// What version 0.3.0 has written in place of the record of a folder. Only the fields with a
-/// comment are still read.
+/// What version 0.3.0 wrote in place of a folder's record. Only the fields with a comment are still
+/// read.
 #[derive(Serialize, Deserialize)]
 struct ReleasedKeep {
     /// The attempt's folder.
@@ -61,7 +62,7 @@ impl SlotSupervisors {
         self.attempts().filter(|one| one.end.is_none()).count()
     }
 
-    /// The attempts as they would be if the worker ended now.
+    /// The state in which the attempts would be if the worker ended now.
     pub(in crate::agent) fn unsent(&self) -> Vec<UnsentAttempt> {
         let slots = (0..).map(Slot).zip(&self.supervisors);
         let attempts =
@@ -73,8 +74,8 @@ impl SlotSupervisors {
                 slot,
                 id: attempt.id,
                 spool: if attempt.loader.rights.is_of_account() {
-                    // This only tells the account. The files of such an attempt are stored as after
-                    // a crash.
+                    // This path only identifies the account. The files of an attempt under an
+                    // account are stored as after a crash.
                     Some(attempt.loader.spool().join("unsent"))
                 } else {
                     attempt.spool.clone()
@@ -91,10 +92,12 @@ impl SlotSupervisors {
                 end: attempt.end.clone().unwrap_or(lost),
             }
         };
+
         attempts.map(describe).collect()
     }
 
-    /// Starts the uploads of an attempt of an earlier process. Its end is reported after them.
+    /// Starts the uploads of an attempt of an earlier worker process. The attempt's end is reported
+    /// after the uploads.
     pub(in crate::agent) fn adopt(&mut self, mut unsent: UnsentAttempt) -> Vec<SessionInput> {
         let loader = self.loaders.for_spool(unsent.spool.as_deref());
         if loader.is_none() {
@@ -113,8 +116,8 @@ impl SlotSupervisors {
             };
             let record = outputs.record(writer, &keep.spool, keep.patterns, keep.secrets);
             let folder = AttemptFolders::new(&own_trial_folder(&keep.spool)?, record);
-            // Without the record, another restart would find a folder of an unknown trial, and only
-            // set it aside.
+            // Without the record, another restart would not know the folder's trial, and would only
+            // set the folder aside.
             let _ = folder.write_record();
             Some(folder)
         };
@@ -128,7 +131,7 @@ impl SlotSupervisors {
             folder: folder.map(|folder| LockedTrialFolder { folder, lock: None }),
             has_begun: true,
             end: Some(unsent.end),
-            // The machine's state today says nothing about a failure back then.
+            // The machine's current health says nothing about an earlier failure.
             diagnosis: Diagnosis::Done,
             ..ActiveAttempt::new(unsent.id, unsent.log_prefix, loader)
         };

@@ -1,6 +1,7 @@
-//! The uploads of an attempt, and its end. Every end passes [`SlotSupervisors::advance`], whatever
-//! its cause: it is only reported when the checkpoints and the kept files are stored, together with
-//! notes on what was not. No time limit ends an upload; only the leader can.
+//! The uploads and the end of an attempt. Every end, whatever its cause, goes through
+//! [`SlotSupervisors::advance`]. The end is only reported once the checkpoints and the kept files
+//! are stored, together with notes on what could not be stored. No time limit ends an upload; only
+//! the leader can.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,28 +24,29 @@ use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::{publish, remove};
 use crate::agent::slot::SlotOrder;
 
-/// Shorter uploads are not shown.
+/// Uploads that take less time than this are not shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const DISCARDED: &str = "the trial was cancelled without --save, or this worker counted as lost";
 
-/// How far an attempt is with storing what it has written.
+/// How far an attempt has got with storing what it has written.
 #[derive(Default)]
 pub(super) struct Progress {
     pub is_ordered_to_end: bool,
-    /// Whether trouble has kept it from starting.
+    /// Whether a health condition has kept the attempt from starting.
     pub is_handed_back: bool,
-    /// Whether the time to obey that order is over.
+    /// Whether the grace period after the order to end is over.
     is_overdue: bool,
-    /// The number of things that its executor is storing.
+    /// The number of things that the executor is storing.
     storing: u32,
     /// When the executor began to store, or ended.
     since: Option<Instant>,
-    /// The bytes that are left of the upload by the agent, and of that by the executor.
+    /// The bytes that are left of the agent's upload. `shared_left_bytes` is the equivalent for the
+    /// executor's upload.
     left_bytes: Arc<AtomicU64>,
     shared_left_bytes: u64,
-    /// The size of its largest upload.
+    /// The size of the attempt's largest upload.
     pub largest_bytes: u64,
-    /// A note, if its newest checkpoint was not kept.
+    /// A note for the user, if the attempt's newest checkpoint was not kept.
     pub lost_checkpoint: Option<String>,
     /// See [`ExecutorMessage::PartLost`].
     lost_part: Option<String>,
@@ -75,7 +77,7 @@ impl Progress {
             || self.lost_part.is_some()
     }
 
-    /// A fetcher for the next upload, which counts its bytes.
+    /// A fetcher for the next upload, which counts the bytes that are left of that upload.
     pub fn next_upload(&mut self, fetcher: &BlobFetcher, bytes: u64) -> BlobFetcher {
         self.largest_bytes = self.largest_bytes.max(bytes);
         self.left_bytes = Arc::new(AtomicU64::new(bytes));
@@ -86,7 +88,8 @@ impl Progress {
 }
 
 impl ActiveAttempt {
-    /// Set if its work has ended some time ago, and it only stores what is left.
+    /// The upload status for heartbeats, if the attempt's work ended some time ago and the attempt
+    /// only stores what is left.
     pub(super) fn last_uploads(&self) -> Option<Uploading> {
         // A built-in model also stores while it trains.
         let is_last = self.folder.is_some() || self.progress.is_ordered_to_end;
@@ -108,7 +111,7 @@ impl ActiveAttempt {
         own * u64::from(is_uploading) + waiting + self.progress.shared_left_bytes
     }
 
-    /// Whether it saves, and waits neither for the fleet nor for space.
+    /// Whether the attempt is saving, and waits neither for an upload nor for disk space.
     fn is_working(&self) -> bool {
         let has_work = self.end.is_none() && (self.folder.is_some() || self.progress.storing > 0);
         has_work && self.upload_task.is_none() && self.left_bytes() == 0 && !self.needs_disk()
@@ -125,7 +128,8 @@ fn bytes_to_upload(written: &WrittenCheckpoint) -> u64 {
 }
 
 impl SlotSupervisors {
-    /// Ends an attempt by force that has not obeyed in time. Its uploads go on.
+    /// Ends by force an attempt that has not obeyed the order to end in time. The attempt's uploads
+    /// go on.
     pub(in crate::agent) fn kill(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         if let Some((orders, attempt)) = self.orders_and_attempt(slot, id) {
             attempt.progress.is_overdue = true;
@@ -136,8 +140,8 @@ impl SlotSupervisors {
         self.advance(slot, id)
     }
 
-    /// Gives up the checkpoints of an attempt that are not stored yet. It first has its time to
-    /// end: the leader repeats this order.
+    /// Discards the checkpoints of an attempt that are not stored yet. Does nothing during the
+    /// attempt's grace period; the leader repeats this order.
     pub(in crate::agent) fn discard(&mut self, id: AttemptId) -> Vec<SessionInput> {
         let mut slots = (0..).map(Slot).zip(&mut self.supervisors);
         let found = slots.find_map(|(slot, supervisor)| {
@@ -145,40 +149,46 @@ impl SlotSupervisors {
             let is_due = attempt.progress.is_overdue;
             is_due.then_some((slot, &supervisor.orders, attempt))
         });
+
         let Some((slot, orders, attempt)) = found else {
             return vec![];
         };
+
         attempt.upload_task = None;
         if let Some(newest) = attempt.uploads.discard(&mut attempt.end) {
             attempt.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, DISCARDED));
         }
+
         if attempt.end.is_none() {
             let note = format!("not kept ({DISCARDED}): checkpoints that were not stored yet");
             attempt.progress.lost_checkpoint = Some(note);
             send_order(orders, slot, SlotOrder::Discard);
         }
-        // After a cancel, their files are not stored either.
+
+        // After a cancel, the files of the discarded checkpoints are not stored as outputs either.
         if let Some(own) = &mut attempt.folder {
             own.folder.record.is_discarded = true;
         }
+
         self.advance(slot, id)
     }
 
-    /// Whether an attempt is saving, or bytes were uploaded since the last call. Without
-    /// `takes_reports`, executors have to wait.
+    /// Whether an attempt is saving, or bytes were uploaded since the last call. If `takes_reports`
+    /// is false, executors are blocked, so saving does not count.
     pub(in crate::agent) fn has_advanced(&mut self, takes_reports: bool) -> bool {
         let sent_bytes = self.loaders.own.fetcher.sent_bytes.load(Ordering::Relaxed);
         let has_sent = std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes;
         has_sent || (takes_reports && self.attempts().any(ActiveAttempt::is_working))
     }
 
-    /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended,
+    /// Starts the attempt's next upload. If nothing is left to upload and the attempt has ended,
     /// reports the end.
     pub(super) fn advance(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         let mut inputs = self.upload_next(slot, id);
         self.keep_files(slot, id);
         self.note_gpu_use();
         self.diagnose(slot, id);
+
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return inputs;
         };
@@ -188,6 +198,7 @@ impl SlotSupervisors {
             let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
             attempt.id == id && attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
+
         let mut end = None;
         let over = supervisor.attempts.extract_if(.., is_over).next();
         if let Some(attempt) = over {
@@ -235,6 +246,7 @@ impl SlotSupervisors {
                 inputs.extend(checkpoint.map(|checkpoint| checkpoint_input(slot, id, checkpoint)));
                 continue;
             }
+
             let bytes = bytes_to_upload(&written);
             let fetcher = attempt.progress.next_upload(&attempt.loader.fetcher, bytes);
             let id = attempt.id;
@@ -279,14 +291,15 @@ impl SlotSupervisors {
                 .spawn(async move { remove(&spool).await });
         }
 
-        // The trial's notes are only those of its latest attempt, so a restart would leave nothing
-        // but the log.
+        // A trial shows only the notes of its latest attempt, so without a warning a restart would
+        // leave the loss only in the log.
         let text = note.clone().filter(|note| !note.contains(DISCARDED));
         let warning = text.map(|text| WorkerEvent::Warned {
             id,
             topic: NOT_KEPT.to_owned(),
             text,
         });
+
         let note = note.map(|note| WorkerEvent::kept(id, Vec::new(), Vec::new(), vec![note]));
         let end = attempt.end.map(|end| WorkerEvent::Ended { id, end });
         warning.into_iter().chain(note).chain(end)

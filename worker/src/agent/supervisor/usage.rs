@@ -1,4 +1,5 @@
-//! What attempts use and where they are: the metrics `system.*`, and stacks.
+//! Reports the resource usage of attempts (the metrics `system.*`), and collects their stack
+//! traces.
 
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::messages::stacks::ProcessStack;
@@ -30,8 +31,8 @@ impl SlotSupervisors {
         }
     }
 
-    /// The executor ends an interactive job that leaves its GPUs idle. A GPU whose load is unknown
-    /// counts as busy.
+    /// Tells the executor whether the attempt's GPUs are idle, because the executor ends an
+    /// interactive job that leaves its GPUs idle. A GPU whose load is unknown counts as busy.
     fn tell_if_idle(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
         let loads = self.health.monitor.loads();
         let are_idle = devices.iter().all(|device| {
@@ -51,7 +52,7 @@ impl SlotSupervisors {
         }
     }
 
-    /// Warns once if one of the attempt's processes is on a GPU that its trial has not got.
+    /// Warns once if one of the attempt's processes uses a GPU that is not allocated to its trial.
     pub(super) fn warn_of_other_gpu(
         &mut self,
         slot: Slot,
@@ -65,10 +66,12 @@ impl SlotSupervisors {
             .flat_map(|attempt| attempt.devices.clone())
             .collect();
         own.dedup();
+
         let (pid, other) = self.health.monitor.on_other_gpu(pids, &own)?;
         if std::mem::replace(&mut self.attempt(slot, id)?.has_used_other_gpu, true) {
             return None;
         }
+
         let own = if own.is_empty() {
             "no GPU".to_owned()
         } else {
@@ -79,11 +82,13 @@ impl SlotSupervisors {
              the program must not change CUDA_VISIBLE_DEVICES; resources.gpu asks for GPUs",
             self.worker_name
         );
+
         let line = LogLine {
             time: clock::wall(),
             text: format!("warning: {text}"),
         };
         self.reports.with(|reports| reports.add_log(id, line));
+
         let topic = "other-gpu".to_owned();
         Some(event_input(slot, WorkerEvent::Warned { id, topic, text }))
     }
@@ -109,10 +114,10 @@ impl SlotSupervisors {
         self.reports.with(|reports| reports.add_points(id, points));
     }
 
-    /// Gives an attempt those of the limits that are higher than its own.
+    /// Raises each limit of an attempt to the value in `to`, if that value is higher.
     pub(in crate::agent) fn raise_limits(&mut self, id: AttemptId, to: AttemptLimits) {
         for slot in (0..self.supervisors.len() as u16).map(Slot) {
-            // One that is still loading gets its limits with the order to begin.
+            // An attempt that is still loading gets its limits with the order to begin.
             if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
                 && attempt.limits.raise(to)
                 && attempt.loading.is_none()
@@ -123,7 +128,8 @@ impl SlotSupervisors {
         }
     }
 
-    /// Asks a slot for the stacks of its attempt. The channel is closed if it is gone.
+    /// Asks a slot for the stack traces of its attempt. The returned channel is closed if the
+    /// attempt is gone.
     pub(in crate::agent) fn stacks(
         &mut self,
         slot: Slot,
@@ -148,6 +154,7 @@ fn values(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
         (format!("{prefix}cpu_percent"), usage.cpu_percent),
         (format!("{prefix}memory_bytes"), usage.memory_bytes as f64),
     ];
+
     for (number, gpu) in gpus.iter().enumerate() {
         for (name, value) in [
             ("load_percent", gpu.load_percent),
@@ -160,5 +167,6 @@ fn values(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
             values.extend(value.map(|value| (format!("{prefix}gpu.{number}.{name}"), value)));
         }
     }
+
     values
 }

@@ -1,5 +1,4 @@
-//! Takes batches from a loader. While they have not been downloaded, the attempt waits, but can
-//! still be told to end.
+//! Takes batches from a loader. An attempt that waits for a download still obeys an order to end.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A wait is logged after this many checks.
 const CHECKS_BEFORE_LOG: u32 = 50;
 
-/// Waits until the loader has a batch, or no more.
+/// Waits until the loader has a batch or is exhausted.
 ///
 /// # Errors
 /// The rows cannot be read, or the error of `check`, which is called regularly.
@@ -34,9 +33,9 @@ pub(super) fn wait(
     Ok(())
 }
 
-/// The next `count` batches with their virtual shards. If they end early, `result` says how the
-/// attempt ends; the model must not be saved then, since the step is incomplete. The time to get
-/// the batches is added to `waited`.
+/// The next `count` batches with their virtual shards. If the batches end early, `result` says how
+/// the attempt ends; the model must not be saved then, since the step is incomplete. The time spent
+/// waiting is added to `waited`.
 pub(super) fn of_step<'a>(
     loader: &'a mut Option<Loader>,
     trial: &'a Trial<'a>,

@@ -1,5 +1,5 @@
-//! The binned rows of an executor's last trial of trees, which its next trial can use instead of
-//! reading and sorting the rows again.
+//! Caches the binned rows of an executor's last tree trial, so that the next trial need not read
+//! and sort the rows again.
 
 use bonfire_domain::Digest;
 use bonfire_domain::model::fault::AttemptEnd;
@@ -11,10 +11,11 @@ use super::model_data::{EvalSplit, ModelData};
 use super::threads::ThreadControl;
 use super::train::from_train_error;
 
-/// It only has the rows of one trial: one entry, or one for each fold.
+/// The cached bins of a single trial: one entry, or one entry per fold.
 #[derive(Default)]
 pub struct KeptBins {
-    /// The key is all that decides the bins: the digest of the prepared rows, and the method.
+    /// The key holds everything that determines the bins: the digest of the prepared rows, and the
+    /// tree method.
     entries: Vec<((Digest, TreeMethod), BinnedRows)>,
 }
 
@@ -27,19 +28,19 @@ impl KeptBins {
         self.entries.clear();
     }
 
-    /// Frees the rows that a trial cannot use. This comes before it reads its own, so that both are
-    /// never in memory together.
+    /// Frees the cached rows that the next trial cannot use. Called before that trial reads its own
+    /// rows, so that old and new rows are never in memory together.
     ///
-    /// - `digests`: those of its prepared rows.
+    /// - `digests`: the digests of that trial's prepared rows.
     pub(super) fn keep_only(&mut self, digests: &[Digest], method: TreeMethod) {
         self.entries
             .retain(|(key, _)| digests.contains(&key.0) && key.1 == method);
     }
 
-    /// The binned training rows of a model. They are read unless they were kept.
+    /// The binned training rows of a model, from the cache if possible.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if the rows cannot be read or binned.
     pub(super) fn rows(
         &mut self,
         trial: &Trial<'_>,
@@ -51,6 +52,7 @@ impl KeptBins {
         if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
             return Ok(rows.clone());
         }
+
         let count = data.rows(EvalSplit::Train);
         let mut downloaded = Ok(());
         eprintln!("sorting {count} rows into bins");
@@ -60,7 +62,8 @@ impl KeptBins {
             .map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
         let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);
         drop(batches);
-        // After an interruption, these are only some of the rows.
+
+        // After an interruption, `rows` is incomplete and must not be cached.
         downloaded?;
         let rows = rows.map_err(from_train_error)?;
         self.entries.push((key, rows.clone()));

@@ -1,5 +1,5 @@
 //! Training metrics over the current epoch, from the steps whose results are read. Checkpoints
-//! contain them, so that a resumed trial reports the same values.
+//! contain these totals, so that a resumed trial reports the same values.
 //!
 //! The loss is a mean. Other metrics are computed from counts, because the mean of a score over
 //! batches is not the score of the epoch.

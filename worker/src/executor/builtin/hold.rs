@@ -1,8 +1,9 @@
 //! Lets tests stop a trial at a known step, so that a kill or a signal cannot come too late. Only
 //! debug builds do this.
 //!
-//! `BONFIRE_HOLD` names a folder. While its file `step` has a number, executors that have done so
-//! many steps wait, and each adds its process id to the file `held-NUMBER`.
+//! `BONFIRE_HOLD` names a folder. While the file `step` in that folder contains a number, executors
+//! that have completed that many steps wait. Each waiting executor appends its process id to the
+//! file `held-NUMBER`.
 
 use std::fs::File;
 use std::io::Write;

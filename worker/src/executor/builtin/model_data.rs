@@ -38,7 +38,7 @@ pub(super) struct ModelData {
     pub(super) digest: Digest,
     /// The splits that are on this machine.
     prepared: Arc<Prepared>,
-    /// The other splits, in the order of [`EvalSplit`].
+    /// The splits that are not on this machine, in the order of [`EvalSplit`].
     remote: [Option<Arc<RemotePart>>; 3],
     pub(super) order: Order,
     augmenter: Option<Augmenter>,
@@ -163,6 +163,7 @@ impl ModelData {
         let steps = self.steps_per_epoch();
         let batches = self.batches_per_epoch();
         let batches_per_step = self.batches_per_step;
+
         if let Some(part) = &self.remote[EvalSplit::Train as usize] {
             let own_rows = self.order.window_rows().min(rows) * shards.len() as u64;
             if let pieces @ 2.. = part.pieces_for(own_rows / u64::from(all_shards)) {
@@ -171,6 +172,7 @@ impl ModelData {
                 );
             }
         }
+
         let plan = (from..until).flat_map(move |step| {
             let of_step = batches_of(step, steps, batches, batches_per_step);
             shards.clone().into_iter().flat_map(move |shard| {
@@ -179,6 +181,7 @@ impl ModelData {
                     .map(move |batch| rows_of(rows, batches, batch_size, all_shards, batch, shard))
             })
         });
+
         let loader = match self.remote[EvalSplit::Train as usize].clone() {
             Some(part) => Loader::start_remote(part, Some(self.order), self.augmenter, plan),
             None => Loader::start(Arc::clone(&self.prepared), self.order, self.augmenter, plan),
@@ -203,8 +206,9 @@ impl ModelData {
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Some rows of a split in stored order, which are fetched ahead. Training rows come in blocks,
-    /// others in batches that fit into memory. No batch may be taken after an error.
+    /// Reads a range of a split's rows in stored order, with prefetching. Training rows come in
+    /// blocks, and other rows in batches that fit into memory. The caller must not take a batch
+    /// after an error.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -224,6 +228,7 @@ impl ModelData {
             shard: 0,
             positions: start..end.min(start + size),
         });
+
         let read = match split {
             EvalSplit::Train => Prepared::train_rows_batch,
             EvalSplit::Valid => Prepared::valid_batch,
@@ -234,6 +239,7 @@ impl ModelData {
             None => Loader::start_stored(Arc::clone(&self.prepared), read, requests.clone()),
         };
         let mut loader = loader.map_err(cannot_start)?;
+
         Ok(requests.map(move |_| {
             batches::wait(&mut loader, || trial.continue_evaluation())?;
             let batch = loader.next().map(|(_, batch)| batch);
@@ -294,8 +300,8 @@ pub(super) fn by_digest(files: &[LocalBlob]) -> BTreeMap<Digest, PathBuf> {
         .collect()
 }
 
-/// The path of a file. If the worker did not pass on the file, only its name, so that opening it
-/// fails with this name in the error.
+/// The path of a file. If the worker did not provide the file, returns only the file's name, so
+/// that opening fails with that name in the error.
 pub(super) fn path_of(files: &BTreeMap<Digest, PathBuf>, digest: &Digest) -> PathBuf {
     files
         .get(digest)

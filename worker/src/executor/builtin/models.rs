@@ -1,5 +1,5 @@
-//! The models of a trial with their data: one, or one for each fold. In each epoch of the trial,
-//! all models train for an epoch, one after the other. Metrics are their mean.
+//! The models of a trial with their data: a single model, or one model per fold. In each epoch of
+//! the trial, the models train for one epoch each, in turn. Metrics are the mean over the models.
 
 mod evaluation;
 #[cfg(test)]
@@ -52,7 +52,7 @@ impl Models {
     /// Opens the data and builds the models.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if the data cannot be opened or a model cannot be built.
     pub(super) fn open(
         spec: &Spec,
         device: &DeviceSpec,
@@ -93,7 +93,7 @@ impl Models {
             first_step += steps;
         }
 
-        // With a limit, a first step must show how much memory is left for threads.
+        // Under a memory limit, the first step must show how much memory is left for more threads.
         let is_large = |model: &Model| model.trainer.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
         if models.iter().any(is_large) && spec.resources.memory.is_none() {
             threads.begin_with_all();
@@ -155,10 +155,11 @@ impl Models {
         }
     }
 
-    /// Gives trees all their rows, after their checkpoint was loaded.
+    /// Gives each tree model all its training rows, binned. Must be called after the checkpoint is
+    /// loaded.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if the rows cannot be read or binned.
     pub(super) fn bin_rows(
         &mut self,
         trial: &Trial<'_>,
@@ -175,11 +176,11 @@ impl Models {
         Ok(())
     }
 
-    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of
-    /// this worker. Trees need none.
+    /// Starts to load the batches of the steps `from..until`: for this worker's virtual shards in a
+    /// group, otherwise for all shards. Tree models need no batches.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if a loader cannot be started.
     pub(super) fn load(
         &mut self,
         from: u64,
@@ -191,13 +192,14 @@ impl Models {
         let shards =
             training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
         self.own_shards = shards.len();
+
         for model in &mut self.models {
             if let AnyTrainer::Rounds(_) = model.trainer {
                 continue;
             }
             let from = model.own_step(from, steps);
             let until = model.own_step(until, steps);
-            // The new loader takes the rows that the old one has downloaded.
+            // The new loader reuses the rows that the old loader has downloaded.
             model.loader = Some(model.data.load(from, until, shards.clone())?);
         }
         Ok(())
@@ -223,6 +225,7 @@ impl Models {
         let Some(loader) = &mut self.models[index].loader else {
             return Ok(true);
         };
+
         let waited = batches::wait(loader, || {
             trial.report_progress();
             trial
@@ -279,7 +282,8 @@ impl Models {
     /// Trains a step together with the other workers.
     ///
     /// # Errors
-    /// How the attempt ends. The inner error: the connection to another worker has failed.
+    /// The outer error: how the attempt ends. The inner error: the connection to another worker has
+    /// failed.
     pub(super) fn step_with(
         &mut self,
         trial: &Trial<'_>,
@@ -339,6 +343,7 @@ impl Models {
                 training_group.reduce(step, parameters, length, gradients, &mut self.stopwatch);
             sum.map_err(from_train_error)?
         };
+
         let sum = match sum {
             Ok(sum) => sum.ok_or(TrainError::EmptyStep { step }),
             Err(error) => return Ok(Err(error)),
@@ -354,8 +359,7 @@ impl Models {
         Ok(Ok(step_report))
     }
 
-    /// The index of the model that is trained in a step of the trial, and the number of this step
-    /// for the model.
+    /// The index of the model that the trial's `step` trains, and that model's own step number.
     fn model_of(&self, step: u64) -> (usize, u64) {
         let steps = self.steps_per_epoch();
         let has_started = |model: &Model| model.first_step <= step % steps;
@@ -389,7 +393,7 @@ impl Models {
     /// The state of each model.
     ///
     /// # Errors
-    /// Those of the trainers.
+    /// A trainer cannot take its snapshot.
     pub(super) fn snapshots(&mut self) -> Result<Vec<Snapshot>, TrainError> {
         let models = self.models.iter_mut();
         models.map(|model| model.trainer.snapshot()).collect()
@@ -417,7 +421,7 @@ impl Model {
 fn in_group(trainer: &mut AnyTrainer) -> Result<&mut dyn GradientTrainer, TrainError> {
     match trainer {
         AnyTrainer::Gradients(trainer) => Ok(trainer.as_mut()),
-        // The check of the spec has refused this.
+        // Spec validation rejects trees on several workers.
         AnyTrainer::Rounds(_) => Err(TrainError::Unsupported {
             model: "trees",
             problem: "it is trained in rounds, not with gradients of parameters".to_owned(),

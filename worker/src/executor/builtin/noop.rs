@@ -68,7 +68,7 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
     AttemptEnd::Reached
 }
 
-/// Reports a checkpoint without files. It only consists of the epoch.
+/// Reports a checkpoint without files, whose only state is the epoch.
 fn write(trial: &Trial<'_>, epoch: u64, value: Option<f64>) {
     if !trial.is_reporter() {
         return;

@@ -1,8 +1,8 @@
-//! What the members of a group send to the first one for their share of an evaluation.
+//! The data that each member of a group sends to the first member for its share of an evaluation.
 //!
-//! For each batch, these are its predictions. If the rows are sharded, its targets and its sample
-//! weights come before them, so that the first member need not download the rows of the others. Ids
-//! are exact as f32, because there are fewer than 2^24.
+//! A member sends the predictions of each batch. If the rows are sharded, the batch's targets and
+//! sample weights precede the predictions, so that the first member need not download the other
+//! members' rows. Ids are exact as f32, because there are fewer than 2^24.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ pub(super) struct Predictions<'a> {
 
 impl<'a> Predictions<'a> {
     pub fn new(trial: &'a Trial<'a>, data: &'a ModelData, per_row: usize) -> Predictions<'a> {
-        // Other specs may run on earlier workers, which send no labels.
+        // Specs without sharded rows may run on workers of earlier versions, which send no labels.
         let has_labels = trial.spec.has_sharded_rows();
         let manifest = &data.manifest;
         let targets = match (&manifest.output, &manifest.input) {
@@ -47,7 +47,7 @@ impl<'a> Predictions<'a> {
         self.targets + self.weights + self.predictions
     }
 
-    /// Appends what is sent before the predictions of a batch.
+    /// Appends a batch's targets and sample weights, which are sent before its predictions.
     pub fn append_labels(self, batch: &Batch, values: &mut Vec<f32>) {
         if self.targets == 0 {
             return;

@@ -24,7 +24,7 @@ use super::model_data::{by_digest, from_data_error, path_of};
 /// Time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the prepared manifest as JSON, or the result of the part.
+/// Returns the prepared manifest as JSON or, if the order names a part, that part's result.
 ///
 /// # Errors
 /// How the attempt that needs the data ends.
@@ -41,6 +41,7 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
             .map_err(json_error)?,
         features: features.collect::<Result<_, _>>().map_err(json_error)?,
     };
+
     let mut last_report = Instant::now();
     let mut progress = |progress: Progress| {
         if let Progress::Rows {
@@ -75,7 +76,8 @@ struct PrepareDocuments {
 }
 
 impl PrepareDocuments {
-    /// Of the files that are not on this machine, one at a time is in memory.
+    /// Runs the preparation. Input files that are not on this machine are downloaded into memory
+    /// one at a time.
     fn run(
         &self,
         order: &PrepareOrder,
@@ -107,6 +109,7 @@ impl PrepareDocuments {
             let Some(file) = file.filter(|_| !local.contains_key(digest)) else {
                 return path_of(&local, digest);
             };
+
             let mut downloaded = downloaded.borrow_mut();
             if !matches!(&*downloaded, Ok(Some((current, _))) if current == digest) {
                 *downloaded = Ok(None); // frees the memory of the previous file
@@ -126,6 +129,7 @@ impl PrepareDocuments {
             |manifest: PreparedManifest| serde_json::to_string(&manifest).map_err(json_error);
         let blobs = FleetBlobs(order.socket.clone());
         let out = blobs.output();
+
         let prepared = if preparation.computes_features() {
             let wanted = FeatureJob {
                 dataset,

@@ -9,7 +9,7 @@ pub(super) enum Activity {
     Data,
     /// On several workers, only the passes over this worker's shards.
     Computing,
-    /// The optimiser's step, which each of several workers repeats.
+    /// The optimiser's step, which every worker of a group computes.
     Update,
     Exchange,
     Evaluation,
@@ -39,7 +39,7 @@ impl Stopwatch {
         }
     }
 
-    /// Ends the current activity, and returns its duration.
+    /// Switches to the `next` activity, and returns the duration of the previous activity.
     pub fn begin(&mut self, next: Activity) -> Duration {
         let elapsed = self.since.elapsed();
         self.count_as(self.activity, elapsed);

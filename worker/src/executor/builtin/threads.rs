@@ -1,5 +1,6 @@
-//! Sets the threads of a built-in model. The model gets the cores that its worker lends, as far as
-//! no other process uses them, its memory limit allows them, and they make its steps faster.
+//! Sets the number of threads of a built-in model. The model borrows the cores that its worker
+//! lends, provided that no other process uses them, the trial's memory limit allows more threads,
+//! and the steps get faster.
 
 mod tuner;
 
@@ -39,7 +40,7 @@ impl ThreadControl {
         }
     }
 
-    /// Lets the tuner begin with all cores, for a model whose steps would take seconds on one
+    /// Makes the tuner start with all cores, for a model whose steps would take seconds on one
     /// thread.
     pub fn begin_with_all(&mut self) {
         if let Some(tuner) = &mut self.tuner {
@@ -52,7 +53,7 @@ impl ThreadControl {
         self.set(trial, Tuner::threads);
     }
 
-    /// Must be called before each batch of an evaluation, which takes no part in the tuner's
+    /// Must be called before each batch of an evaluation. Evaluations are left out of the tuner's
     /// probes.
     pub fn adjust_for_evaluation(&mut self, trial: &Trial<'_>) {
         self.set(trial, |tuner, limit| tuner.fastest(limit));
@@ -122,7 +123,8 @@ impl Drop for ThreadControl {
     }
 }
 
-/// Twice as many threads need at most twice the memory. Near its limit, a trial borrows nothing.
+/// The most threads that the memory limit allows. Twice as many threads need at most twice the
+/// memory. A trial near its limit borrows no threads.
 fn threads_within_memory(threads: usize, used_bytes: u64, bytes_max: u64) -> usize {
     if used_bytes <= bytes_max / 2 {
         2 * threads

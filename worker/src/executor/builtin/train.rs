@@ -33,7 +33,8 @@ pub(in crate::executor) use failure::from_train_error;
 use objective::explain_missing;
 use timing::TimeReports;
 
-/// At the end of an epoch, the weighted mean over the steps whose results were read.
+/// The name of the training loss. At the end of an epoch, its value is the weighted mean over the
+/// steps whose results were read.
 const TRAIN_LOSS: &str = "train.loss";
 
 /// Trains from the checkpoint or the start to `order.target_epoch` epochs.
@@ -67,8 +68,8 @@ struct Training<'a> {
     rows_per_epoch: (u64, u64),
     /// Set if several workers train the model.
     training_group: Option<TrainingGroup>,
-    /// Whether the other workers were one step ahead, so that they have already evaluated and saved
-    /// after this step.
+    /// Whether this worker has just caught up by one step. The other workers have then already
+    /// evaluated and saved after this step.
     caught_up: bool,
     steps_per_epoch: u64,
     /// Number of completed steps.
@@ -77,7 +78,7 @@ struct Training<'a> {
     saved_step: u64,
     /// Best value of the objective.
     best: Option<f64>,
-    /// The same since this attempt began. It does not know the values of a fork's parent.
+    /// The best value since this attempt began, which excludes the values of a fork's parent.
     best_of_attempt: Option<f64>,
     /// Whether the state is bit-identical to that of a trial that was never interrupted.
     exact: bool,
@@ -89,8 +90,8 @@ struct Training<'a> {
     /// When metrics were last reported, and the number of samples since then.
     last_report: Instant,
     samples: u64,
-    /// The threads of its own slots. Borrowed threads would make the manifests of equal checkpoints
-    /// differ.
+    /// The number of threads of the attempt's own slots. Borrowed threads are left out, because
+    /// they would make the manifests of equal checkpoints differ.
     own_threads: u32,
     time_reports: TimeReports,
 }
@@ -151,6 +152,7 @@ impl<'a> Training<'a> {
             0 => String::new(),
             step => format!("; from step {step}"),
         };
+
         let gpu = self.trial.begin.gpu.as_ref();
         let on = gpu.map_or(String::new(), |gpu| format!(" on {}", gpu.numerics));
         eprintln!(
@@ -161,9 +163,11 @@ impl<'a> Training<'a> {
             manifest.valid.rows,
             self.steps_per_epoch,
         );
+
         if let Some(note) = numerics::precision_note(&self.trial.spec, &[&self.numerics]) {
             eprintln!("{note}");
         }
+
         let begin = &self.trial.begin;
         let is_sharded = self.models.has_lanes();
         if begin.data.iter().any(|data| data.remote.is_some()) {
@@ -221,7 +225,7 @@ impl<'a> Training<'a> {
         self.saved_step = self.step;
         self.totals = EpochTotals::from_manifest(&manifest.metrics);
 
-        // The best value of its parent does not count for a fork.
+        // A fork does not inherit its parent's best value.
         self.best = manifest.best.filter(|_| is_same_spec);
         self.exact = manifest.exact
             && is_repeatable(&self.trial.spec)
@@ -311,6 +315,7 @@ impl<'a> Training<'a> {
     /// workers had to connect again, or the attempt must end.
     fn step_once(&mut self, until: u64) -> Result<Option<Position>, AttemptEnd> {
         self.balance(until)?;
+
         let asked = Instant::now();
         if !self.models.wait_for_rows(&self.trial, self.step)? {
             return Ok(None);
@@ -319,6 +324,7 @@ impl<'a> Training<'a> {
             let waited = asked.elapsed();
             training_group.count_work(waited, waited);
         }
+
         self.caught_up = false;
         let report = self.is_reported();
         let step_report = match self.training_group {
@@ -366,8 +372,8 @@ impl<'a> Training<'a> {
             ),
         ];
 
-        // At the end of an epoch, metrics are those of the epoch. In between, they are those of the
-        // last batch.
+        // At the end of an epoch, the metrics cover the whole epoch. Within an epoch, they cover
+        // the last batch.
         if let Some(loss) = step_report.loss {
             self.totals.add(TRAIN_LOSS, loss, step_report.samples);
             let mean = self.totals.mean(TRAIN_LOSS).filter(|_| at.epoch_ends);
@@ -430,6 +436,7 @@ impl<'a> Training<'a> {
             .map(|(name, value)| (format!("valid.{name}"), value))
             .collect();
         self.report_metrics(at, metrics.clone());
+
         let objective = &self.trial.spec.objective;
         let mut judged = metrics.clone();
         judged.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
@@ -472,8 +479,8 @@ impl<'a> Training<'a> {
         })
     }
 
-    /// Metrics on the test rows. They are only stored with the best value of the trial, so that
-    /// nobody optimizes for them.
+    /// Computes the metrics on the test rows. These metrics are stored only with the trial's best
+    /// value, so that nobody optimizes for them.
     fn evaluate_test(&mut self) -> Result<Vec<(String, f64)>, AttemptEnd> {
         let metrics = self
             .models

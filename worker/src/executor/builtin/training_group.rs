@@ -1,9 +1,9 @@
-//! Trains one model on several workers. Each computes the gradients of some virtual shards, and all
-//! apply the same sum.
+//! Trains one model on several workers. Each worker computes the gradients of some virtual shards,
+//! and all workers apply the same sum of gradients.
 //!
-//! When a worker is lost or added, the others get a new member list from the coordinator. They
-//! connect again, agree on the current step, and divide the shards again. Workers that train are at
-//! most one step apart. One that is behind or new gets the state from another one.
+//! When a worker is lost or added, the coordinator sends a new member list. The members reconnect,
+//! agree on the current step, and redistribute the shards. Training workers are at most one step
+//! apart. A worker that is behind or new gets the state from another worker.
 
 mod balance;
 mod state;
@@ -26,8 +26,8 @@ use super::stopwatch::{Activity, Stopwatch};
 /// After an error, how long to wait for a new member list from the coordinator before connecting to
 /// the same workers again.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
-/// If connecting again has not led to a successful step within this time, and no new member list
-/// comes, the attempt ends.
+/// The attempt ends if no step succeeds within this time after reconnecting, and no new member list
+/// arrives.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of steps between two checks whether all workers have the same weights.
 const WEIGHT_CHECK_STEPS: u64 = 1_000;
@@ -36,7 +36,7 @@ const EVALUATION_BIT: u64 = 1 << 62;
 /// Tags of messages that do not belong to a step.
 const CHECKSUM_TAG: u64 = u64::MAX - 3;
 const COMPLETED_STEPS_TAG: u64 = u64::MAX;
-/// Announces a chunk of a state. Its bytes follow in a message with [`CHUNK_TAG`].
+/// Announces a chunk of training state. The chunk's bytes follow in a message with [`CHUNK_TAG`].
 const ANNOUNCEMENT_TAG: u64 = u64::MAX - 1;
 const CHUNK_TAG: u64 = u64::MAX - 2;
 const TIMES_TAG: u64 = u64::MAX - 4;
@@ -50,14 +50,14 @@ pub(super) struct TrainingGroup {
     group: Option<Group>,
     /// The last member list from the coordinator.
     members: Vec<Peer>,
-    /// Since when connecting has not led to a successful step. `None` if there was no error since
-    /// the last one.
+    /// When this member began to reconnect without completing a step since. `None` if there has
+    /// been no error since the last successful step.
     failing_since: Option<Instant>,
     /// The report of the last step, for members that have missed it.
     last_report: Option<StepReport>,
     virtual_shards: u32,
-    /// Whether members wait until the first one has the predictions of all. Earlier workers, which
-    /// run other specs, do not.
+    /// Whether members wait until the first member has received all predictions. Workers of earlier
+    /// versions, which only run other specs, do not wait.
     confirms_predictions: bool,
     /// Which member computes which shards.
     division: Division,
@@ -76,7 +76,7 @@ impl TrainingGroup {
     /// Listens for connections of the other workers.
     ///
     /// # Errors
-    /// How the attempt ends if that is not possible.
+    /// Returns how the attempt ends if this member cannot listen.
     pub fn new(trial: &Trial<'_>, member: &MemberInfo) -> Result<TrainingGroup, AttemptEnd> {
         let identity = Identity::new(member.encrypts).map_err(|e| failed(Failure::Io, e))?;
         Ok(TrainingGroup {
@@ -162,14 +162,15 @@ impl TrainingGroup {
         group.map_or_else(Vec::new, |group| self.division.shards(group.rank()))
     }
 
-    /// Adds the gradients of all members; `None` if nobody has any.
+    /// Sums the gradients of all members. Returns `None` if no member has any gradients.
     ///
     /// - `parameters`, `length`: number of trainable parameters, and of all values including batch
     ///   statistics.
-    /// - `gradients`: those of this member, each with its node in the reduction tree.
+    /// - `gradients`: this member's gradients, each with its node in the reduction tree.
     ///
     /// # Errors
-    /// The GPU cannot be read. The inner error: the connection to another member has failed.
+    /// The outer error: the GPU cannot be read. The inner error: the connection to another member
+    /// has failed.
     pub fn reduce(
         &mut self,
         step: u64,
@@ -209,15 +210,15 @@ impl TrainingGroup {
             }
         };
 
-        // A GPU computes until its results are read.
+        // A read waits for the GPU to finish, so the time spent reading counts as computing.
         stopwatch.count_as(Activity::Computing, reading);
         self.count_work(reading, Duration::ZERO);
         self.count_waiting(started.elapsed().saturating_sub(reading));
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
     }
 
-    /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. These cannot be added
-    /// before they are sent.
+    /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. Quantised gradients cannot
+    /// be summed before they are sent.
     ///
     /// # Errors
     /// The connection to another member has failed.
@@ -249,7 +250,7 @@ impl TrainingGroup {
         self.group.as_ref().map_or(1, Group::size)
     }
 
-    /// The rows of this member, if each member has one of `shares`.
+    /// This member's range of rows. `shares` has one range for each member, in rank order.
     pub fn own_share(&self, shares: &[Range<u64>]) -> Range<u64> {
         let rank = self.group.as_ref().map_or(0, Group::rank);
         shares.get(rank).cloned().unwrap_or(0..0)
@@ -268,7 +269,7 @@ impl TrainingGroup {
         self.exchange_predictions(step, &[], &lengths)
     }
 
-    /// Sends the predictions of this member to the first one.
+    /// Sends this member's predictions to the first member.
     pub fn send_predictions(&mut self, step: u64, predictions: &[f32]) {
         self.exchange_predictions(step, predictions, &[]);
     }
@@ -282,10 +283,11 @@ impl TrainingGroup {
         let (Some(group), tag) = (&mut self.group, EVALUATION_BIT | step) else {
             return Vec::new();
         };
+
         match group.gather(tag, predictions, lengths) {
             Ok(received) => {
-                // After the last step, a member that ends early would interrupt the first one,
-                // which would then download all rows.
+                // After the last step, a member that exits early would interrupt the first member,
+                // which would then have to download all rows.
                 if self.confirms_predictions && group.barrier(tag).is_err() {
                     self.group = None; // if there is a next step, it fails
                 }
@@ -299,9 +301,8 @@ impl TrainingGroup {
         }
     }
 
-    /// Regularly compares the weights of all members. If they differ, the version that most members
-    /// have is right. If several versions are equally frequent, the one whose first member has the
-    /// lowest rank is right.
+    /// Regularly compares the weights of all members. If the weights differ, the most common
+    /// version counts as correct. A tie goes to the version of the member with the lowest rank.
     ///
     /// `checksum`: computes the checksum of this member's weights, if needed.
     ///
@@ -315,6 +316,7 @@ impl TrainingGroup {
         if !step.is_multiple_of(WEIGHT_CHECK_STEPS) {
             return Ok(());
         }
+
         let checksum = checksum();
         // An f64 can represent each half exactly.
         let halves = [checksum >> 32, checksum & u64::from(u32::MAX)].map(|half| half as f64);
@@ -324,6 +326,7 @@ impl TrainingGroup {
         let Ok(all) = all else {
             return Ok(()); // the next step fails with the same error
         };
+
         let votes = |one: &Vec<f64>| all.iter().filter(|other| *other == one).count();
         let most_votes = all.iter().map(votes).max();
         let right = all.iter().find(|one| Some(votes(one)) == most_votes);
@@ -349,7 +352,7 @@ impl TrainingGroup {
         self.last_report.as_ref()
     }
 
-    /// Finds out how many steps each member has completed. `step`: those of this member.
+    /// Finds out how many steps each member has completed. `step` is this member's count.
     ///
     /// # Errors
     /// The connection to another member has failed.
@@ -399,7 +402,9 @@ fn connect(
             let text = "the member list from the coordinator is invalid";
             GroupError::Connect(std::io::Error::other(text))
         })?;
+
     trial.set_reporter(rank == 0);
+
     // A new member list or an order to end interrupts an exchange of data. Waiting for other
     // members counts as progress.
     let inbox = trial.inbox.clone();

@@ -5,21 +5,21 @@ use bonfire_domain::spec::Precision;
 use super::training::Trained;
 use crate::gpus::task::GpuTaskError;
 
-/// The gradient of some parameters is zero but for rounding. So a difference is divided by at least
-/// this share of the norm of all gradients.
+/// The gradient of some parameters is zero except for rounding. So a difference is divided by at
+/// least this fraction of the norm of all gradients.
 const NORM_SHARE_MIN: f64 = 0.01;
 
 /// Relative differences from the CPU.
 #[derive(Debug)]
 pub(super) struct Differences {
-    /// The largest of all steps.
+    /// The largest difference of the loss over all steps.
     pub loss: f64,
-    /// The same for the norm of the gradient.
+    /// The largest difference of the gradient norm over all steps.
     norm: f64,
     predictions: f64,
-    /// The largest of all parameters.
+    /// The largest difference of the gradient over all parameters.
     pub gradient: f64,
-    /// The path of that parameter.
+    /// The path of the parameter whose gradient differs most.
     parameter: String,
     /// All compared numbers, as lines of a report. They show in which step and in which layer a
     /// fault begins.
@@ -33,6 +33,7 @@ impl Differences {
             let differences = pairs.map(|(cpu, gpu)| ((gpu[i] - cpu[i]) / cpu[i]).abs());
             differences.fold(0.0, f64::max)
         });
+
         let all = cpu.gradients.iter().flat_map(|(_, values)| values);
         let norm_min = NORM_SHARE_MIN * norm_of(all.copied());
         let pairs = cpu.gradients.iter().zip(&gpu.gradients);
@@ -40,6 +41,7 @@ impl Differences {
             .map(|((path, cpu), (_, gpu))| (relative_difference(gpu, cpu, norm_min), path.clone()))
             .collect();
         let predictions = relative_difference(&gpu.predictions, &cpu.predictions, 0.0);
+
         let mut details = describe_steps(gpu, cpu);
         details.push(format!("the predictions differ by {predictions:.1e}"));
         for (difference, path) in &gradients {
@@ -47,6 +49,7 @@ impl Differences {
                 "the gradient of {path} differs by {difference:.1e}"
             ));
         }
+
         let largest = gradients.into_iter().max_by(|a, b| a.0.total_cmp(&b.0));
         let (gradient, parameter) = largest.unwrap_or_default();
         Differences {

@@ -9,8 +9,8 @@ const CLASSES: usize = 10;
 /// Rows in the short last batch of an epoch.
 const SHORT_ROWS: usize = 5;
 
-/// GPUs have other kernels, and pad their rows, if sizes are no multiples of 2, 4 or 16. So the
-/// last three models only have odd ones.
+/// GPUs use different kernels, and pad their rows, if sizes are not multiples of 2, 4 or 16. So the
+/// last three models only have odd sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckModel {
@@ -23,7 +23,7 @@ pub enum CheckModel {
     OddTransformer,
 }
 
-/// What is compared with the CPU in f32.
+/// The models and precisions that are compared with the CPU's results in f32.
 pub const CASES: [(CheckModel, Precision); 16] = [
     (CheckModel::Mlp, Precision::F32),
     (CheckModel::Cnn, Precision::F32),
@@ -55,7 +55,7 @@ impl CheckModel {
         }
     }
 
-    /// Whether the check also resumes it and measures its speed.
+    /// Whether the check also resumes this model and measures its speed.
     pub fn is_resumed(self, precision: Precision) -> bool {
         precision == Precision::F32
             && matches!(
@@ -106,7 +106,8 @@ impl CheckModel {
         }
     }
 
-    /// The clipping acts in every step, so that the norm of the gradient affects the weights.
+    /// The model's spec. Gradient clipping applies in every step, so that the norm of the gradient
+    /// affects the weights.
     ///
     /// # Errors
     /// See [`read_spec`].

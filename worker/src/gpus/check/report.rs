@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use crate::gpus::Gpu;
 
-/// The variables that choose a GPU, a driver or a compiler. Users paste the report, and a prefix
-/// would also match `NVIDIA_API_KEY`.
+/// The variables that choose a GPU, a driver or a compiler. They are listed by full name because
+/// users paste the report, and a prefix would also match `NVIDIA_API_KEY`.
 const REPORTED_VARIABLES: [&str; 11] = [
     "CONDA_PREFIX",
     "CUDA_DEVICE_ORDER",
@@ -46,16 +46,16 @@ pub struct GpuReport {
     /// In bytes.
     pub memory: Option<u64>,
     /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use
-    /// it.
+    /// the GPU.
     pub numerics: Option<String>,
     /// The path of NVRTC.
     pub compiler: Option<String>,
     /// What is missing, and how to install it.
     pub problem: Option<String>,
-    /// What the process of the failed test has said.
+    /// The output of the failed test's process.
     pub details: Vec<String>,
     pub models: Vec<ModelReport>,
-    /// Empty unless it was asked for.
+    /// Empty unless the speed check was requested.
     pub speed: Vec<SpeedReport>,
 }
 
@@ -65,14 +65,14 @@ pub struct ModelReport {
     pub precision: &'static str,
     /// The largest relative difference between the losses on the GPU and on the CPU.
     pub loss_difference: Option<f64>,
-    /// The same for the gradients of the parameters in the first step.
+    /// The largest relative difference between the parameters' gradients in the first step.
     pub gradient_difference: Option<f64>,
     /// Whether a new process that continued from a checkpoint ended with the same bits.
     pub exact_resume: Option<bool>,
     pub samples_per_second: Option<f64>,
-    /// On one core.
+    /// The speed on one CPU core.
     pub cpu_samples_per_second: Option<f64>,
-    /// Why the GPU cannot take this check. That is no failure.
+    /// Why this check was skipped on the GPU. A skipped check is not a failure.
     pub skipped: Option<String>,
     /// Why the check has failed.
     pub problem: Option<String>,
@@ -90,9 +90,9 @@ pub struct SpeedReport {
     pub samples_per_second: Option<f64>,
     /// The relative difference between the losses of a step on the GPU and on the CPU.
     pub loss_difference: Option<f64>,
-    /// The largest one between the gradients of a parameter.
+    /// The largest relative difference between the GPU's and the CPU's gradient of a parameter.
     pub gradient_difference: Option<f64>,
-    /// The GPU lacks this precision, or the memory. That is no failure.
+    /// Set if the GPU lacks this precision or enough memory. A skipped check is not a failure.
     pub skipped: Option<String>,
     pub problem: Option<String>,
     /// After a failure: the compared numbers, or what the process has printed.

@@ -1,6 +1,6 @@
-//! Networks of a realistic size, for `bonfire worker check --speed`: how fast they train, and the
-//! results of a step. They get other kernels than small models. `bench/peers/gpu_speed.py` measures
-//! the same with PyTorch.
+//! Networks of a realistic size, for `bonfire worker check --speed`, which measures their training
+//! speed and compares the results of a step. Large networks use different kernels than small
+//! models. `bench/peers/gpu_speed.py` takes the same measurements with PyTorch.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use super::training::{Trained, first_pass, measure};
 
 /// Rows in a batch.
 pub const ROWS: usize = 32;
-/// For how long the speed is measured at least.
+/// The minimum duration of a speed measurement.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
-/// To how many numbers the gradient of a parameter is reduced. It is a prime, so that no rows or
-/// columns share theirs.
+/// The number of sums into which a parameter's gradient is folded. The number is prime, so that
+/// rows or columns do not fall into the same sums.
 const FOLDED_VALUES: usize = 1_021;
 
 /// The name, the layers and the input of each network.
@@ -71,7 +71,7 @@ pub(in crate::gpus) struct Speed {
 
 impl SpeedTest {
     /// # Errors
-    /// Those of the trainer.
+    /// The trainer fails.
     pub fn run(&self) -> Result<Speed, TrainError> {
         let mut trainer = self.build(
             self.architecture.clone(),
@@ -83,11 +83,11 @@ impl SpeedTest {
         })
     }
 
-    /// The results of one step, with folded gradients. It has no dropout, whose random numbers
-    /// differ between devices.
+    /// The results of one step, with folded gradients. The step uses no dropout, whose random
+    /// numbers differ between devices.
     ///
     /// # Errors
-    /// Those of the trainer.
+    /// The trainer fails.
     pub fn step(&self) -> Result<Trained, TrainError> {
         let mut architecture = self.architecture.clone();
         if let Architecture::Bert(sizes) = &mut architecture {
@@ -147,7 +147,7 @@ impl SpeedTest {
 }
 
 /// The head starts as zeros, so all other gradients would be zero. An update with a made-up
-/// gradient gives it the same weights on all devices.
+/// gradient gives the head the same weights on all devices.
 fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
     let mut sum = vec![0.0; trainer.parameters()];
     let parameters = trainer.info().parameter_ranges();
@@ -164,8 +164,8 @@ fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
     trainer.apply(0, &gradient, false).map(drop)
 }
 
-/// Adds the values, with random signs, to a few sums. That keeps norms and distances to within some
-/// percent, and each value counts.
+/// Folds the values, with random signs, into a few sums. Folding preserves norms and distances to
+/// within a few percent, and every value contributes.
 ///
 /// Source: Charikar et al. 2002, "Finding frequent items in data streams" (count sketch).
 fn fold(values: &[f32]) -> Vec<f32> {

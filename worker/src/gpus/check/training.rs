@@ -16,7 +16,7 @@ use super::models::CheckModel;
 
 /// Number of steps that are compared. A checkpoint is taken after half of them.
 const STEPS: u64 = 6;
-/// For how long the speed is measured at least.
+/// The minimum duration of a speed measurement.
 const MEASURING_TIME: Duration = Duration::from_millis(400);
 /// While the speed is measured, the results of a step are read at least this often, as in a trial.
 const UNREAD_STEPS_MAX: u64 = 32;
@@ -54,11 +54,12 @@ pub(in crate::gpus) struct Trained {
 
 impl CheckTraining {
     /// # Errors
-    /// Those of the trainer, or the checkpoint cannot be written or read.
+    /// The trainer fails, or the checkpoint cannot be written or read.
     pub fn run(&self) -> Result<Trained, TrainError> {
         let mut trainer = self.build()?;
         let trainer = trainer.as_mut();
         let batch = self.model.batch();
+
         match &self.part {
             TrainingPart::Compared { measures_speed } => {
                 let mut trained = results_to_compare(trainer, &batch, &self.model.last_batch())?;
@@ -79,6 +80,7 @@ impl CheckTraining {
                 trainer.load(&Saved { weights, optimizer })?;
             }
         }
+
         train(trainer, &batch, STEPS / 2..STEPS, STEPS / 2)?;
         Ok(Trained {
             weights: Digest::of(&trainer.save()?.weights).hex(),
@@ -120,7 +122,7 @@ fn results_to_compare(
 /// - `keep`: what is kept of the gradient of a parameter.
 ///
 /// # Errors
-/// Those of the trainer, or a result is not finite.
+/// The trainer fails, or a result is not finite.
 pub(super) fn first_pass(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,
@@ -134,16 +136,19 @@ pub(super) fn first_pass(
         Some(sums) => sums.read(0..trainer.parameters())?,
         None => shard.sum,
     };
+
     let parameters = trainer.info().parameter_ranges();
     let gradients: Vec<_> = parameters
         .map(|(path, range)| (path.to_owned(), keep(&gradient[range])))
         .collect();
+
     let kept = gradients.iter().flat_map(|(_, values)| values);
-    // JSON has no such numbers.
+    // JSON cannot represent NaN or infinity.
     if !shard.loss.is_finite() || !kept.chain(&predictions).all(|x| x.is_finite()) {
         let what = "a prediction or a gradient";
         return Err(TrainError::NonFinite { step: 0, what });
     }
+
     let trained = Trained {
         predictions,
         gradients,
@@ -168,12 +173,12 @@ fn train(
     Ok(results)
 }
 
-/// Samples per second in the first round that takes at least `time`. Each round has twice the steps
-/// of the one before, and ends when the device has computed them. Two steps before them compile the
-/// kernels.
+/// Measures samples per second in the first round that takes at least `time`. Each round has twice
+/// the steps of the previous round, and ends when the device has computed them. Two warm-up steps
+/// compile the kernels first.
 ///
 /// # Errors
-/// Those of the trainer.
+/// The trainer fails.
 pub(super) fn measure(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,

@@ -1,10 +1,10 @@
 //! Loads NVIDIA's management library once, since some versions leave a file open each time they are
 //! loaded.
 //!
-//! Two things need more than one lasting session of the library. A GPU cannot be reset during a
-//! session, so sessions are short while a GPU is broken. And a loaded library goes on working after
-//! an update of the driver with which no new process can start, so the library is loaded again when
-//! its file is replaced, and after a failure.
+//! A single permanent session of the library is not enough, for two reasons. First, a GPU cannot be
+//! reset during a session, so sessions are short while a GPU is broken. Second, a loaded library
+//! keeps working after a driver update that prevents new processes from starting. So the library is
+//! reloaded when its file is replaced, and after a failure.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use nvml_wrapper::error::NvmlError;
 
 const FILE: &str = "libnvidia-ml.so.1";
 
-/// A driver may hang while this is locked. So only the threads that ask the driver lock it.
+/// A driver may hang while this mutex is locked, so only the threads that query the driver lock it.
 static LIBRARY: Mutex<Library> = Mutex::new(Library {
     session: None,
     loaded: None,
@@ -31,7 +31,7 @@ struct Library {
     broken: BTreeSet<String>,
 }
 
-/// The next question loads the library anew. Never blocks.
+/// Makes the next query reload the library. Never blocks.
 pub fn reload() {
     MUST_RELOAD.store(true, Ordering::Release);
 }
@@ -45,7 +45,7 @@ pub(super) fn reload_if_replaced() {
     }
 }
 
-/// `None` if this machine has no library that can tell anything.
+/// Opens a session. `None` if this machine has no usable library.
 #[allow(unsafe_code)]
 pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
     let mut library = lock();
@@ -71,7 +71,7 @@ pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
     }
 }
 
-/// Keeps the session in which a GPU was read for further questions, unless any GPU is broken.
+/// Keeps the session in which a GPU was read for further queries, unless any GPU is broken.
 pub(super) fn keep(session: Arc<Nvml>, device: &str, is_broken: bool) {
     let mut library = lock();
     if is_broken {

@@ -1,4 +1,4 @@
-//! Which blobs the events of a worker refer to, and what becomes of events whose blobs are missing.
+//! Finds the blobs that a worker's events refer to, and handles events whose blobs are missing.
 
 use bonfire_domain::dataset::{BlobRef, PreparedManifest};
 use bonfire_domain::messages::order::WorkerEvent;
@@ -9,7 +9,7 @@ pub(super) type Numbered = (u64, WorkerEvent);
 /// An attempt, and the missing blobs of its checkpoint.
 type MissingCheckpointBlobs = (AttemptId, Vec<Digest>);
 
-/// The blobs that an event refers to. `None` if its manifest is invalid.
+/// The blobs that an event refers to. `None` if the event's manifest is invalid.
 pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
     Some(match event {
         WorkerEvent::Checkpointed { checkpoint, .. } => checkpoint.blobs().copied().collect(),
@@ -24,7 +24,8 @@ pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
     })
 }
 
-/// Separates events about checkpoints with missing blobs from all others. `missing` must be sorted.
+/// Splits off the checkpoint events whose blobs are missing from all other events. `missing` must
+/// be sorted.
 pub(super) fn separate_incomplete(
     events: Vec<Numbered>,
     missing: &[Digest],
@@ -32,6 +33,7 @@ pub(super) fn separate_incomplete(
     let is_missing = |digest: &Digest| missing.binary_search(digest).is_ok();
     let mut complete = Vec::new();
     let mut incomplete = Vec::new();
+
     for (sequence, mut event) in events {
         let digests = |blobs: Vec<BlobRef>| blobs.into_iter().map(|blob| blob.digest);
         let lacking: Option<Vec<Digest>> =
@@ -50,7 +52,9 @@ pub(super) fn separate_incomplete(
             }
             _ => {}
         }
+
         complete.push((sequence, event));
     }
+
     (complete, incomplete)
 }

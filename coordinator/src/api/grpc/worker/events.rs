@@ -1,8 +1,9 @@
-//! Passes the events of a worker to the main loop, each after the check of its blobs.
+//! Forwards a worker's events to the main loop, each after checking that the event's blobs exist.
 //!
-//! The stream does not wait long for a check, because the store may be away, or a checkpoint huge.
-//! The event is postponed instead (`crates/domain/src/cluster/attempt/event_order.rs`), and its
-//! check goes on. If that fails, it begins again when the worker repeats the event.
+//! The control stream does not wait long for a check, because the store may be unreachable, or a
+//! checkpoint may be huge. The event is postponed instead
+//! (`crates/domain/src/cluster/attempt/event_order.rs`), and its check continues in the background.
+//! A failed check starts again when the worker resends the event.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use super::blobs::{Numbered, blobs_of, separate_incomplete};
 /// How long the stream waits for the checks of one message.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The checks of one control stream.
+/// The blob checks of one control stream.
 #[derive(Default)]
 pub(super) struct EventChecks {
-    /// The last check of each postponed event, by its number.
+    /// The latest check of each postponed event, by the event's sequence number.
     postponed: BTreeMap<u64, AbortOnDropHandle<bool>>,
 }
 
@@ -36,10 +37,12 @@ impl EventChecks {
                 without_blobs.push((sequence, event));
                 continue;
             }
+
             if !without_blobs.is_empty() {
                 let events = std::mem::take(&mut without_blobs);
                 session.pass_on(leader::Input::Events { worker, events });
             }
+
             let numbered = (sequence, event.clone());
             if !self.check(session, numbered, deadline).await {
                 session.pass_on(leader::Input::EventWaits {
@@ -49,33 +52,36 @@ impl EventChecks {
                 });
             }
         }
+
         if !without_blobs.is_empty() {
             let events = without_blobs;
             session.pass_on(leader::Input::Events { worker, events });
         }
     }
 
-    /// Forgets the events that the worker no longer repeats.
+    /// Forgets the events that the worker no longer resends.
     pub(super) fn forget_before(&mut self, first_unacknowledged: u64) {
         self.postponed = self.postponed.split_off(&first_unacknowledged);
     }
 
-    /// Starts the check of an event, unless one runs. Returns whether that has passed the event on
-    /// by now.
+    /// Starts the check of an event, unless a check of this event is already running. Returns
+    /// whether the check has forwarded the event by the time this function returns.
     async fn check(&mut self, session: &Session, event: Numbered, deadline: Instant) -> bool {
         let sequence = event.0;
         let earlier = self.postponed.get(&sequence);
         if earlier.is_some_and(|check| !check.is_finished()) {
             return false;
         }
-        // Waiting for each repetition, or for each of many slow checks, would let the stream fall
-        // behind, and its heartbeats with it.
+
+        // Waiting for every resent event, or for each of many slow checks, would delay the stream,
+        // including its heartbeats.
         let may_wait = earlier.is_none() && self.postponed.values().all(|c| c.is_finished());
         let check = tokio::spawn(check_and_pass_on(session.clone(), event));
         let mut check = AbortOnDropHandle::new(check);
         if may_wait && matches!(timeout_at(deadline, &mut check).await, Ok(Ok(true))) {
             return true;
         }
+
         self.postponed.insert(sequence, check);
         if self.postponed.len() > POSTPONED_MAX {
             self.postponed.pop_last();
@@ -84,16 +90,19 @@ impl EventChecks {
     }
 }
 
-/// Returns whether the event was passed on. It is not while the store is away, or if blobs of its
-/// checkpoint are missing: the worker is told to upload these again. An event about prepared data
-/// with missing blobs is passed on without the manifest, so the data will be prepared again. Kept
-/// files without a blob are left out.
+/// Checks the blobs of an event, and returns whether the event was forwarded. The event is not
+/// forwarded while the store is unreachable, or if blobs of its checkpoint are missing; the worker
+/// is told to upload the missing blobs again. An event about prepared data with missing blobs is
+/// forwarded without the manifest, so the data will be prepared again. Kept files whose blob is
+/// missing are left out.
 async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
     let context = &session.context;
     let worker = session.worker;
     let _guard = context.blobs.checks.begin().await;
     let blobs = blobs_of(&event.1).unwrap_or_default();
-    // The log would refuse a checkpoint with these, and their deletion needs the store.
+
+    // Blobs that are marked for deletion count as missing: the log would refuse a checkpoint with
+    // such blobs, and deleting them needs the store.
     let digests = blobs.iter().map(|blob| blob.digest);
     let is_checkpoint = matches!(event.1, WorkerEvent::Checkpointed { .. });
     let marked_blobs: Vec<_> = digests

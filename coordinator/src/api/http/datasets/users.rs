@@ -17,7 +17,8 @@ pub(in crate::api::http) enum DatasetDependent {
     FeatureView(String),
     /// A dataset whose next update continues from these rows.
     Dataset(String),
-    /// A deployment that trains on it after an alert, or needs it to compare the new model.
+    /// A deployment that retrains on the dataset after an alert, or needs the dataset to compare
+    /// the new model.
     Deployment(String),
     /// A version of a registered model that looks up features.
     Model(String),
@@ -39,14 +40,15 @@ impl fmt::Display for DatasetDependent {
 pub(super) struct Deletion<'a> {
     pub name: &'a str,
     pub versions: &'a [Digest],
-    /// Whether the dataset has no others.
+    /// Whether these are all the versions of the dataset.
     pub is_whole: bool,
 }
 
 impl Deletion<'_> {
-    /// All users, except for those that follow from the descriptions of registered models.
+    /// All dependents of these versions, except for the dependents that only the descriptions of
+    /// registered models reveal.
     ///
-    /// - `sources`: those of datasets, and feature views, by name.
+    /// - `sources`: the sources of datasets, and the feature views, by name.
     pub fn users(
         &self,
         cluster: &Cluster,
@@ -66,6 +68,7 @@ impl Deletion<'_> {
                 });
             }
         }
+
         for deployment in deployments {
             let retrain = deployment.retrain.as_ref();
             if retrain.is_some_and(|retrain| self.is_used_by_retraining(retrain))
@@ -74,6 +77,7 @@ impl Deletion<'_> {
                 users.push(DatasetDependent::Deployment(deployment.name.clone()));
             }
         }
+
         users
     }
 
@@ -82,10 +86,12 @@ impl Deletion<'_> {
         if name == self.name {
             return !self.is_whole && self.includes(newest);
         }
+
         let version = |hex: &Value| Digest::parse(hex.as_str()?);
         if let Some(input) = source["from"].get(self.name) {
             return self.is_whole || self.includes(version(input));
         }
+
         // The rows that an import has left out are in the datasets NAME.quarantine and
         // NAME.unreadable. Long names are shortened.
         let Some((origin, kind @ ("quarantine" | "unreadable"))) = self.name.rsplit_once('.')
@@ -109,8 +115,8 @@ impl Deletion<'_> {
         (self.is_whole && uses_newest) || self.includes(valid.and_then(parse_version))
     }
 
-    /// Whether a retraining that has yet to register its model has chosen these rows. Its jobs ask
-    /// for them by name.
+    /// Whether a retraining that has yet to register its model has chosen one of these versions.
+    /// The retraining's jobs ask for the rows by dataset name.
     fn is_chosen_by_retraining(&self, deployment: &Deployment) -> bool {
         let last = Retraining::read_all(&deployment.retrainings).pop();
         let open = last.filter(|last| !last.has_ended() && last.version.is_none());
@@ -123,7 +129,7 @@ impl Deletion<'_> {
         })
     }
 
-    /// Whether no dataset has this version afterwards.
+    /// Whether no dataset has `version` after this deletion.
     pub fn loses(&self, cluster: &Cluster, version: Digest) -> bool {
         let mut all = cluster.library().datasets().iter();
         self.versions.contains(&version)
@@ -135,8 +141,8 @@ impl Deletion<'_> {
     }
 }
 
-/// The training and validation rows in the description of a model. None for programs, images and
-/// language models, which are never compared.
+/// The versions of the training and validation rows in the description of a model. Empty for
+/// programs, image models and language models, which are never compared.
 pub(super) fn compared_rows(description: &Value) -> Vec<Digest> {
     let data = &description["spec"]["data"];
     if description["format"] == "program" || !data["image"].is_null() || data["label"].is_null() {

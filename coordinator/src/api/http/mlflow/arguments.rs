@@ -24,7 +24,8 @@ impl Arguments {
         }
     }
 
-    /// A text or number as text. `None` if the argument is missing or of another type.
+    /// A string or number argument, as a string. `None` if the argument is missing or of another
+    /// type.
     pub fn text(&self, name: &str) -> Option<String> {
         match self.0.get(name)? {
             Value::String(text) => Some(text.clone()),
@@ -57,12 +58,12 @@ impl Arguments {
         self.integer(name)?.ok_or_else(missing)
     }
 
-    /// Whether the argument is `true`. A missing one is false.
+    /// Whether the argument is `true`. A missing argument counts as false.
     pub fn is_true(&self, name: &str) -> bool {
         self.0.get(name) == Some(&Value::Bool(true))
     }
 
-    /// The id of the run. Old clients use another name for it.
+    /// The id of the run. Old clients send the id as `run_uuid`.
     pub fn run(&self) -> Result<String, Failure> {
         match self.text("run_id").filter(|id| !id.is_empty()) {
             Some(id) => Ok(id),
@@ -72,7 +73,7 @@ impl Arguments {
         }
     }
 
-    /// One text or a list of texts.
+    /// The values of an argument that is a string or a list of strings.
     pub fn texts(&self, name: &str) -> Vec<String> {
         match self.0.get(name) {
             Some(Value::Array(items)) => {
@@ -156,7 +157,8 @@ fn metric<'a>(field: &impl Fn(&str) -> Option<&'a Value>) -> Result<Metric, Fail
             "{what} of the metric {key:?} is missing or not a number"
         ))
     };
-    // MLflow's clients send NaN and infinite numbers as texts.
+
+    // MLflow's clients send NaN and infinite numbers as strings.
     let value = match field("value") {
         Some(Value::Number(number)) => number.as_f64(),
         Some(Value::String(text)) => text.parse().ok(),
@@ -167,6 +169,7 @@ fn metric<'a>(field: &impl Fn(&str) -> Option<&'a Value>) -> Result<Metric, Fail
         None | Some(Value::Null) => Some(0),
         Some(step) => integer(step),
     };
+
     let text = |name: &str| field(name).and_then(Value::as_str).map(str::to_owned);
     Ok(Metric {
         key: key.to_owned(),
@@ -196,8 +199,8 @@ fn from_query(query: &str) -> Map<String, Value> {
     fields
 }
 
-/// The body of a `log-batch` call that only contains metrics. Parsing it directly is about ten
-/// times faster.
+/// The body of a `log-batch` call that only contains metrics. Parsing into this type is about ten
+/// times faster than parsing into `Arguments`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MetricsBatch {

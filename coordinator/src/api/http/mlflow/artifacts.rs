@@ -66,7 +66,8 @@ pub(super) fn unavailable(error: impl std::fmt::Display) -> Failure {
     }
 }
 
-/// Like [`unavailable`], with a header that tells commands and servers to wait, if that can help.
+/// Like [`unavailable`], but if the fault is temporary, a header tells the CLI and model servers to
+/// wait.
 fn store_failure(store: &Store, fault: &StoreFault) -> Response {
     if fault.kind == FaultKind::Damaged {
         return unavailable(fault).into_response();
@@ -83,7 +84,8 @@ async fn upload(
     body: Body,
 ) -> Result<axum::Json<serde_json::Value>, Response> {
     check_path(&path).map_err(IntoResponse::into_response)?;
-    // The write checks this too, but only after the upload.
+    // Checks the submitter's permission early. The database write checks it too, but only after the
+    // upload.
     if let Some(who) = submitter() {
         let file = path.clone();
         let run = calling_run();
@@ -95,7 +97,7 @@ async fn upload(
             .map_err(|e| Failure::from(e).into_response())?;
     }
 
-    // A trial that continues may log the files of its own run again.
+    // A trial that resumes may log the files of its own run again.
     if calling_run().is_some_and(|run| path.split('/').nth(1) != Some(&run)) {
         let file = path.clone();
         let found = context.runs.read(move |db| runs::is_model_file(db, &file));
@@ -119,6 +121,7 @@ async fn upload(
         Err(Upload::TooLarge) => return Err(too_large(context.limits.blob_bytes_max)),
         Err(_) => return Err(Failure::invalid("the request body is incomplete").into_response()),
     };
+
     let write = Write::File {
         path,
         content: Some((blob.digest.hex(), blob.bytes)),
@@ -129,8 +132,8 @@ async fn upload(
     Ok(axum::Json(json!({})))
 }
 
-/// Stores a body on a majority of the coordinators. The inner error says why the body is not
-/// complete.
+/// Stores a body on a majority of the coordinators. The inner error says why the body is
+/// incomplete.
 async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, Upload>, Failure> {
     let blobs = context.runs.files().clone();
     let bytes_max = context.limits.blob_bytes_max;
@@ -217,8 +220,8 @@ async fn download(
         }
     };
 
-    // Always sent as a download, so that a browser never shows a logged file as a part of the web
-    // interface.
+    // The file is always sent as an attachment, so that a browser never shows a logged file as a
+    // part of the web interface.
     let file_name: String = name
         .chars()
         .map(|c| match c {

@@ -1,4 +1,4 @@
-//! Keeps the `env` in the files of a colleague's registered model from a submitter.
+//! Prevents a submitter from reading the `env` in the files of another user's registered model.
 
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::Digest;
@@ -12,11 +12,13 @@ use crate::access::caller::submitter;
 use crate::api::context::Context;
 use crate::tracking::owners::check_file;
 
-/// The files that `bonfire model register` writes: the description, and those of the program.
+/// The files that `bonfire model register` writes: the model's description, and the archive of the
+/// program's files.
 const DESCRIPTION: &str = "model.json";
 const FILES: &str = "files.tar.zst";
 
-/// What the caller gets in place of a file. `None` if it may have the file itself.
+/// The response that the caller gets in place of a file. `None` if the caller may read the original
+/// file.
 pub(super) async fn replacement(
     context: &Context,
     path: &str,
@@ -26,6 +28,7 @@ pub(super) async fn replacement(
     let Some(who) = submitter().filter(|_| may_have_env) else {
         return Ok(None);
     };
+
     let described = format!("{folder}/{DESCRIPTION}");
     let read = context.runs.read(move |db| {
         let is_own = check_file(db, &who, None, &described).is_ok();
@@ -34,6 +37,7 @@ pub(super) async fn replacement(
     let (false, digest) = read.await? else {
         return Ok(None);
     };
+
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
     let json = context
         .blobs
@@ -44,6 +48,7 @@ pub(super) async fn replacement(
     if !hide_env_of_model(&mut description) {
         return Ok(None);
     }
+
     if name == DESCRIPTION {
         return Ok(Some(axum::Json(description).into_response()));
     }

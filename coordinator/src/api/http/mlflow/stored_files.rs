@@ -1,4 +1,4 @@
-//! Files of runs in a store. MLflow's client knows no signed addresses here, so their bytes pass
+//! Files of runs in a store. MLflow's client does not use signed URLs here, so the files pass
 //! through the coordinator.
 
 use axum::body::Body;
@@ -18,11 +18,12 @@ pub(super) async fn upload(
     store: &Store,
     mut body: Body,
 ) -> Result<Result<BlobRef, Upload>, StoreFault> {
-    // The names of the objects contain the digest, so the file waits on the disk until that is
+    // The object names contain the digest, so the file is buffered on disk until the digest is
     // known.
     let file = tempfile::tempfile_in(&context.data).map_err(StoreFault::unavailable)?;
     let mut file = tokio::fs::File::from_std(file);
     let mut hash = blake3::Hasher::new();
+
     loop {
         let chunk = match next_chunk(&mut body).await {
             Ok(chunk) => chunk,
@@ -35,6 +36,7 @@ pub(super) async fn upload(
         let written = file.write_all(&chunk).await;
         written.map_err(StoreFault::unavailable)?;
     }
+
     file.flush().await.map_err(StoreFault::unavailable)?;
     file.rewind().await.map_err(StoreFault::unavailable)?;
     let blob = BlobRef {

@@ -1,5 +1,5 @@
-//! Lists and compares the files in the archives of programs. No bytes stand for an archive without
-//! files.
+//! Lists and compares the files in the archives of programs. An empty byte slice stands for an
+//! archive without files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use bonfire_domain::view::{FileDiff, StoredFile};
 use similar::TextDiff;
 
-/// More than clients pack.
+/// Maximum unpacked size of an archive. Clients pack less than this.
 const UNPACKED_BYTES_MAX: u64 = 768 << 20;
-/// Limits of the lines that are compared: of one file, and of the changed files of one archive.
+/// Maximum size of the text that is compared line by line: for one file, and for all changed files
+/// of one archive.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 const TEXTS_BYTES_MAX: u64 = 8 << 20;
-/// After this time, patches are still right, but may be longer than necessary.
+/// Time limit for finding minimal diffs. After the limit, patches are still correct, but may be
+/// longer than necessary.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(PartialEq)]
@@ -67,7 +69,7 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
     Ok(changed.into_iter().map(compare).collect())
 }
 
-/// `wanted`: the files whose text is needed.
+/// Reads the entries of an archive. Keeps the text only of the files in `wanted`.
 fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, ArchivedFile>> {
     let mut entries = BTreeMap::new();
     let mut room = TEXTS_BYTES_MAX;

@@ -1,5 +1,5 @@
-//! Receives a user's tar archive, and packs the files of a program as the command line does.
-//! Nothing is unpacked under its own name: the contents wait in one temporary file.
+//! Receives a user's tar archive, and packs the files of a program as the CLI does. No file is
+//! unpacked under its own name: all contents are kept in one temporary file.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,21 +24,21 @@ const BODY_BYTES_MAX: u64 = 2 * CONTENTS_BYTES_MAX;
 /// Maximum number of files, folders and links.
 const ENTRIES_MAX: usize = 100_000;
 const PATH_BYTES_MAX: usize = 1_024;
-/// Maximum size of the headers of an entry. They are read into memory.
+/// Maximum size of the headers of an entry, which are read into memory.
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the zeros after the last entry.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
-/// The time of all files, and the level of zstd. With those of the command line, equal files give
-/// the same blob from both.
+/// The modification time of all packed files, and the zstd level. Both match the CLI's values, so
+/// that the CLI and the coordinator pack equal files into the same blob.
 const MODIFIED: u64 = 946_684_800;
 const COMPRESSION: i32 = 3;
 
 /// The files of an archive.
 pub(super) struct Archive {
     contents: File,
-    /// By their paths.
+    /// The entries of the archive, by path.
     pub(super) files: BTreeMap<PathBuf, SubmittedEntry>,
-    /// An empty file for the result.
+    /// An empty file, into which `pack` writes the packed archive.
     packed: File,
 }
 
@@ -61,11 +61,11 @@ pub(super) struct Content {
 impl Archive {
     /// Reads a tar archive, which may be compressed with gzip or zstd. Runs on a blocking thread.
     ///
-    /// - `folder`: for temporary files.
+    /// - `folder`: where the temporary files are created.
     ///
     /// # Errors
-    /// [`ErrorKind::FileTooLarge`] beyond a limit; or it is no complete archive, or has a path that
-    /// leaves it.
+    /// [`ErrorKind::FileTooLarge`] if a limit is exceeded. Other errors if the body is not a
+    /// complete archive, or has a path that points outside the archive.
     pub(super) fn receive(body: Body, folder: &Path) -> io::Result<Archive> {
         let mut archive = Archive {
             contents: tempfile::tempfile_in(folder)?,
@@ -79,7 +79,7 @@ impl Archive {
 
         for (count, entry) in tar.entries()?.enumerate() {
             let mut entry = entry.map_err(|error| match (count, error.kind()) {
-                // The library's text would quote the bytes.
+                // The error message of the `tar` crate would quote the raw bytes.
                 (0, ErrorKind::Other) => invalid("it is no tar archive"),
                 _ => error,
             })?;
@@ -95,7 +95,7 @@ impl Archive {
                 return Err(too_large(&format!("{ENTRIES_MAX} files and folders")));
             }
 
-            // A hard link counts like the file that it repeats.
+            // A hard link counts with the size of its target.
             let original = archive.original_of(&entry)?;
             total = total.saturating_add(original.map_or(size, |file| file.bytes.max(size)));
             if total > CONTENTS_BYTES_MAX {
@@ -121,18 +121,18 @@ impl Archive {
                     original.map_or(SubmittedEntry::Link, SubmittedEntry::File)
                 }
                 EntryType::Directory => SubmittedEntry::Folder,
-                // These have no content. The command skips pipes and devices, too.
+                // These entries have no content. The CLI skips pipes and devices, too.
                 EntryType::XGlobalHeader | EntryType::Fifo | EntryType::Char | EntryType::Block => {
                     continue;
                 }
-                // Such as the rest of a file from another volume.
+                // For example, the continuation of a file from another volume.
                 _ => return Err(unsupported(&entry.path()?, "is not an ordinary file")),
             };
             archive.files.insert(inner_path(&entry.path()?)?, content);
         }
 
-        // Reading to the end verifies the checksum of the compression. An archive that was cut
-        // between two files has no zeros there.
+        // Reading to the end verifies the checksum of the compression. An archive that was
+        // truncated between two files lacks the trailing zeros.
         allowed.set(PADDING_BYTES_MAX);
         match io::copy(&mut tar.into_inner(), &mut io::sink())? {
             0 => Err(invalid("it is empty, or its end is missing")),
@@ -140,7 +140,7 @@ impl Archive {
         }
     }
 
-    /// The file that an entry repeats, if it is a hard link.
+    /// The target file of an entry, if the entry is a hard link.
     fn original_of(&self, entry: &tar::Entry<'_, impl Read>) -> io::Result<Option<Content>> {
         let is_hard = entry.header().entry_type() == EntryType::Link;
         let Some(target) = entry.link_name()?.filter(|_| is_hard) else {
@@ -152,8 +152,8 @@ impl Archive {
         }
     }
 
-    /// The text of the spec at a path. Only the files in its folder remain, with paths that are
-    /// relative to it.
+    /// Returns the text of the spec at `path`. Drops the files outside the spec's folder, and makes
+    /// the other paths relative to that folder.
     ///
     /// # Errors
     /// There is no such file.
@@ -165,9 +165,11 @@ impl Archive {
             let hint = other.map_or_else(String::new, |other| format!("; did you mean {other:?}?"));
             return Err(invalid(&format!("it has no file {path:?}{hint}")));
         };
-        // One byte more than a spec may have, so that its check names the limit.
+
+        // Reads one byte more than a spec may have, so that validation reports the size limit.
         let mut text = vec![0; content.bytes.min(TEXT_BYTES_MAX as u64 + 1) as usize];
         self.contents.read_exact_at(&mut text, content.offset)?;
+
         let folder = path.parent().unwrap_or(Path::new(""));
         let inside = |(path, content): (PathBuf, _)| {
             Some((path.strip_prefix(folder).ok()?.to_owned(), content))
@@ -177,7 +179,7 @@ impl Archive {
         Ok(text)
     }
 
-    /// Whether an entry has the content of the file `format` in a data directory.
+    /// Whether an entry starts like the `format` file of a bonfire data directory.
     pub(super) fn is_format_of_data(&self, entry: SubmittedEntry) -> bool {
         const START: &[u8] = b"bonfire-data ";
         let mut start = [0; START.len()];
@@ -192,12 +194,13 @@ impl Archive {
             && start == START
     }
 
-    /// The files as a compressed archive, which only depends on names, contents and permissions.
-    /// `None` if there are none.
+    /// Packs the files into a compressed archive, whose bytes depend only on names, contents and
+    /// permissions. `None` if there are no files.
     pub(super) fn pack(mut self) -> io::Result<Option<(BlobRef, File)>> {
         if self.files.is_empty() {
             return Ok(None);
         }
+
         let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), COMPRESSION)?;
         let mut tar = tar::Builder::new(encoder);
         for (path, content) in &self.files {
@@ -211,6 +214,7 @@ impl Archive {
             self.contents.seek(SeekFrom::Start(content.offset))?;
             tar.append_data(&mut header, path, (&self.contents).take(content.bytes))?;
         }
+
         tar.into_inner()?.finish()?.flush()?;
         self.packed.rewind()?;
         let blob = bonfire_store::blob_of(self.packed.try_clone()?)?;
@@ -219,12 +223,14 @@ impl Archive {
     }
 }
 
-/// A path without `.`, which stays inside the archive.
+/// Removes the `.` components of a path. Fails if the path is too long, is absolute or contains
+/// `..`.
 pub(super) fn inner_path(path: &Path) -> io::Result<PathBuf> {
     if path.as_os_str().len() > PATH_BYTES_MAX {
         let text = format!("a path has more than {PATH_BYTES_MAX} bytes");
         return Err(invalid(&text));
     }
+
     let parts = path.components().filter(|part| *part != Component::CurDir);
     let checked = parts.map(|part| match part {
         Component::Normal(name) => Ok(name),
@@ -233,8 +239,8 @@ pub(super) fn inner_path(path: &Path) -> io::Result<PathBuf> {
     checked.collect()
 }
 
-/// The library does not know such entries: it would return the map of their holes as their content,
-/// under another name.
+/// Whether an entry is a sparse file in the pax format. The `tar` crate does not support such a
+/// file: the crate would return the map of holes as the content, under another name.
 fn is_sparse_in_pax(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<bool> {
     // The extensions of a global header are its content, which is read later.
     if entry.header().entry_type() == EntryType::XGlobalHeader {

@@ -1,18 +1,19 @@
-//! What a spec that arrives as a user has written it can name: datasets of the fleet, but nothing
-//! on the user's machine. No I/O.
+//! Checks and resolves what a raw spec (one that the CLI has not processed) refers to. Such a spec
+//! can name datasets of the fleet, but nothing on the user's machine. No I/O.
 
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::Library;
 use bonfire_domain::spec::{Problem, Spec, nearest};
 
-/// The problems of settings for which the command line has to read rows, download files or ask its
-/// shell.
+/// Returns a problem for each setting that only the CLI can handle, because the setting requires
+/// reading rows, downloading files or access to the user's shell.
 pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut refuse = |path: &str, is_set: bool, why: &str| {
         let message = format!("{why}: submit this spec with bonfire sweep submit");
         problems.extend(is_set.then(|| Problem::at_path(path, message)));
     };
+
     let network = "the coordinator downloads no pretrained networks";
     refuse("model.name", spec.model.is_pretrained(), network);
     refuse("data.embed", spec.embeds_columns(), network);
@@ -44,8 +45,8 @@ pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
     problems
 }
 
-/// Adds their versions to the names of the datasets in a spec. Returns the version of the training
-/// rows, if the spec has data.
+/// Pins each dataset name in a spec to a version. Returns the version of the training rows, if the
+/// spec has data.
 ///
 /// # Errors
 /// The datasets or versions that the fleet does not have.
@@ -59,6 +60,7 @@ pub(super) fn name_versions(
     let Some(data) = &mut spec.data else {
         return name_file_versions(spec, library).map(|()| None);
     };
+
     let mut training = None;
     let mut problems = Vec::new();
     match find(library, &data.dataset) {
@@ -68,11 +70,13 @@ pub(super) fn name_versions(
         }
         Err(message) => problems.push(Problem::at_path("data.dataset", message)),
     }
+
     match data.valid.as_deref().map(|valid| find(library, valid)) {
         Some(Ok((name, version))) => data.valid = Some(format!("{name}@{}", version.hex())),
         Some(Err(message)) => problems.push(Problem::at_path("data.valid", message)),
         None => {}
     }
+
     if problems.is_empty() {
         Ok(training)
     } else {
@@ -80,7 +84,7 @@ pub(super) fn name_versions(
     }
 }
 
-/// The same for `data.files`.
+/// Pins each dataset name in `data.files` to a version.
 fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
     let mut versions = Vec::new();
     let mut problems = Vec::new();
@@ -93,6 +97,7 @@ fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Prob
             Err(message) => problems.push(Problem::at_path(source.key(), message)),
         }
     }
+
     if let Some(program) = &mut spec.program {
         program.data_files.extend(versions);
     }
@@ -103,8 +108,8 @@ fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Prob
     }
 }
 
-/// Finds `NAME` or `NAME@VERSION`. The name must be complete, but the beginning of the version is
-/// enough.
+/// Finds the dataset version for `NAME` or `NAME@VERSION`. The name must be complete, but a prefix
+/// of the version is enough.
 fn find(library: &Library, written: &str) -> Result<(String, Digest), String> {
     let (name, prefix) = match written.split_once('@') {
         Some((name, prefix)) => (name, Some(prefix)),
@@ -117,6 +122,7 @@ fn find(library: &Library, written: &str) -> Result<(String, Digest), String> {
             None => "the fleet has no dataset with this name, and the coordinator reads no files: add them with bonfire dataset add, and write the dataset's name here".to_owned(),
         });
     };
+
     let version = match prefix {
         None => versions.last(),
         Some("") => None,

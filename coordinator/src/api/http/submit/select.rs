@@ -1,5 +1,5 @@
-//! Chooses the files of a program among those of a user's archive, and checks that they have what
-//! its command names.
+//! Selects the files of a program from a user's archive, and checks that the selection includes the
+//! files that the program's command names.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,8 @@ pub(super) struct Selection {
     pub(super) notices: Notices,
 }
 
-/// Removes from an archive what is private, what `files` of the program does not list, and
-/// checkpoints of earlier runs.
+/// Removes from an archive the private files, the files that the program's `files` does not list,
+/// and checkpoints of earlier runs.
 pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     let mut selection = Selection::default();
     let private = find_private(archive);
@@ -54,16 +54,19 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     archive
         .files
         .retain(|_, entry| !matches!(entry, SubmittedEntry::Folder));
-    // What the command names is left out if the archive has it before the selection, but not after
-    // it.
+
+    // Finds the paths that the command names, and that the archive has before the selection but not
+    // after.
     let named = program.command.iter().flat_map(|argument| words(argument));
     let mut left_out: BTreeSet<_> = named.filter_map(relative_path).collect();
     left_out.retain(|path| has(archive, path));
     archive.files.retain(|path, _| is_in(&listed, path));
     left_out.retain(|path| !has(archive, path));
+
     let mut left_over = LeftOver::new(program, listed.into_iter().collect());
     archive.files.retain(|path, _| left_over.keeps(path));
     selection.notices.warnings.extend(left_over.warnings());
+
     // `setup` may create the script.
     let script = script_of(&program.command).filter(|_| program.setup.is_none());
     for path in left_out {
@@ -86,22 +89,25 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
         let message = format!("{link:?} is a link: put its target in the archive (tar -h)");
         selection.problems.push(Problem::at_path("files", message));
     }
+
     selection
 }
 
-/// Whether an archive has a path, or something below it. The paths in a folder follow its own.
+/// Whether an archive has a path, or something below that path. In sort order, the contents of a
+/// folder come right after the folder itself.
 fn has(archive: &Archive, path: &Path) -> bool {
     let next = archive.files.range(path.to_owned()..).next();
     next.is_some_and(|(next, _)| next.starts_with(path))
 }
 
-/// Whether a path is one of these, or below one.
+/// Whether `path` is in `paths`, or below one of `paths`.
 fn is_in(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
     path.ancestors().any(|part| paths.contains(part))
 }
 
-/// Repositories, caches, secrets, virtual environments, and data directories with their tokens. All
-/// readers of the fleet can download the files of a program.
+/// Finds the paths that must not be stored: repositories, caches, secrets, virtual environments,
+/// and data directories with their tokens. All readers of the fleet can download the files of a
+/// program.
 fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
     let mut private = BTreeSet::new();
     for (path, entry) in &archive.files {

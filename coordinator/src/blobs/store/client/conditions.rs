@@ -1,4 +1,4 @@
-//! Conditional writes, and the ways in which stores differ in them.
+//! Conditional writes, and the ways in which stores differ in supporting them.
 
 use std::sync::atomic::Ordering;
 
@@ -9,19 +9,19 @@ use object_store::{Error, PutMode, UpdateVersion};
 use super::{Client, PROBE, TIMEOUT};
 use crate::config::store::StoreFault;
 
-/// What became of a conditional write.
+/// The outcome of a conditional write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Written {
     Yes,
     /// The condition does not hold.
     No,
-    /// The store has refused the request because it knows no conditions.
+    /// The store has refused the request because it does not support conditional writes.
     Unsupported,
 }
 
 impl Client {
-    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns
-    /// whether it did.
+    /// Writes an object if the object still has this version, or, with `None`, if the object does
+    /// not exist. Returns whether the object was written.
     pub(in crate::blobs::store) async fn replace(
         &self,
         name: &str,
@@ -45,8 +45,8 @@ impl Client {
 
     /// Warns if the store lets a write replace the probe although its condition is false.
     pub(super) async fn check_conditions(&self, content: Bytes) {
-        // Not "if it does not exist", because another coordinator may have deleted the probe a
-        // moment ago.
+        // The condition is not "if the object does not exist", because another coordinator may have
+        // deleted the probe a moment ago.
         let wrong = UpdateVersion {
             e_tag: Some(format!("\"{}\"", "0".repeat(32))),
             version: Some("1".to_owned()),
@@ -59,8 +59,8 @@ impl Client {
         }
     }
 
-    /// Ceph sends ETags with quotes, but some releases compare `If-Match` with the tag without
-    /// them. Trying both forms is safe, because neither matches an object that has changed.
+    /// Ceph sends ETags with quotes, but some releases compare `If-Match` with the unquoted tag.
+    /// Trying both forms is safe, because neither form matches an object that has changed.
     async fn put_if_unchanged(
         &self,
         path: &Path,
@@ -80,8 +80,8 @@ impl Client {
         if written != Written::No || !has_quotes {
             return Ok(written);
         }
-        // The first answer has shown that the store knows conditions. If it refuses the other form,
-        // that answer stands.
+        // The first answer has shown that the store supports conditions. If the store refuses the
+        // other form of the tag, the first answer stands.
         if self.put_if(path, content, PutMode::Update(second)).await? != Written::Yes {
             return Ok(Written::No);
         }

@@ -1,5 +1,5 @@
-//! Signs the addresses with which clients use the store themselves. Without an address, their blobs
-//! pass through the coordinator.
+//! Signs the URLs with which clients access the store directly. Without a signed URL, a client's
+//! blobs pass through the coordinator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -17,7 +17,7 @@ use object_store::signer::SignedUrlOptions;
 use super::{Client, PROBE, TIMEOUT, kind_of};
 use crate::config::store::{FaultKind, StoreFault};
 
-/// How long a signed address is valid. Ten minutes remain if the store's clock is ahead.
+/// How long a signed URL is valid. Ten minutes remain if the store's clock is ahead.
 const SIGNED_FOR: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
 /// Time between a failure to sign and the next attempt.
 const SIGN_PAUSE: Duration = Duration::from_secs(60);
@@ -26,9 +26,9 @@ const PROBE_PAUSES: Pauses = Pauses::new(Duration::from_millis(200), Duration::f
 
 #[derive(Default)]
 pub(super) struct Signing {
-    /// The store has refused signed addresses at the start.
+    /// The store refused signed URLs at startup.
     is_refused: AtomicBool,
-    /// When signing has last failed. Some credentials need a service for that.
+    /// When signing last failed. Some credentials need a remote service for signing.
     failed: Mutex<Option<Instant>>,
     is_logged: AtomicBool,
 }
@@ -52,8 +52,8 @@ impl Signing {
 }
 
 impl Client {
-    /// Writes and reads the probe as clients will. If the store refuses that, no more addresses are
-    /// signed.
+    /// Writes and reads the probe as clients will. If the store refuses these requests, no more
+    /// URLs are signed.
     pub(super) async fn check_signed(&self, content: Bytes) {
         let signed = SignedClient::default();
         let checksum = checksum(&content);
@@ -87,7 +87,7 @@ impl Client {
         self.sign(Method::GET, name, SignedUrlOptions::new()).await
     }
 
-    /// An address that only accepts bytes with this checksum. Azure cannot sign that condition.
+    /// A signed URL that only accepts bytes with this checksum. Azure cannot sign that condition.
     pub(in super::super) async fn sign_put(
         &self,
         name: &str,
@@ -99,7 +99,7 @@ impl Client {
         self.sign(Method::PUT, name, options).await
     }
 
-    /// `None` if addresses cannot be signed at present.
+    /// Signs a URL. Returns `None` if URLs cannot be signed at present.
     async fn sign(
         &self,
         method: Method,

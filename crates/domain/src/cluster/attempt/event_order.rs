@@ -1,9 +1,10 @@
 //! The order in which the events of a worker are applied.
 //!
-//! They are applied by their numbers, without gaps. An event whose blobs cannot be confirmed now,
-//! for example because the store is away, is postponed instead: later events go on, and it is
-//! applied when the worker sends it again. The checkpoints, files and end of one attempt keep their
-//! order, so an attempt never ends before its checkpoint counts.
+//! Events are applied by sequence number, without gaps. The exception is an event whose blobs
+//! cannot be confirmed now, for example because the store is unreachable. Such an event is
+//! postponed: later events proceed, and the postponed event is applied when the worker sends it
+//! again. The checkpoints, files and end of one attempt keep their order, so an attempt never ends
+//! before its checkpoint is recorded.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +12,22 @@ use crate::cluster::{Cluster, WorkerState};
 use crate::id::{AttemptId, WorkerId};
 use crate::messages::order::WorkerEvent;
 
-/// Maximum number of postponed events of a worker. Beyond it, all its later events wait.
+/// Maximum number of postponed events of a worker. Beyond this limit, all later events of the
+/// worker wait.
 pub const POSTPONED_MAX: usize = 4_096;
 
-/// The numbers of postponed events, each with its attempt.
+/// The sequence numbers of postponed events, each with the event's attempt.
 pub(in crate::cluster) type Postponed = BTreeMap<u64, Option<AttemptId>>;
 
 /// When an event is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EventTiming {
-    /// It was applied before.
+    /// The event has already been applied.
     Past,
     Now,
-    /// After a postponed event of its attempt.
+    /// The event must wait for a postponed event of the same attempt.
     Behind,
-    /// After events that have not arrived.
+    /// The event must wait for earlier events that have not arrived.
     AfterGap,
 }
 
@@ -54,7 +56,7 @@ impl WorkerState {
 }
 
 impl Cluster {
-    /// Postpones an event, if it is the next one of its worker.
+    /// Postpones an event, if it is the worker's next event.
     pub(in crate::cluster) fn postpone(
         &mut self,
         worker: WorkerId,
@@ -70,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// The section of a snapshot.
+    /// The postponed events of each worker, as a section of a snapshot.
     pub(in crate::cluster) fn postponed(&self) -> Vec<(WorkerId, &Postponed)> {
         let workers = self.workers().filter(|state| !state.postponed.is_empty());
         workers.map(|w| (w.id(), &w.postponed)).collect()
@@ -85,7 +87,8 @@ impl Cluster {
     }
 }
 
-/// Evaluations do not: they also overtake a checkpoint while that is being uploaded.
+/// Whether an event must wait for the postponed events of its attempt. An evaluation need not wait:
+/// evaluations also overtake a checkpoint that is being uploaded.
 fn keeps_order(event: &WorkerEvent) -> bool {
     matches!(
         event,

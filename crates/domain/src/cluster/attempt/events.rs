@@ -14,8 +14,8 @@ use crate::messages::order::{Order, WorkerEvent};
 use crate::model::checkpoint::{Checkpoint, decide_retention};
 
 impl Cluster {
-    /// Applies an event if it is its turn (see `postponed.rs`). Otherwise the end of an attempt
-    /// could be applied before its last value.
+    /// Applies a worker's event if the event is next in order (see `event_order.rs`). Without that
+    /// order, the end of an attempt could be applied before the attempt's last value.
     pub(in crate::cluster) fn report(
         &mut self,
         worker: WorkerId,
@@ -25,8 +25,8 @@ impl Cluster {
     ) -> Vec<Effect> {
         let order = |order| Effect::Order { worker, order };
         let acknowledgement = order(Order::Acknowledge { sequence });
-        // A lost worker must join again first. An event after a gap is ignored; the worker sends it
-        // again.
+        // A lost worker must join again before its events count. An event after a gap in the
+        // sequence is ignored, and the worker sends that event again.
         match self.worker(worker).map(|w| w.turn_of(sequence, &event)) {
             Some(EventTiming::Past) => return vec![acknowledgement],
             Some(EventTiming::Now) => {}
@@ -139,8 +139,8 @@ impl Cluster {
         effects
     }
 
-    /// Removes the evaluations that the one at `step` replaces. The sampler must then be rebuilt;
-    /// the scheduler keeps what it has seen.
+    /// Removes the evaluations that the evaluation at `step` replaces. The sampler must then be
+    /// rebuilt. The scheduler keeps what it has seen.
     fn discard_evaluations(
         &mut self,
         id: AttemptId,
@@ -150,10 +150,11 @@ impl Cluster {
         self.current(id)?;
         let index = self.applied;
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
-        // Each result on an instance counts.
+        // In a mean over instances every result counts, so no result is discarded.
         if sweep.spec.is_mean_over_instances() || !sweep.discard(id.trial.number, steps, step) {
             return None;
         }
+
         sweep.last_event = index;
         Some(Effect::SweepExtended { sweep: sweep.id })
     }
@@ -190,6 +191,7 @@ impl Cluster {
             sweep.scheduler.observe(&event)
         };
         sweep.apply_due_promotions();
+
         let mut effects = Vec::new();
 
         if let Some(value) = best_candidate {
@@ -232,7 +234,8 @@ impl Cluster {
     /// Adds a checkpoint to a trial.
     ///
     /// # Errors
-    /// The blobs that are being deleted. The worker uploads them again afterwards.
+    /// Returns the checkpoint's blobs that are being deleted. The worker uploads these blobs again
+    /// after the deletion.
     fn add_checkpoint(
         &mut self,
         AttemptId { trial: id, attempt }: AttemptId,
@@ -251,8 +254,8 @@ impl Cluster {
         let remaining = trial.checkpoints.len() - usize::from(replaces_newest);
         let is_same = |known: &Checkpoint| known.step == checkpoint.step;
         if let Some(at) = trial.checkpoints[..remaining].iter().position(is_same) {
-            // Programs may save before they report the value. The worker then publishes the
-            // checkpoint again.
+            // A program may save a checkpoint before it reports the value. The worker then
+            // publishes the checkpoint again.
             if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
                 let known = &mut trial.checkpoints[at];
                 known.value = known.value.or(checkpoint.value);
@@ -278,7 +281,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes the checkpoints that retention does not keep.
+    /// Removes the checkpoints that the retention policy does not keep.
     pub(in crate::cluster) fn retain_checkpoints(&mut self, id: TrialId) {
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return;
@@ -287,7 +290,7 @@ impl Cluster {
         let keep = sweep.spec.checkpoint;
         let goal = sweep.spec.objective.goal;
         let fork_step = sweep.fork_step(id.number);
-        // Others may have a better value, but violate `search.require`.
+        // Other checkpoints may have a better value but violate `search.require`.
         let best_step = sweep
             .best_checkpoint(id.number)
             .filter(|_| keep.keep_best > 0);
@@ -306,8 +309,8 @@ impl Cluster {
             pinned.extend(trial.checkpoints.last().map(|c| c.step));
         }
 
-        // Nobody has vouched for a script's own files, so `fallback.rs` may need the checkpoint
-        // before the newest.
+        // The files that a script writes itself are not verified, so `fallback.rs` may need the
+        // second newest checkpoint.
         if is_watched && trial.state == crate::cluster::TrialState::Running {
             pinned.extend(trial.checkpoints.iter().rev().nth(1).map(|c| c.step));
         }
@@ -329,14 +332,16 @@ impl Cluster {
         self.release_checkpoints(&removed);
     }
 
-    /// Removes the marks of deleted blobs. Earlier versions kept fewer checkpoints, so their logs
-    /// may delete blobs that are in use here. The checkpoints of these blobs are removed.
+    /// Removes the deletion marks of deleted blobs. Earlier versions kept fewer checkpoints, so a
+    /// log that they wrote may delete blobs that this version still uses. The checkpoints that use
+    /// such blobs are removed.
     pub(in crate::cluster) fn forget_deleted(&mut self, chunks: &[Digest]) {
         let blobs = &mut self.library.blobs;
         blobs.forget_marked(chunks);
         if !chunks.iter().any(|digest| blobs.is_referenced(digest)) {
             return;
         }
+
         let is_lost = |c: &Checkpoint| c.blobs().any(|blob| chunks.contains(&blob.digest));
         let mut removed = Vec::new();
         for id in self.sweeps().map(|sweep| sweep.id).collect::<Vec<_>>() {
@@ -354,6 +359,7 @@ impl Cluster {
                 }
             }
         }
+
         self.release_checkpoints(&removed);
     }
 
@@ -372,10 +378,12 @@ impl Cluster {
         if !trial.checkpoints.iter().any(|c| c.step == step) {
             return Err(Refusal::NoSuchCheckpoint { step });
         }
+
         let is_last = trial.last_checkpoint().is_some_and(|c| c.step == step);
         if (is_last && !trial.state.is_terminal()) || fork_step == Some(step) {
             return Err(Refusal::StillReferenced);
         }
+
         let removed = super::remove_checkpoint(trial, step);
         self.release_checkpoints(removed.as_slice());
         Ok(vec![])

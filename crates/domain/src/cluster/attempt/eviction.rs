@@ -1,5 +1,5 @@
-//! Records why a cluster has ended the job of an attempt, and fails a trial that is evicted again
-//! and again without getting further.
+//! Records why a cluster has ended the job of an attempt, and fails a trial that is evicted
+//! repeatedly without making progress.
 
 use crate::cluster::{AttemptRecord, Cluster, Trial, TrialState};
 use crate::id::{AttemptId, WallMs};
@@ -7,16 +7,17 @@ use crate::messages::effect::Effect;
 use crate::model::allocation::Eviction;
 use crate::model::fault::{AttemptEnd, Failure, LostCause, failed};
 
-/// A trial fails at this many evictions since its last new checkpoint, if the last job exceeded its
-/// own limit. It would do so again.
+/// A trial fails after this many evictions since its last new checkpoint, if the last job exceeded
+/// its own resource limit. The next job would exceed the limit again.
 const OVER_LIMIT_MAX: usize = 3;
-/// The same after any other eviction. The trial may be innocent, but it may also fill each node's
-/// disk, or need more time than a job has.
+/// A trial fails after this many evictions since its last new checkpoint, if the last eviction had
+/// any other cause. The trial may be innocent, but it may also fill each node's disk, or need more
+/// time than a job has.
 const EVICTIONS_MAX: usize = 10;
 
 impl Cluster {
-    /// See [`Command::Evict`](crate::messages::command::Command::Evict). Repeating it changes
-    /// nothing.
+    /// See [`Command::Evict`](crate::messages::command::Command::Evict). Repeating the command
+    /// changes nothing.
     pub(in crate::cluster) fn record_eviction(
         &mut self,
         id: AttemptId,
@@ -35,7 +36,7 @@ impl Cluster {
         let record = records.find(|record| record.attempt.without_member() == attempt)?;
         let (_, end) = record.ended.as_mut()?;
 
-        // Any other end has a reason of its own.
+        // An attempt that ended in any other way keeps its own reason.
         if !matches!(
             end,
             AttemptEnd::Yielded | AttemptEnd::Lost(LostCause::JobEnded)
@@ -45,6 +46,7 @@ impl Cluster {
 
         let reason = &eviction.reason;
         *end = failed(Failure::Evicted, reason);
+
         let evictions_max = if eviction.is_over_limit {
             OVER_LIMIT_MAX
         } else {
@@ -65,7 +67,7 @@ impl Cluster {
 }
 
 impl Trial {
-    /// Whether one more eviction could fail it.
+    /// Whether one more eviction could fail the trial.
     pub(crate) fn has_no_eviction_left(&self) -> bool {
         self.evictions_without_progress() + 1 >= OVER_LIMIT_MAX
     }

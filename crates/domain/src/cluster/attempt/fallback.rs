@@ -1,14 +1,15 @@
-//! Lets a script continue from an earlier checkpoint if it cannot load the newest one.
+//! Lets a script resume from an earlier checkpoint if the script cannot load the newest checkpoint.
 //!
-//! No error message proves that a checkpoint is the cause, so the trial finds out by trying. The
-//! newest checkpoint is only removed after the script has failed with it twice, and has then
-//! trained and saved from the earlier one.
+//! No error message proves that a checkpoint caused a failure, so the trial finds out by trying.
+//! The newest checkpoint is removed only after the script has failed with it twice, and has then
+//! trained from the earlier checkpoint and saved.
 
 use crate::cluster::trial::{AttemptRecord, Trial};
 use crate::model::checkpoint::Checkpoint;
 use crate::model::fault::{AttemptEnd, BEFORE_TRAINING};
 
-/// One failure may have a passing cause, such as a port that is in use.
+/// The number of failures after which the newest checkpoint is skipped. A single failure may have a
+/// transient cause, such as a port that is in use.
 const FAILURES_MAX: usize = 2;
 
 impl Trial {
@@ -22,14 +23,15 @@ impl Trial {
         self.failures_with_newest() == Some(FAILURES_MAX)
     }
 
-    /// Whether the last failure is a part of this test, and so does not count for `retry.attempts`.
+    /// Whether the last failure is part of the test of the newest checkpoint, and so does not count
+    /// against `retry.attempts`.
     pub(in crate::cluster) fn is_testing_newest(&self) -> bool {
         self.failures_with_newest()
             .is_some_and(|count| count <= FAILURES_MAX)
     }
 
-    /// `None` unless the last attempt that has ended is such a failure, and there is an earlier
-    /// checkpoint.
+    /// The number of attempts that resumed from the newest checkpoint and failed before training.
+    /// `None` unless the last ended attempt failed in this way and an earlier checkpoint exists.
     fn failures_with_newest(&self) -> Option<usize> {
         let [.., _, newest] = &self.checkpoints[..] else {
             return None;

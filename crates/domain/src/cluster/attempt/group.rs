@@ -1,6 +1,6 @@
-//! Attempts that run on several workers: their members, and what happens when one of them ends.
+//! Attempts that run on several workers: their members, and what happens when a member ends.
 //!
-//! The members are not stored: there is one for each slot that has the attempt.
+//! No list of members is stored: each slot that has the attempt stands for one member.
 
 use crate::cluster::sweep::{Sweep, SweepState};
 use crate::cluster::trial::{StopRequest, Trial};
@@ -9,7 +9,7 @@ use crate::id::{AttemptId, SlotId, TrialId, WallMs, WorkerId};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::fault::{AttemptEnd, Failure, Retry};
 
-/// Maximum number of members of an attempt, including those that have left.
+/// Maximum number of members of an attempt, including members that have left.
 pub const MEMBERS_MAX: u16 = 4_096;
 
 impl Fleet {
@@ -48,9 +48,9 @@ impl Cluster {
         sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1)
     }
 
-    /// Whether the member that reports results has finished an attempt whose members can change.
-    /// One that has joined too late would else train again, alone and from the checkpoint with
-    /// which it started.
+    /// Whether the member that reports results has finished an elastic attempt, whose members can
+    /// change. Without this check, a member that joined too late would train again, alone, from the
+    /// checkpoint that it started with.
     pub(crate) fn has_only_idle_members(&self, id: AttemptId) -> bool {
         let record = self.current(id).and_then(|trial| trial.history.last());
         let end = record.and_then(|record| record.ended.as_ref());
@@ -58,7 +58,7 @@ impl Cluster {
             && matches!(end, Some((_, AttemptEnd::Reached)))
     }
 
-    /// Adds a worker to an attempt that can use more.
+    /// Adds a worker to an attempt that can use more workers.
     pub(in crate::cluster) fn join_attempt(&mut self, id: AttemptId, slot: SlotId) -> Outcome {
         let members = self.fleet.members(id);
         let slots = members.iter().map(|(_, slot)| *slot).chain([slot]);
@@ -66,6 +66,7 @@ impl Cluster {
         let place = self.adjacent_place(id.trial, slot);
         self.check_free(id.trial, &place, &[])?;
         self.check_open(&place)?;
+
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let workers_max = sweep.spec.resources.workers;
         let is_running = sweep.state == SweepState::Running;
@@ -75,6 +76,7 @@ impl Cluster {
                 current: trial.attempt,
             });
         }
+
         let record = trial.history.last_mut().ok_or(Refusal::NoSuchTrial)?;
         let number = record.attempt.member() + 1;
         if members.len() >= usize::from(workers_max) || number >= MEMBERS_MAX {
@@ -83,14 +85,15 @@ impl Cluster {
                 what: "workers of an attempt",
             });
         }
+
         record.attempt = record.attempt.of_member(number);
         record.worker = workers;
         self.note_gpus(id, &place);
         Ok(vec![self.fleet.occupy(&place, id.of_member(number))])
     }
 
-    /// Whether an attempt can continue with `others` members after one has ended like this.
-    /// Built-in models can if enough members are left.
+    /// Whether an attempt can continue with `others` members after one member has ended with `end`.
+    /// A built-in model can continue if enough members are left.
     pub(crate) fn can_continue_with(&self, others: usize, id: TrialId, end: &AttemptEnd) -> bool {
         let Some(sweep) = self.sweeps.all.get(&id.sweep) else {
             return false;
@@ -99,7 +102,7 @@ impl Cluster {
         let should_run = sweep
             .live_trial(id.number)
             .is_some_and(|t| t.stop_request.is_none());
-        // Other failures would happen to all members.
+        // A failure that is not retried with backoff would hit all members.
         let concerns_one_member = match end {
             AttemptEnd::Reached => false,
             AttemptEnd::Failed { failure, .. } => failure.fault().retry == Retry::Backoff,
@@ -109,8 +112,9 @@ impl Cluster {
         is_built_in && should_run && concerns_one_member && others >= members_min
     }
 
-    /// Records that an attempt counts as yielded, however its first member ends. That one may exit
-    /// with 0 only because another member has saved and left, before its own order to stop arrives.
+    /// Records that an attempt counts as yielded, however its first member ends. The first member
+    /// may exit with 0 before its own stop order arrives, merely because another member has saved
+    /// and left.
     pub(in crate::cluster) fn interrupt(&mut self, id: AttemptId, at: WallMs) -> Outcome {
         let is_unfinished = self.current(id).is_some_and(|trial| {
             matches!(trial.stop_request, None | Some(StopRequest::Yield))
@@ -126,9 +130,9 @@ impl Cluster {
         Ok(vec![])
     }
 
-    /// Records that an attempt has failed, but lets it stay current: other members may still be
-    /// uploading their files. Of several failures the first one counts, because it has probably
-    /// caused the others.
+    /// Records that an attempt has failed, but keeps the attempt current, because other members may
+    /// still be uploading their files. Only the first failure counts, because it has probably
+    /// caused the later failures.
     pub(in crate::cluster) fn fail_member(
         &mut self,
         id: AttemptId,
@@ -144,8 +148,8 @@ impl Cluster {
         Ok(vec![])
     }
 
-    /// Handles the end of one member. The attempt ends with its last member. If one fails, the
-    /// others are stopped.
+    /// Handles the end of one member. The attempt ends with its last member. If a member fails, the
+    /// other members are stopped.
     pub(in crate::cluster) fn end_member(
         &mut self,
         worker: WorkerId,
@@ -156,6 +160,7 @@ impl Cluster {
         if !self.is_group(id.trial) {
             return self.end_attempt(worker, id, end, at);
         }
+
         let Some(slot) = self.fleet.free_slot(worker, id) else {
             return vec![];
         };
@@ -222,8 +227,8 @@ impl Cluster {
             let first_end = record.and_then(|record| record.ended.take());
             let end = match first_end {
                 Some((_, end)) => end,
-                // The member that reports was lost after the last step, and this one has only
-                // helped it.
+                // The member that reports results was lost after the last step, and this member was
+                // only its helper.
                 None if is_elastic && end == AttemptEnd::Reached && id.attempt.member() > 0 => {
                     if is_saved_at_target(trial) {
                         end
@@ -246,8 +251,8 @@ impl Cluster {
             return vec![Effect::LastStepTaken { id: attempt }];
         }
 
-        // Only the first member reports values, so only its end says whether the trial pauses at a
-        // rung.
+        // Only the first member reports values, so only the end of that member decides whether the
+        // trial pauses at a rung.
         let mut pauses = false;
         if id.attempt.member() == 0 {
             pauses = end == AttemptEnd::Reached && trial.epochs() >= trial.target_epoch;
@@ -265,13 +270,14 @@ impl Cluster {
         stops.into_iter().collect()
     }
 
-    /// Replaces each order to stop an attempt on several workers by one for each member.
+    /// Replaces each stop order for an attempt on several workers with one stop order per member.
     pub(in crate::cluster) fn stop_each_member(&self, effects: Vec<Effect>) -> Vec<Effect> {
         let stops_group =
             |effect: &Effect| matches!(effect, Effect::Stop { id, .. } if self.is_group(id.trial));
         if !effects.iter().any(stops_group) {
             return effects;
         }
+
         let mut expanded = Vec::with_capacity(effects.len());
         for effect in effects {
             match effect {

@@ -1,8 +1,9 @@
-//! A trial in place starts again only when that is safe (I24, decision 0047).
+//! A trial that runs in place, in the user's own folder, restarts only when a restart is safe (I24,
+//! decision 0047).
 //!
 //! Attempt numbers fence events, but not the files in a user's folder. So an interrupted trial is
-//! paused while its old copy may still run, and also if it would begin from nothing over its own
-//! weights. Only the owner can overrule that.
+//! paused while its old copy may still run, and also if a restart would begin from scratch and
+//! overwrite the trial's weights. Only the owner can override the pause.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::{AWAITS_OWNER, PAUSED_IN_PLACE, RESTORED_IN_PLACE};
 use crate::spec::Program;
 
-/// What is known about the latest attempt of a trial in place. The next start removes it.
+/// What is known about the interruption of an in-place trial's latest attempt. The next start
+/// removes this record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Interruption {
@@ -23,9 +25,10 @@ pub(crate) struct Interruption {
     stranded_on: BTreeMap<WorkerId, String>,
     /// Lets any later leader give the attempt back to its worker.
     attempt: Option<StrandedAttempt>,
-    /// Whether the owner has asked for a new start since.
+    /// Whether the owner has asked for a restart since the interruption.
     is_restart_wanted: bool,
-    /// Whether the trial is paused for this interruption, and not at a rung or with its sweep.
+    /// Whether the trial is paused because of this interruption, rather than at a rung or with its
+    /// sweep.
     pub is_paused: bool,
 }
 
@@ -35,10 +38,11 @@ impl Cluster {
         let state = self.worker(worker).ok_or(Refusal::NoSuchWorker)?;
         let name = state.info.name.clone();
         let members: Vec<AttemptId> = state.holders().map(|(_, id)| id).collect();
-        // The program of a member that only uploads has ended.
+        // If a member is only uploading, its program has already ended.
         for (_, id) in state.named.uploading.clone() {
             self.interrupt_in_place(id);
         }
+
         for id in members {
             let attempt = self.strand(id.without_member(), worker);
             if let Some(interruption) = self.interrupt_in_place(id) {
@@ -80,14 +84,14 @@ impl Cluster {
         let interruption = sweep.named.interruptions.get_mut(&id.trial.number)?;
         interruption.stranded_on.remove(&worker)?;
         interruption.attempt = None;
-        // If another obstacle is left, the trial is paused again.
+        // If the restart is still unsafe for another reason, the trial is paused again.
         interruption
             .is_paused
             .then(|| self.transition(id.trial, TrialState::Pending, at))
     }
 
-    /// Pauses the trials that a command has made ready, if they must not start. Every way back to
-    /// `pending` passes here.
+    /// Pauses the trials that a command has made ready but that must not start. Every transition
+    /// back to `pending` passes through this method.
     pub(in crate::cluster) fn pause_unsafe_restarts(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::TrialReady {
@@ -110,8 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Since a backup, any trial of an open sweep may have run on any worker, even a trial that the
-    /// backup does not have.
+    /// Pauses the open in-place sweeps after a restore. Since the backup was taken, any trial of
+    /// such a sweep may have run on any worker, even a trial that the backup does not contain.
     pub(in crate::cluster) fn pause_restored_in_place(&mut self, at: WallMs) {
         let is_open =
             |sweep: &&Sweep| matches!(sweep.state, SweepState::Running | SweepState::Paused);
@@ -132,13 +136,13 @@ impl Cluster {
 }
 
 impl Sweep {
-    /// An interactive job is never repeated.
+    /// Whether the sweep's trials run in place and can restart. An interactive job never restarts.
     pub(crate) fn restarts_in_place(&self) -> bool {
         self.spec.runs_in_place() && self.spec.program.iter().all(|program| !program.console)
     }
 
-    /// Whether a new attempt would begin from nothing in the folder of an earlier one, although the
-    /// spec has not asked for that.
+    /// Whether a new attempt would start from scratch in the folder of an earlier attempt, although
+    /// the spec does not ask for that.
     pub(crate) fn would_overwrite(&self, trial: &Trial) -> bool {
         trial.checkpoints.is_empty() && !self.spec.may_start_over()
     }
@@ -157,8 +161,9 @@ impl Sweep {
             })
     }
 
-    /// The owner resumes a trial. Only the reason of a paused trial has warned of an old copy, so
-    /// an ended trial still waits for that copy.
+    /// Allows a restart because the owner resumes the trial. Only a paused trial has warned the
+    /// owner, in its reason, that an old copy may still run. So an ended trial still waits for the
+    /// old copy.
     pub(in crate::cluster) fn allow_restart(&mut self, number: u32) {
         if self.is_paused_in_place(number) {
             self.named.interruptions.remove(&number);
@@ -206,8 +211,8 @@ impl Sweep {
             .flat_map(|interruption| &interruption.attempt)
     }
 
-    /// Why a new sweep must not run `new`, if a lost worker may still run the same job of this
-    /// sweep. A cancel does not reach that worker.
+    /// Why a new sweep must not run the program `new`: a lost worker may still run the same job for
+    /// this sweep. Cancelling this sweep does not reach that worker.
     pub fn why_still_writing(&self, new: &Program) -> Option<String> {
         let mut interruptions = self.named.interruptions.iter();
         let (number, worker) = interruptions
@@ -217,6 +222,7 @@ impl Sweep {
         let is_same_job = old.here.as_ref()?.folder == new.here.as_ref()?.folder
             && old.command == new.command
             && old.why_only_one_trial(false).is_some();
+
         let label = self.label_of(*number);
         (is_same_job || old.shares_checkpoints_with(new)).then(|| {
             format!(
@@ -226,7 +232,7 @@ impl Sweep {
         })
     }
 
-    /// The reason of a sweep of which a trial is paused in place.
+    /// The reason to show for a sweep that has a paused in-place trial.
     pub(crate) fn why_paused_in_place(&self) -> Option<String> {
         let (number, _) = self.paused_in_place().next()?;
         let reason = self.why_trial_paused_in_place(self.live_trial(*number)?)?;

@@ -1,5 +1,5 @@
-//! What is known about attempts besides their records, whose stored form cannot change: their GPUs,
-//! and which failures do not count.
+//! Extra facts about attempts: their GPUs, and which failures do not count. These facts are kept
+//! apart from the attempt records, whose stored format cannot change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,16 @@ use crate::model::fault::{AttemptEnd, Blame};
 use crate::model::place::Place;
 use crate::placement::CPU;
 
-/// By the number of the trial, oldest first. Copies of the state share them.
+/// The notes of each trial, by trial number, oldest note first. Copies of the state share the
+/// notes.
 pub(crate) type AttemptNotes = BTreeMap<u32, Arc<Vec<AttemptNote>>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptNote {
     attempt: Attempt,
-    /// Of all members.
+    /// The GPUs of all members.
     pub gpus: Vec<AttemptGpu>,
-    /// Why its failure does not count against `retry.attempts`.
+    /// Why the attempt's failure does not count against `retry.attempts`.
     pub excuse: Option<String>,
 }
 
@@ -68,6 +69,7 @@ impl Cluster {
             worker: worker.name.clone(),
             device: device.to_owned(),
         };
+
         let devices = place.devices(worker).into_iter();
         let mut gpus: Vec<AttemptGpu> = devices.filter(|one| *one != CPU).map(gpu).collect();
         if !gpus.is_empty()
@@ -79,8 +81,8 @@ impl Cluster {
         }
     }
 
-    /// See [`Command::Excuse`](crate::messages::command::Command::Excuse). Repeating it changes
-    /// nothing.
+    /// See [`Command::Excuse`](crate::messages::command::Command::Excuse). Repeating the command
+    /// changes nothing.
     pub(in crate::cluster) fn excuse(&mut self, id: AttemptId, reason: String) -> Option<()> {
         let number = id.trial.number;
         let attempt = id.attempt.without_member();
@@ -91,6 +93,7 @@ impl Cluster {
         if trial.state.is_terminal() || sweep.is_excused(number, attempt) {
             return None;
         }
+
         let has_counted = !trial.is_current(attempt)
             && matches!(&record.ended, Some((_, AttemptEnd::Failed { failure, .. })) if failure.fault().blame == Blame::User);
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
@@ -100,7 +103,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The section of a snapshot.
+    /// The notes of each sweep, as a section of a snapshot.
     pub(in crate::cluster) fn attempt_notes(&self) -> Vec<(SweepId, &AttemptNotes)> {
         let sweeps = self.sweeps().filter(|s| !s.attempt_notes.is_empty());
         sweeps.map(|s| (s.id, &s.attempt_notes)).collect()

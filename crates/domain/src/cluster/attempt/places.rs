@@ -1,5 +1,5 @@
-//! Which slots the members of attempts hold. Adjacent ones follow from the first one and the spec;
-//! only others are stored.
+//! The slots that the members of attempts occupy. Adjacent slots are derived from the first slot
+//! and the spec, so only scattered slots are stored.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::placement::slots_needed;
 type Scattered = BTreeMap<AttemptId, Vec<Slot>>;
 
 impl Cluster {
-    /// Each member on a worker, also those that wait behind another one.
+    /// The members on a worker, each with its sweep and place. Includes members that are queued
+    /// behind another member.
     pub fn places_on<'a>(
         &'a self,
         worker: &'a WorkerState,
@@ -23,7 +24,7 @@ impl Cluster {
         })
     }
 
-    /// The places of all members of an attempt, by their numbers.
+    /// The places of all members of an attempt, ordered by member number.
     pub fn places_of(&self, id: AttemptId) -> Vec<Place> {
         let sweep = self.sweep(id.trial.sweep);
         let place = |(id, first): (AttemptId, SlotId)| {
@@ -36,7 +37,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The place that a command means if it only names the first slot.
+    /// The place meant by a command that names only the first slot.
     pub(in crate::cluster) fn adjacent_place(&self, trial: TrialId, first: SlotId) -> Place {
         let SlotId { worker, slot } = first;
         let slots = match self.worker(worker) {
@@ -63,8 +64,8 @@ impl Cluster {
         places: &[Place],
         at: WallMs,
     ) -> Outcome {
-        // Adjacent slots are not stored, so they must be those that the spec means. An edit may
-        // have changed that.
+        // Adjacent slots are not stored, so they must match the slots that the spec implies. An
+        // edit may have changed the spec.
         let is_outdated = |place: &Place| {
             place.is_adjacent()
                 && self.worker(place.worker).is_some()
@@ -73,12 +74,13 @@ impl Cluster {
         if places.iter().any(is_outdated) {
             return Err(Refusal::SpecChanged);
         }
+
         self.start_attempt(id, places, at)
     }
 
     /// Whether a member on `place` would need a slot that another attempt or member uses. An
-    /// attempt may only wait behind another one if both have a single slot and a single member.
-    /// `places`: those of all members.
+    /// attempt may queue behind another attempt only if both have a single slot and a single
+    /// member. `places` are the places of all members.
     pub(in crate::cluster) fn overlaps(
         &self,
         worker: &WorkerState,
@@ -95,11 +97,12 @@ impl Cluster {
             let used = place_of(worker, sweep, first, id);
             used.overlaps(place) && !(may_wait && is_single(sweep, &used))
         });
+
         let mut others = places.iter().filter(|other| other.first() != place.first());
         is_taken || others.any(|other| other.overlaps(place))
     }
 
-    /// The section of a snapshot.
+    /// The scattered slots of each worker, as a section of a snapshot.
     pub(in crate::cluster) fn scattered(&self) -> Vec<(WorkerId, &Scattered)> {
         let workers = self.workers().filter(|state| !state.scattered.is_empty());
         workers.map(|w| (w.id(), &w.scattered)).collect()

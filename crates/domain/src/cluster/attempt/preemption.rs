@@ -1,5 +1,5 @@
-//! Interrupts trials for sweeps with a higher priority. `leader/scheduler/preemption.rs` chooses
-//! them.
+//! Preempts trials for sweeps with a higher priority. `leader/scheduler/preemption.rs` chooses the
+//! trials to preempt.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,19 +21,22 @@ impl Cluster {
         let priority = urgent.spec.resources.priority;
         let may_preempt = urgent.runs_on_workers() && urgent.spec.resources.preempt;
         let is_running = self.current(id).is_some_and(|t| t.stop_request.is_none());
+
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let resources = &sweep.spec.resources;
-        // Either sweep may have been changed after the leader's decision.
+        // Either sweep may have been edited since the scheduling pass.
         let may_yield = resources.priority < priority && resources.preemptible != Some(false);
         if !(may_preempt && may_yield && is_running) {
             return Ok(vec![]);
         }
+
         let number = id.trial.number;
         let attempt = id.attempt.without_member();
         sweep
             .steering
             .preempted
             .insert(number, Preemption { attempt, by });
+
         Ok(sweep
             .stop_attempt(number, StopRequest::Yield)
             .into_iter()
@@ -42,20 +45,20 @@ impl Cluster {
 }
 
 impl Sweep {
-    /// Names the sweep for which the latest attempt of a trial was interrupted.
+    /// Names the sweep that preempted the trial's latest attempt.
     pub fn why_preempted(&self, trial: &Trial) -> Option<String> {
         let Preemption { attempt, by } = self.steering.preempted.get(&trial.number)?;
         (*attempt == trial.attempt)
             .then(|| format!("interrupted for {by}, which has a higher priority"))
     }
 
-    /// Whether any attempt of a trial was interrupted.
+    /// Whether any attempt of a trial was preempted.
     pub fn was_preempted(&self, number: u32) -> bool {
         self.steering.preempted.contains_key(&number)
     }
 
-    /// Whether a trial loses little or nothing if it is told to save and end. A program shows that
-    /// by its checkpoints, or says so.
+    /// Whether a trial loses little or no work if it is told to save and end. A program qualifies
+    /// if it has saved a checkpoint or declares that it can pause.
     pub fn can_continue(&self, trial: &Trial) -> bool {
         let program = self.spec.program.as_ref();
         program.is_none_or(|program| program.pauses || trial.last_checkpoint().is_some())
@@ -63,8 +66,8 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// Whether the attempt of a running trial has not started, because it waits behind another one
-    /// on its slot.
+    /// Whether the attempt of a running trial has not started yet, because it is queued behind
+    /// another attempt on its slot.
     pub fn is_queued(&self, sweep: &Sweep, trial: &Trial) -> bool {
         let queue = trial
             .slot

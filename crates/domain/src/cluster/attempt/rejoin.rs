@@ -1,4 +1,4 @@
-//! Gives a worker that was lost, and is back, the attempts that it still runs.
+//! When a lost worker returns, gives back the attempts that the worker still runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::messages::effect::Refusal;
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::place::Place;
 
-/// An attempt that ran only on a worker that was lost.
+/// An attempt that ran entirely on one worker, which was then lost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StrandedAttempt {
@@ -19,14 +19,15 @@ pub(crate) struct StrandedAttempt {
 }
 
 impl Cluster {
-    /// Describes an attempt before its worker is removed, if the worker could get it back.
+    /// Describes an attempt before its lost worker is removed. Returns `None` if the attempt could
+    /// not be given back to that worker.
     pub(crate) fn strand(&self, id: AttemptId, worker: WorkerId) -> Option<StrandedAttempt> {
         let trial = self.current(id)?;
         let ids = self.fleet.members(id).into_iter().map(|(id, _)| id);
         let members: Vec<(AttemptId, Place)> = ids.zip(self.places_of(id)).collect();
         let is_whole = members.iter().all(|(_, on)| on.worker == worker);
-        // A pause or a drain only wants the slot. A member that has ended before may have decided
-        // how the attempt ends.
+        // A pause or a drain only needs the slot, so the attempt may go on. A member that ended
+        // earlier may already have decided how the attempt ends.
         let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
         let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
         let settings = self.fixed_settings(id)?;
@@ -41,8 +42,8 @@ impl Cluster {
         self.can_resume(stranded.id) && self.fixed_settings(stranded.id) == Some(stranded.settings)
     }
 
-    /// A fingerprint of what a user may change only while the trial does not run. It is stored, so
-    /// its parts never change.
+    /// A fingerprint of the settings that a user may change only while the trial is not running.
+    /// The fingerprint is stored, so the list of settings must never change.
     fn fixed_settings(&self, id: AttemptId) -> Option<Digest> {
         let spec = &self.sweep(id.trial.sweep)?.spec;
         let parts = (
@@ -70,8 +71,8 @@ impl Cluster {
             && matches!(end, Some((_, AttemptEnd::Lost(LostCause::WorkerGone))))
     }
 
-    /// Undoes the loss of an attempt. This is no new start, so its place may be closed. If its
-    /// trial may not run now, it is told to save and end.
+    /// Undoes the loss of an attempt. The attempt does not start anew, so its place may be
+    /// cordoned. If the trial may not run now, the attempt is told to save and end.
     pub(in crate::cluster) fn resume_attempt(
         &mut self,
         members: &[(AttemptId, Place)],
@@ -81,10 +82,12 @@ impl Cluster {
         if !self.can_resume(*id) {
             return Err(Refusal::wrong_state("changed", "continue the attempt"));
         }
+
         let places: Vec<Place> = members.iter().map(|(_, place)| place.clone()).collect();
         for place in &places {
             self.check_free(id.trial, place, &places)?;
         }
+
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let may_run = sweep.state == SweepState::Running && sweep.parallel_left() > 0;
         let trial = sweep.live_mut(id.trial.number)?;
@@ -94,7 +97,9 @@ impl Cluster {
         if let Some(record) = trial.history.last_mut() {
             record.ended = None;
         }
-        // A trial that was lost in a paused sweep is paused, and only a pending one may run.
+
+        // A trial that was lost in a paused sweep is paused, and only a pending trial may become
+        // running.
         sweep.set_state(id.trial.number, TrialState::Pending);
         sweep.set_state(id.trial.number, TrialState::Running);
         let stop = if may_run {
@@ -103,6 +108,7 @@ impl Cluster {
         } else {
             sweep.stop_attempt(id.trial.number, StopRequest::Yield)
         };
+
         let occupy = |(id, place): &(AttemptId, Place)| self.fleet.occupy(place, *id);
         Ok(members.iter().map(occupy).chain(stop).collect())
     }

@@ -1,4 +1,4 @@
-//! The workers and GPUs that users have closed or drained.
+//! The workers and GPUs that users have cordoned or drained.
 
 use crate::cluster::{Cluster, Outcome, WorkerState};
 use crate::id::{AttemptId, Slot, WorkerId};
@@ -8,12 +8,12 @@ use crate::model::hold::Cordon;
 use crate::model::place::Place;
 
 impl Cluster {
-    /// Oldest first. Their workers may be away.
+    /// All cordons, oldest first. The worker of a cordon may be unreachable.
     pub fn cordons(&self) -> &[Cordon] {
         &self.fleet.cordons
     }
 
-    /// Whether a member must leave its worker.
+    /// Whether a member must leave its worker because of a drain.
     pub(crate) fn is_drained(&self, worker: &WorkerState, id: AttemptId) -> bool {
         let has_member = |cordon: &Cordon| {
             let mut places = self.places_on(worker);
@@ -23,7 +23,7 @@ impl Cluster {
         worker.admission == Admission::Draining || own.any(|c| c.drains && has_member(c))
     }
 
-    /// Refuses a start that was proposed before its place was closed.
+    /// Refuses a start that was proposed before its slots were cordoned.
     pub(in crate::cluster) fn check_open(&self, place: &Place) -> Result<(), Refusal> {
         if self.cordons().iter().any(|one| self.covers(one, place)) {
             Err(Refusal::SlotTaken)
@@ -41,8 +41,8 @@ impl Cluster {
         let worker = cordon.worker;
         let mut leaving: Vec<(Slot, AttemptId)> = Vec::new();
         if let Some(state) = self.worker(worker) {
-            // An attempt that waits behind another one has not started yet, and must not start
-            // here.
+            // An attempt that is queued behind another attempt has not started yet, and must not
+            // start on a cordoned slot.
             let runs = |id: AttemptId| self.running_on(state).any(|(other, ..)| other == id);
             for (id, _, place) in self.places_on(state) {
                 if self.covers(&cordon, &place)
@@ -53,6 +53,7 @@ impl Cluster {
                 }
             }
         }
+
         let earlier = self.remove_cordon(worker, cordon.device.as_deref());
         if let Some(earlier) = earlier.filter(|_| cordon.reason.is_empty()) {
             cordon.reason = earlier.reason;

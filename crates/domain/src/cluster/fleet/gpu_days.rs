@@ -1,5 +1,5 @@
-//! The GPU time of each user on each day, and the load during that time. Deleting a sweep changes
-//! nothing here.
+//! The GPU time of each user on each day, and the GPU load during that time. Deleting a sweep does
+//! not change these figures.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,11 +11,11 @@ use super::gpu_use::User;
 use crate::id::WallMs;
 use crate::model::gpu_time::{DAY_MS, Day, GpuTime};
 
-/// A meter is read every few minutes. A much longer span comes from a wrong clock, and must not
-/// fill the state with days.
+/// The longest time span that is recorded. A meter is read every few minutes, so a much longer span
+/// comes from a wrong clock, and must not fill the state with entries for days.
 const SPAN_DAYS_MAX: u64 = 366;
 
-/// Copies of the state share the days.
+/// GPU time by day and user. Clones of the state share the entry of each day.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GpuDays(
     #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
@@ -30,7 +30,8 @@ impl GpuDays {
             .add(time);
     }
 
-    /// Divides a span of time among its days. `share`: in hundredths of a GPU.
+    /// Adds a span of GPU time, split across the days that the span covers. `share` is in
+    /// hundredths of a GPU.
     pub(in crate::cluster) fn add_held(
         &mut self,
         user: &User,

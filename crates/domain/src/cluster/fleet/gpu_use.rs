@@ -1,9 +1,9 @@
-//! How long each user has had GPUs. The totals are part of the state, so they outlast restarts and
-//! deleted sweeps.
+//! How long each user has held GPUs. The totals are part of the state, so they survive restarts and
+//! the deletion of sweeps.
 //!
-//! Each worker has a meter with what runs there. After a command that may have changed this, the
-//! time since the last one is added to the totals. An attempt that waits behind another one has no
-//! GPU yet.
+//! Each worker has a meter that records each user's current share of the worker's GPUs. After a
+//! command that may have changed these shares, the time since the previous reading is added to the
+//! totals. An attempt that is queued behind another attempt holds no GPU yet.
 
 use std::collections::BTreeMap;
 
@@ -17,25 +17,25 @@ use crate::model::gpu_time::{MeasuredLoad, PER_GPU_HOUR};
 use crate::model::place::Place;
 use crate::placement::gpu_share;
 
-/// The owner of sweeps.
+/// The owner of a sweep.
 pub(in crate::cluster) type User = Option<String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::cluster) struct GpuUse {
-    /// Hundredths of a GPU, multiplied by milliseconds.
+    /// Each user's GPU time, in hundredths of a GPU multiplied by milliseconds.
     totals: BTreeMap<User, u64>,
-    /// Only for workers whose GPUs are in use.
+    /// Only workers whose GPUs are in use have a meter.
     meters: BTreeMap<WorkerId, Meter>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Meter {
     since: WallMs,
-    /// In hundredths of a GPU.
+    /// Each user's share, in hundredths of a GPU.
     shares: BTreeMap<User, u32>,
 }
 
-/// The GPUs of one user.
+/// The GPU usage of one user.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct UserGpus {
     pub now: f64,
@@ -67,7 +67,7 @@ impl GpuUse {
     }
 }
 
-/// The workers on which a command may start or end attempts, and its time.
+/// The workers on which a command may start or end attempts, and the command's timestamp.
 pub(in crate::cluster) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
     Some(match command {
         Command::StartAttempt { slot, at, .. } | Command::JoinAttempt { slot, at, .. } => {
@@ -90,7 +90,7 @@ pub(in crate::cluster) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>
 }
 
 impl Cluster {
-    /// The GPUs of each user who has ever had one, up to `at`.
+    /// The GPU usage up to `at` of each user who has ever held a GPU.
     pub fn gpus_by_user(&self, at: WallMs) -> BTreeMap<Option<String>, UserGpus> {
         let GpuUse { totals, meters } = &self.fleet.gpu_use;
         let mut totals = totals.clone();
@@ -123,15 +123,16 @@ impl Cluster {
         for load in loads {
             self.named.gpu_days.add(load.day, load.user, load.time);
         }
-        // An outage of the coordinator moves the start of each meter, which would take hours away
-        // from earlier days.
+        // Read all meters now. An outage of the coordinator shifts the start of each meter, which
+        // would take hours that are not yet recorded away from earlier days.
         let workers: Vec<WorkerId> = self.fleet.gpu_use.meters.keys().copied().collect();
         for worker in workers {
             self.meter(worker, at);
         }
     }
 
-    /// The members that run on a worker, without those that wait behind another one.
+    /// The members that are running on a worker. Excludes members that are queued behind another
+    /// member.
     pub fn running_on<'a>(
         &'a self,
         worker: &'a WorkerState,
@@ -142,7 +143,8 @@ impl Cluster {
         })
     }
 
-    /// Reads the meter of a worker, and sets it to what runs there now.
+    /// Adds the reading of a worker's meter to the totals, and restarts the meter with what runs on
+    /// the worker now.
     pub(in crate::cluster) fn meter(&mut self, id: WorkerId, at: WallMs) {
         let has_gpus = |worker: &&WorkerState| worker.info.slots.iter().any(|s| s.device != "cpu");
         let mut shares = BTreeMap::new();
@@ -151,21 +153,23 @@ impl Cluster {
             *shares.entry(sweep.owner().map(str::to_owned)).or_default() += gpu_share(&sweep.spec);
         }
         shares.retain(|_, share| *share > 0);
+
         let GpuUse { totals, meters } = &mut self.fleet.gpu_use;
         let mut since = at;
         if let Some(meter) = meters.remove(&id) {
             meter.add_to(totals, at);
             meter.add_to_days(&mut self.named.gpu_days, at);
-            // No time counts twice if the clock of a new leader is behind.
+            // Do not count any time twice if the clock of a new leader is behind.
             since = since.max(meter.since);
         }
+
         if !shares.is_empty() {
             meters.insert(id, Meter { since, shares });
         }
     }
 
-    /// Snapshots of earlier versions have no meters. These begin with the newest attempt of each
-    /// worker.
+    /// Starts the meters after loading a snapshot of an earlier version, which has no meters. Each
+    /// meter begins at the start time of the newest attempt on its worker.
     pub(in crate::cluster) fn start_meters(&mut self) {
         let newest = |worker: &WorkerState| {
             let records = worker

@@ -12,28 +12,29 @@ use crate::id::Digest;
 use crate::model::checkpoint::Checkpoint;
 use crate::model::outputs::{FILES_MAX, FileManifest, Links, follow_links};
 
-/// The response to `POST /v1/inputs`: the content of the folder by path.
+/// The response to `POST /v1/inputs`: the content of the folder, keyed by path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InputFolder(pub BTreeMap<String, Content>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Content {
-    /// A file with these bytes of these blobs.
+    /// A file that consists of these byte ranges of these blobs.
     Spans(Vec<(BlobRef, Range<u64>)>),
     Text(String),
     /// A folder with the files of a program's checkpoint.
     Checkpoint(Box<Checkpoint>),
-    /// A symbolic link with this target, which is not among the outputs.
+    /// A symbolic link to this target. The target is not among the stored outputs.
     Link(String),
 }
 
 type Manifests = BTreeMap<Digest, Arc<FileManifest>>;
 
 impl InputFolder {
-    /// `manifests`: those of all packed outputs among the inputs.
+    /// Builds the folder for `inputs`. `manifests` must have the manifests of all packed outputs
+    /// among the inputs.
     ///
     /// # Errors
-    /// An input has no file.
+    /// Fails if an input has no files.
     pub fn of(
         inputs: &BTreeMap<String, Input>,
         manifests: &Manifests,
@@ -49,6 +50,7 @@ impl InputFolder {
                     || (matches!(content, Content::Checkpoint(_) | Content::Link(_))
                         && is_within(&input.place, path))
             });
+
             if chosen.is_empty() {
                 let others: Vec<String> = others
                     .iter()
@@ -67,7 +69,7 @@ impl InputFolder {
         Ok(folder)
     }
 
-    /// The size of the folder in bytes, if each entry takes `overhead` more than its content.
+    /// The size of the folder in bytes, if each entry takes `overhead` bytes more than its content.
     pub fn bytes(&self, overhead: u64) -> u64 {
         let size = |content: &Content| match content {
             Content::Spans(spans) => spans.iter().map(|(_, range)| range.end - range.start).sum(),
@@ -111,7 +113,7 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
             .map(|chunk| (chunk.digest, *chunk))
             .collect();
 
-        // Nobody has checked the names in a manifest yet.
+        // The file names in a manifest have not been validated yet.
         for file in manifest
             .files
             .iter()
@@ -137,7 +139,8 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         )
     }));
 
-    // A program that writes a file with this name expects its own file in the next step.
+    // If the program wrote its own `parameters.json`, the next step expects that file, so do not
+    // replace it.
     if let Some(json) = &trial.parameters {
         files
             .entry("parameters.json".to_owned())
@@ -150,8 +153,8 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         .collect()
 }
 
-/// Gives each link a copy of its target, since an input may name the link alone. Without a stored
-/// target, such as a file on a shared disk, the link stays a link.
+/// Replaces each link with a copy of its target, since an input may select the link without the
+/// target. A link stays a link if its target is not stored, such as a file on a shared disk.
 fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
     let mut followed: Vec<_> = links
         .keys()
@@ -163,8 +166,8 @@ fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
             )
         })
         .collect();
-    // Links to folders come last, and the deepest of them first, so that the copy of a folder has
-    // the links in that folder.
+    // Links to folders are handled last, deepest link first, so that the copy of a folder includes
+    // the links inside that folder.
     followed.sort_by_cached_key(|(name, target)| {
         let may_be_folder = target
             .as_ref()
@@ -176,7 +179,7 @@ fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
     for (name, target) in followed {
         let mut copies = Vec::new();
         if let Some(target) = target.filter(|_| files.len() < files_max) {
-            // In the order of names, `0` follows `/`.
+            // `0` is the character after `/`, so this range includes every path under the target.
             let below = files
                 .range(target.clone()..format!("{target}0"))
                 .filter(|(path, _)| is_within(path, &target));

@@ -1,5 +1,5 @@
-//! Chooses the files that a sweep hands over to a step: those of its best trial, or else of all its
-//! trials. No byte is copied.
+//! Chooses the files that a sweep hands over to a step: the files of the best trial, or of all
+//! trials if the sweep has no objective. No data is copied.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::model::checkpoint::Checkpoint;
 use crate::model::outputs::FileSet;
 use crate::spec::{InputSource, TrialValue, parameters_json};
 
-/// An entry of `inputs`, as it was when the step became ready. Stored with postcard, so it never
-/// changes.
+/// An entry of `inputs`, as resolved when the step became ready. This struct is stored with
+/// postcard, so its fields must never change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Input {
     /// The name of a sweep, of a trial, or of a checkpoint.
     pub origin: String,
-    /// See [`InputSource::place`]. Other files are left out.
+    /// See [`InputSource::place`]. Files outside this path are left out.
     pub place: String,
     /// Whether `origin` is the checkpoint of a built-in model, which the hand-over job exports.
     pub is_exported: bool,
@@ -26,12 +26,12 @@ pub struct Input {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialFiles {
-    /// What comes before the names of the files, such as `rows/3/`.
+    /// The prefix of the file names, such as `rows/3/`.
     pub prefix: String,
     /// A later file replaces an earlier file with the same name.
     pub outputs: Vec<FileSet>,
     pub checkpoint: Option<Checkpoint>,
-    /// As JSON, for a trial of a search.
+    /// The trial's parameters as JSON, if the trial belongs to a search.
     pub parameters: Option<String>,
 }
 
@@ -53,7 +53,7 @@ impl Input {
             .collect()
     }
 
-    /// Its origin, and a digest of what the origin has handed over.
+    /// Describes the input by its origin and a digest of the content that the origin handed over.
     pub fn describe(&self) -> String {
         let mut content: Vec<u8> = self.digests().iter().flat_map(|digest| digest.0).collect();
         content.extend(
@@ -80,7 +80,7 @@ impl Sweep {
         }
     }
 
-    /// An edit may have taken the parameters of a trial out of the search.
+    /// Whether a trial's parameters are still in the search space, which an edit may have narrowed.
     fn is_in_space(&self, trial: &Trial) -> bool {
         self.spec
             .search
@@ -105,7 +105,7 @@ impl Sweep {
         self.handed_trials().contains(&number) && handed() == Some(step)
     }
 
-    /// What the user of a follower should know about the files of a trial.
+    /// A warning about the files of a trial, for the user of a downstream step.
     fn doubt_about(&self, trial: &Trial) -> Option<String> {
         let is_mean = self.spec.objective.trial_value() == TrialValue::Mean
             || self.spec.is_mean_over_instances();
@@ -116,6 +116,7 @@ impl Sweep {
             .program
             .iter()
             .any(|program| program.keep.is_some());
+
         let doubt = if self.spec.has_objective()
             && !is_mean
             && !trial.checkpoints.is_empty()
@@ -136,10 +137,11 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// Also gives the step a warning for each doubtful input.
+    /// Resolves a step's inputs from its predecessors. Also adds a warning to the step for each
+    /// doubtful input.
     ///
     /// # Errors
-    /// Why the step must go on waiting.
+    /// Returns the reason why the step must keep waiting.
     pub(in crate::cluster) fn inputs_from_predecessors(
         &self,
         step: &mut Sweep,
@@ -194,6 +196,7 @@ impl Cluster {
         if input.is_exported && checkpoint.is_none() {
             return Err(format!("{label} has no checkpoint"));
         }
+
         let mut prefix = format!("{}/", source.name);
         if sweep.spec.search.is_some() && !sweep.spec.has_objective() {
             prefix += &format!("{}/", trial.number);
@@ -202,6 +205,7 @@ impl Cluster {
                 format!("{label}@{}", checkpoint.step)
             });
         }
+
         let parameters = serde_json::to_string(&parameters_json(&trial.parameters)).ok();
         input.trials.push(TrialFiles {
             prefix,
@@ -212,7 +216,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The job has written each model into a folder with the name of its input.
+    /// The step's inputs, plus the models that the hand-over job exported. The job wrote each model
+    /// into a folder named after the model's input.
     pub(in crate::cluster) fn inputs_with_exports(
         &self,
         step: &Sweep,
@@ -234,8 +239,8 @@ impl Cluster {
         Ok(inputs)
     }
 
-    /// The outputs since the trial has last begun from nothing. What a failed attempt has left
-    /// before that is no part of the result.
+    /// The outputs of a trial since the trial last started from scratch. Files that a failed
+    /// attempt left before that start are not part of the result.
     fn final_outputs(&self, sweep: &Sweep, trial: &Trial) -> Result<Vec<FileSet>, String> {
         let fresh = trial.history.iter().rfind(|record| record.from_step == 0);
         let first = fresh.map_or(Attempt::NONE, |record| record.attempt.without_member());
@@ -245,7 +250,8 @@ impl Cluster {
                 sweep.label_of(trial.number)
             ));
         }
-        // Workers before version 0.4.0 attach their outputs.
+
+        // Workers before version 0.4.0 attach their outputs to the trial as artifacts.
         let attached = self
             .library
             .artifacts(sweep.id_of(trial.number))
@@ -258,6 +264,7 @@ impl Cluster {
                 .collect(),
             packed: None,
         };
+
         let delivered = sweep
             .outputs(trial.number)
             .iter()

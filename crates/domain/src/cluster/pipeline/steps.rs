@@ -1,8 +1,9 @@
 //! Lets the steps of a pipeline wait for each other (I28).
 //!
 //! The command that completes the last predecessor of a step also starts that step, so no failover
-//! comes between the two. Only a client can import rows or export a built-in model. A step that
-//! needs either first waits for a *hand-over job*, which does that on a worker.
+//! can happen between the completion and the start. Only a client can import rows or export a
+//! built-in model. A step that needs an import or an export first waits for a *hand-over job*,
+//! which does that work on a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::spec::Spec;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct StepState {
     stage: Stage,
-    /// Each with the time of its end, as soon as this step has taken its results.
+    /// The upstream steps, each with its end time once this step has taken its results.
     predecessors: BTreeMap<SweepId, Option<WallMs>>,
     followers: BTreeSet<SweepId>,
     /// See [`NewStep::hand_over`].
     hand_over: Option<String>,
-    /// The step has references of its own to these blobs, so it can be retried or repeated after
-    /// its predecessors are deleted.
+    /// The step holds its own references to the blobs of these inputs, so the step can be retried
+    /// or repeated after its predecessors are deleted.
     #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
     inputs: Arc<BTreeMap<String, Input>>,
     /// Why the step cannot start, although its predecessors have succeeded.
@@ -48,12 +49,14 @@ impl StepState {
 }
 
 impl Sweep {
-    /// Whether it may not have trials yet, because of `after` or `inputs`.
+    /// Whether the sweep may not create trials yet, because it waits for steps in `after` or
+    /// `inputs`.
     pub fn awaits_steps(&self) -> bool {
         self.named.step.stage != Stage::Started
     }
 
-    /// With its hand-over job, if it has one. Some may have been deleted.
+    /// The upstream steps, including this step's hand-over job, if any. Some of these sweeps may
+    /// have been deleted.
     pub fn predecessors(&self) -> impl Iterator<Item = SweepId> {
         self.named.step.predecessors.keys().copied()
     }
@@ -62,12 +65,12 @@ impl Sweep {
         self.named.step.followers.iter().copied()
     }
 
-    /// Empty until its predecessors have succeeded.
+    /// The step's resolved inputs. Empty until the step's predecessors have succeeded.
     pub fn inputs(&self) -> &BTreeMap<String, Input> {
         &self.named.step.inputs
     }
 
-    /// The predecessors whose results it has not taken yet.
+    /// The predecessors whose results this step has not taken yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = SweepId> {
         self.named
             .step
@@ -81,7 +84,7 @@ impl Sweep {
         self.named.step.obstacle.as_deref()
     }
 
-    /// Whether a predecessor has run again since this step has taken its results.
+    /// Whether a predecessor has run again since this step took the predecessor's results.
     pub(crate) fn is_outdated_by(&self, predecessor: &Sweep) -> bool {
         self.named
             .step
@@ -92,7 +95,7 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// These sweeps, and all sweeps that come before them.
+    /// The given sweeps, and all sweeps upstream of them.
     pub fn with_ancestors(&self, sweeps: impl IntoIterator<Item = SweepId>) -> BTreeSet<SweepId> {
         let mut found = BTreeSet::new();
         let mut open: Vec<SweepId> = sweeps.into_iter().collect();
@@ -119,6 +122,7 @@ impl Cluster {
                     return Err(refusal);
                 }
             }
+
             // A repeated request creates no sweep.
             if let Ok(sweep) = self.sweep_mut(id) {
                 sweep.named.step.hand_over = step.hand_over;
@@ -127,8 +131,8 @@ impl Cluster {
         Ok(effects)
     }
 
-    /// Removes a step of a refused submission. Its uploads stay, since the submission may be
-    /// repeated with other names.
+    /// Removes a step of a refused submission. The step's uploads are kept, since the submission
+    /// may be repeated with other names.
     fn take_back(&mut self, id: SweepId) {
         let uploads = self
             .sweep(id)
@@ -149,6 +153,7 @@ impl Cluster {
             step.predecessors.insert(find(name)?.id, None);
             step.stage = Stage::Waiting;
         }
+
         if let Some(name) = spec
             .step
             .inputs_of
@@ -186,7 +191,7 @@ impl Cluster {
         }
     }
 
-    /// Refuses if a follower that has not ended `needs` something of this sweep.
+    /// Refuses if `needs` is true for a downstream step of this sweep that has not ended.
     pub(in crate::cluster) fn check_not_needed(
         &self,
         id: SweepId,
@@ -238,13 +243,14 @@ impl Cluster {
         if !is_current || spec.blobs() != sweep.spec.blobs() {
             return Err(Refusal::SpecChanged);
         }
+
         sweep.set_spec(spec);
         sweep.dataset = Some(dataset);
         Ok(vec![Effect::SweepExtended { sweep: id }])
     }
 
-    /// Looks only at the steps that a command may have made ready. `delivered`: the sweep for which
-    /// the command has stored outputs.
+    /// Starts the steps that a command has made ready, and checks only the steps that the command
+    /// may have affected. `delivered` is the sweep for which the command stored outputs.
     pub(in crate::cluster) fn start_ready_steps(
         &mut self,
         effects: &mut Vec<Effect>,
@@ -258,6 +264,7 @@ impl Cluster {
                 .into_iter()
                 .flat_map(Sweep::followers)
         };
+
         let mut steps: BTreeSet<SweepId> = delivered.into_iter().flat_map(followers).collect();
         for effect in effects.iter() {
             match effect {
@@ -268,6 +275,7 @@ impl Cluster {
                 _ => {}
             }
         }
+
         for id in steps {
             let Some(step) = self.sweeps.all.get(&id).filter(|step| self.is_ready(step)) else {
                 continue;
@@ -291,7 +299,7 @@ impl Cluster {
             && step.awaited().all(has_succeeded)
     }
 
-    /// Takes the inputs of a ready step, and starts the step or its hand-over job.
+    /// Resolves the inputs of a ready step, and starts the step or its hand-over job.
     fn advance(&mut self, step: &mut Sweep) -> Result<Vec<Effect>, String> {
         let inputs = match step.named.step.stage {
             Stage::HandingOver(_) if step.spec.awaits_rows() => {
@@ -300,28 +308,33 @@ impl Cluster {
             Stage::HandingOver(job) => self.inputs_with_exports(step, job)?,
             _ => self.inputs_from_predecessors(step)?,
         };
+
         let state = &mut step.named.step;
         let earlier = state.digests();
         state.inputs = Arc::new(inputs);
         self.library.blobs.add_references(&state.digests());
         self.library.blobs.release(&earlier);
+
         for (id, ended) in &mut state.predecessors {
             *ended = ended.or_else(|| self.sweep(*id)?.ended);
         }
+
         state.obstacle = None;
         if let Some(spec) = state.hand_over.clone() {
             return self
                 .create_hand_over(step, &spec)
                 .map_err(|refusal| format!("the job for its inputs cannot be created: {refusal}"));
         }
+
         state.stage = Stage::Started;
         step.running_since = None; // its first attempt starts the clock
         Ok(Vec::new())
     }
 
     fn create_hand_over(&mut self, step: &mut Sweep, spec: &str) -> Outcome {
-        // The job takes over the inputs that the state has for the step.
+        // Store the step first, because the job takes the step's inputs from the state.
         self.sweeps.insert(step.clone(), self.applied);
+
         let id = SweepId(self.sweeps.next);
         let state = &mut step.named.step;
         let at = state
@@ -336,6 +349,7 @@ impl Cluster {
             None,
             at,
         )?;
+
         let job = self.sweep_mut(id)?;
         job.owner.clone_from(&step.owner);
         job.named.step.followers.insert(step.id);

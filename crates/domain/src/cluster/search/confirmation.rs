@@ -1,8 +1,8 @@
 //! `search.confirm`: repeats the best trials with other seeds, in rounds.
 //! [`crate::model::seed_comparison`] compares the results.
 //!
-//! Repeats are trials of the sweep. Sampler and scheduler do not learn from them, and they do not
-//! count towards `limit.trials`.
+//! Repeats are trials of the sweep. The sampler and the scheduler do not learn from repeats, and
+//! repeats do not count towards `limit.trials`.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use crate::model::reason::Reason;
 use crate::model::seed_comparison::{CandidateComparison, Runs, compare};
 
 impl Sweep {
-    /// What a trial repeats, if it is a repeat.
+    /// Which trial `number` repeats, and with which seed. `None` if `number` is not a repeat.
     pub fn repeat(&self, number: u32) -> Option<Repeat> {
         self.steering.repeats.get(&number).copied()
     }
 
-    /// Whether the search is over, and its best trials are being repeated or have been.
+    /// Whether the search is over, and the repeats of its best trials have begun or finished.
     pub fn is_confirming(&self) -> bool {
         !self.steering.candidates.is_empty()
     }
@@ -32,14 +32,15 @@ impl Sweep {
             .then(|| self.compare(&self.steering.candidates))?
     }
 
-    /// The mean of the winner, and the trial with its model.
+    /// The winner's mean, and the trial that has the winner's model.
     pub(in crate::cluster) fn confirmed_best(&self) -> Option<(f64, u32)> {
         let (mean, winner) = self.comparison()?.winner()?;
         Some((mean, self.model_of(winner)))
     }
 
-    /// The trial with the model of a candidate: that one itself, or its first repeat if it was
-    /// stopped early or has lost its checkpoints or its large files.
+    /// The trial that has a candidate's model. That is the candidate itself, or the candidate's
+    /// first repeat if the candidate was stopped early or has lost its checkpoints or its large
+    /// files.
     pub(in crate::cluster) fn model_of(&self, candidate: u32) -> u32 {
         let repeats = self
             .steering
@@ -53,6 +54,7 @@ impl Sweep {
                     && self.feasible_value(&trial).is_some()
             })
         };
+
         let numbers = [candidate]
             .into_iter()
             .chain(repeats.map(|(number, _)| *number));
@@ -64,14 +66,16 @@ impl Sweep {
         model.unwrap_or(candidate)
     }
 
-    /// The command for the next round, for a sweep that would otherwise be complete now.
+    /// The command that starts the next round of repeats, for a sweep that would otherwise be
+    /// complete now.
     pub fn next_repeats(&self) -> Option<Command> {
         let is_reopened = self.exhausted == Some(Reason::Reopened);
         let confirm = self
             .spec
             .confirm()
             .filter(|_| !is_reopened || self.is_confirming())?;
-        // A trial that was retried or resumed since the last round may be among them now.
+
+        // A trial that was retried or resumed since the last round may be a candidate now.
         let trials = self.trials();
         let trials = trials.iter().map(|trial| &**trial);
         let candidates = self.best_candidates(trials, confirm.trials as usize);
@@ -82,6 +86,7 @@ impl Sweep {
                 seed: self.seed_of(round),
             })
             .collect();
+
         // All candidates may have their repeats already, if the sweep was extended and found no
         // better trial.
         let is_needed = !repeats.is_empty() || candidates != self.steering.candidates;
@@ -93,7 +98,7 @@ impl Sweep {
         })
     }
 
-    /// The best trials that their parameters describe completely, which is not so for forks.
+    /// The best trials that can be reproduced from their parameters alone, which excludes forks.
     pub(in crate::cluster) fn best_candidates<'a>(
         &self,
         trials: impl Iterator<Item = &'a Trial>,
@@ -122,7 +127,8 @@ impl Sweep {
             .filter(|value| value.is_finite() && is_feasible != Some(false))
     }
 
-    /// All candidates get the same seeds: those after the seed of the search.
+    /// The seed of a round of repeats. All candidates get the same seeds, which are the numbers
+    /// that follow `train.seed`.
     pub(in crate::cluster) fn seed_of(&self, round: usize) -> u64 {
         self.spec.train.seed.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
     }
@@ -131,7 +137,7 @@ impl Sweep {
         let seeds = self.spec.confirm()?.seeds as usize;
         let mut results = BTreeMap::new();
         for (number, repeat) in &self.steering.repeats {
-            // Repeats from before the epochs were raised do not count.
+            // A repeat does not count if the sweep's epochs were raised after the repeat ran.
             if let Some(trial) = self.trial(*number)
                 && trial.state.is_terminal()
                 && trial.target_epoch >= self.last_target()
@@ -141,6 +147,7 @@ impl Sweep {
                 results.insert((repeat.of, repeat.seed), value);
             }
         }
+
         let runs = |number: &u32| Runs {
             number: *number,
             values: (0..seeds)
@@ -200,7 +207,8 @@ impl Cluster {
         for ((number, repeat), parameters) in (first..).zip(repeats).zip(parameters) {
             sweep.add_trial(Trial::new(number, parameters, sweep.last_target(), index));
             sweep.steering.repeats.insert(number, repeat);
-            // For the scheduler the trial has ended, so it is not compared at rungs.
+            // The scheduler is told that the repeat has ended, so that the repeat is not compared
+            // at rungs.
             let ending = Ending::Cancelled;
             sweep.scheduler.observe(&Event::Ended { number, ending });
             let trial = sweep.id_of(number);

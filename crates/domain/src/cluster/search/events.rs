@@ -5,7 +5,8 @@ use bonfire_search::{Ending, Event};
 use crate::cluster::{Sweep, Trial};
 use crate::id::LogIndex;
 
-/// The events of one trial. If values are results on instances, the mean is reported at the end.
+/// The sampler events of one trial. If the trial's values are results on instances, only their mean
+/// is reported, when the trial ends.
 pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, Event)> {
     let number = trial.number;
     let averages = sweep.spec.is_mean_over_instances();
@@ -14,11 +15,13 @@ pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, 
         parameters: trial.parameters.clone(),
     };
     let mut events = vec![(trial.created, number, created)];
+
     let has_curve = !averages && !sweep.learns_final_values();
     for observation in trial.observations.iter().filter(|_| has_curve) {
         let event = sweep.event_of(number, observation);
         events.push((observation.index, number, event));
     }
+
     if let (Some(index), Some(ending)) = (trial.ended, trial.state.ending()) {
         if averages
             && matches!(ending, Ending::Completed | Ending::Pruned)

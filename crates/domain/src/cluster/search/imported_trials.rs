@@ -1,7 +1,8 @@
-//! `search.from`: trials that a new sweep takes over from earlier sweeps.
+//! `search.from`: trials that a new sweep imports from earlier sweeps.
 //!
-//! They are copied when the sweep is created, so later changes or the deletion of the earlier
-//! sweeps have no effect. Only the best and the newest trials of each are taken.
+//! The trials are copied when the new sweep is created, so changing or deleting an earlier sweep
+//! afterwards has no effect. Only the best and the newest trials of each earlier sweep are
+//! imported.
 
 use std::cmp::Reverse;
 
@@ -16,23 +17,23 @@ use crate::id::LogIndex;
 use crate::messages::effect::Refusal;
 use crate::spec::{Objective, Spec};
 
-/// Maximum number of trials that are copied from a sweep: half of them the best, the others the
-/// newest.
+/// Maximum number of trials that are copied from a sweep. Half are the best trials, and the rest
+/// are the newest.
 pub const SOURCE_TRIALS_MAX: usize = 128;
 
-/// The trials that were taken from one sweep.
+/// The trials that were imported from one sweep.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EarlierSweep {
     /// Name of the earlier sweep.
     pub sweep: String,
     /// Trials up to this log index were considered.
     pub upto: LogIndex,
-    /// Best first.
+    /// The imported trials, best first.
     pub trials: Vec<PriorTrial>,
 }
 
 impl Cluster {
-    /// Collects the trials that a new sweep takes over.
+    /// Collects the trials that a new sweep imports.
     pub(in crate::cluster) fn sources(&self, spec: &Spec) -> Result<Vec<EarlierSweep>, Refusal> {
         let names = spec.search.iter().flat_map(|search| &search.from);
         names.map(|name| self.source_of(spec, name)).collect()
@@ -96,8 +97,8 @@ fn usable_trials(spec: &Spec, sweep: &Sweep) -> Vec<PriorTrial> {
     };
 
     let goal = sweep.spec.objective.goal;
-    // Completed trials (0) come before stopped ones (1), those that violate a requirement (2) and
-    // failed ones (3).
+    // Completed trials (0) rank first, then stopped trials (1), trials that violate a requirement
+    // (2) and failed trials (3).
     let rank = |trial: &Trial| -> Option<(u8, f64, Reverse<u64>)> {
         let metrics = sweep.metrics_of(trial.number);
         let violation = metrics.and_then(crate::cluster::TrialMetrics::violation);

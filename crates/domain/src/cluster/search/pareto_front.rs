@@ -1,4 +1,4 @@
-//! Several objectives: the values of a trial, and the Pareto front.
+//! For searches with several objectives, computes a trial's values and the Pareto front.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,16 @@ use crate::cluster::trial::Trial;
 use crate::cluster::trial::metrics::TrialMetrics;
 
 impl Sweep {
-    /// The values of all objectives at the evaluation that represents the trial. That is the one
-    /// with the best first objective among those that meet all requirements, or among all if none
-    /// meets them; of equal ones the earliest. `None` if there is only one objective or no such
-    /// evaluation.
+    /// The values of all objectives at the evaluation that represents the trial. That evaluation
+    /// has the best first objective among the evaluations that meet all requirements, or among all
+    /// evaluations if none meets the requirements. In a tie, the earliest evaluation wins. `None`
+    /// if there is only one objective or no such evaluation.
     pub fn objective_values(&self, trial: &Trial) -> Option<Vec<f64>> {
         let metrics = self.metrics_of(trial.number)?;
         let goal = self.spec.objective.goal;
         let is_infeasible = metrics.is_feasible() == Some(false);
         let mut best: Option<(f64, &[f64])> = None;
+
         for observation in &trial.observations {
             let step = observation.step;
             let value = observation.value;
@@ -37,6 +38,7 @@ impl Sweep {
         if self.spec.other_objectives().is_empty() {
             return None;
         }
+
         let candidate = |trial: &Trial| {
             let values = self.objective_values(trial)?;
             self.may_be_on_front(trial)
@@ -54,15 +56,16 @@ impl Sweep {
         let requires = search.is_some_and(|search| !search.require.metrics().is_empty());
         let metrics = self.metrics_of(trial.number);
         let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
-        // A failed trial may have lost the model of this evaluation.
+        // A failed trial may have lost the model that gave its value.
         let has_model = trial.value.is_some() && self.value_of(trial) == trial.value;
         has_model && (!requires || is_feasible)
     }
 
-    /// The best value, and the number of its trial. With several objectives, that is the best first
-    /// objective on the Pareto front: a dominated trial may have the same one.
+    /// The best value, and the number of its trial. With several objectives, the result is the
+    /// trial on the Pareto front with the best first objective, since a dominated trial may have an
+    /// equally good first objective.
     ///
-    /// After `search.confirm`, the mean of the winner and the trial with its model.
+    /// After `search.confirm`, returns the winner's mean and the trial that has the winner's model.
     pub fn best_trial(&self) -> Option<(f64, u32)> {
         if let Some(winner) = self.confirmed_best() {
             return Some(winner);

@@ -1,8 +1,8 @@
-//! Population-based training: which member trains next, and which is replaced by a fork of a better
-//! one.
+//! Population-based training: decides which member of the population trains next, and which member
+//! is replaced by a fork of a better member.
 //!
-//! The leader reads the next move from the state and proposes it as a command, which contains all
-//! random choices.
+//! The leader reads the next move from the state and proposes the move as a command. The command
+//! contains all random choices.
 
 use bonfire_search::{Assignment, Event, Exploit, Promotion, SlotAction, explore};
 
@@ -33,13 +33,14 @@ pub enum Move {
 impl Sweep {
     /// The scheduler's next decision about the existing trials. In a population, no member
     /// continues until all initial members have been created. If a member cannot be replaced by a
-    /// fork, or `limit.trials` is used up, it continues with its own parameters.
+    /// fork, or `limit.trials` is used up, the member continues with its own parameters.
     pub fn next_move(&self) -> Option<Move> {
         let search = self.spec.search.as_ref()?;
         let has_population = search.scheduler.population().is_some();
         if has_population && self.trials_left() > 0 {
             return None;
         }
+
         let may_fork = search.limit.trials.is_none_or(|limit| self.sampled < limit);
         let action = |may_fork| self.scheduler.slot_action(search.seed, self.next, may_fork);
         // A trial that has reported its value, but whose attempt has not ended yet, is skipped for
@@ -52,6 +53,7 @@ impl Sweep {
             SlotAction::Promote(next) if is_paused(next.number) => Some(Move::Promote(next)),
             _ => None,
         };
+
         match action(may_fork)? {
             SlotAction::Exploit(exploit) => self
                 .choose_fork(exploit)
@@ -60,11 +62,12 @@ impl Sweep {
         }
     }
 
-    /// The fork that replaces a member; `None` if there can be none.
+    /// Chooses the fork that replaces a member. `None` if no valid fork is found.
     fn choose_fork(&self, exploit: Exploit) -> Option<Move> {
         let search = self.spec.search.as_ref()?;
         let parent = self.live_trial(exploit.parent)?;
         let step = self.fork_step(exploit.parent)?;
+
         let draw = |round| {
             explore(
                 search.scheduler,
@@ -79,7 +82,8 @@ impl Sweep {
             search.require.allow(parameters)
                 && fork::check(&self.spec, &parent.parameters, parameters, exploit.at).is_ok()
         };
-        // If all of them are invalid, the member continues as it is and is compared again later.
+
+        // If all draws are invalid, the member continues unchanged and is compared again later.
         let parameters = (0..DRAWS_MAX).filter_map(draw).find(is_valid)?;
         Some(Move::Exploit {
             number: exploit.number,
@@ -93,17 +97,17 @@ impl Sweep {
     pub(crate) fn fork_step(&self, number: u32) -> Option<u64> {
         let epoch = self.scheduler.fork_point(number)?;
         let mut checkpoints = self.live_trial(number)?.checkpoints.iter();
-        // The first checkpoint of an epoch is the one at its end.
+        // The first checkpoint with this epoch number was saved at the end of the epoch.
         checkpoints.find(|c| c.epoch == epoch).map(|c| c.step)
     }
 
-    /// Adds a trial that continues from a checkpoint of another one, and returns the blobs of that
-    /// checkpoint. `target`: computes its target epoch from the checkpoint's epoch and the epochs
-    /// of a whole training.
+    /// Adds a trial that continues from another trial's checkpoint, and returns the blobs of that
+    /// checkpoint. `target` computes the fork's target epoch from the checkpoint's epoch and the
+    /// number of epochs of a whole training.
     ///
     /// # Errors
-    /// There is no such trial or checkpoint, or the fork changes a parameter that it must keep.
-    /// Then nothing is changed.
+    /// There is no such trial or checkpoint, or the fork changes a parameter that forks must keep.
+    /// The sweep is then unchanged.
     pub(in crate::cluster) fn create_fork(
         &mut self,
         index: LogIndex,
@@ -120,11 +124,13 @@ impl Sweep {
             .find(|c| c.step == step)
             .ok_or(Refusal::NoSuchCheckpoint { step })?
             .clone();
+
         let old = &source.parameters;
         let epoch = checkpoint.epoch;
         let epochs = fork::check(&self.spec, old, &parameters, epoch)
             .map_err(|problem| Refusal::NoFork { problem })?;
         let target = target(self, epoch, epochs).ok_or_else(|| not_replaceable(source.state))?;
+
         let number = self.next;
         // The fork has no value before its own first evaluation.
         let mut trial = Trial::new(number, parameters, target, index);

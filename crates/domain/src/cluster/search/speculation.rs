@@ -1,8 +1,8 @@
-//! Trials that train on idle slots before the scheduler promotes them.
+//! Speculation: trials train on idle slots before the scheduler promotes them.
 //!
-//! For the scheduler such a trial still waits at its rung, so the scheduler decides as if the slots
-//! had stayed idle. When the trial is promoted, it has already done part of the training or all of
-//! it. When its slot is needed, it saves a checkpoint and waits again.
+//! To the scheduler, a speculative trial still waits at its rung, so the scheduler decides as if
+//! the slots had stayed idle. When the trial is promoted, the trial has already done some or all of
+//! the training. When its slot is needed, a speculative trial saves a checkpoint and waits again.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +29,7 @@ impl Cluster {
                 "train ahead of its promotion",
             ));
         };
+
         sweep.live_mut(id.number)?.target_epoch = next.target;
         sweep.promoted_early.insert(id.number);
         sweep.set_state(id.number, TrialState::Pending);
@@ -37,7 +38,7 @@ impl Cluster {
         Ok(vec![Effect::TrialReady { trial, tries }])
     }
 
-    /// Tells trials that train ahead of their promotion to free their slots.
+    /// Tells speculative trials to free their slots.
     pub(in crate::cluster) fn recall(&mut self, id: SweepId, at: WallMs) -> Outcome {
         let sweep = self.sweep_mut(id)?;
         if sweep.state != SweepState::Running {
@@ -54,7 +55,8 @@ impl Cluster {
         Ok(effects)
     }
 
-    /// `is_over`: the trial will not be promoted any more, so it ends.
+    /// Recalls one speculative trial. `is_over` means that the trial can no longer be promoted, so
+    /// a running trial is pruned.
     fn recall_trial(&mut self, id: TrialId, is_over: bool, at: WallMs) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
         let trial = sweep.live_mut(id.number)?;
@@ -74,15 +76,15 @@ impl Cluster {
                 sweep.reset_target(id.number);
                 Ok(self.transition(id, TrialState::Paused, at))
             }
-            // It already waits.
+            // The trial is already waiting.
             _ => Ok(vec![]),
         }
     }
 }
 
 impl Sweep {
-    /// Whether new or regularly promoted trials run or may still start. Their results may promote
-    /// others.
+    /// Whether new or regularly promoted trials run or may still start. The results of these trials
+    /// may get other trials promoted.
     pub fn has_regular_trials(&self) -> bool {
         let has_regular = |numbers: &BTreeSet<u32>| {
             numbers
@@ -95,9 +97,8 @@ impl Sweep {
             || self.next_move().is_some()
     }
 
-    /// The trials that an idle slot may train ahead of their promotion, best first. Trials that
-    /// have reached their next rung are left out, and those whose last attempt ahead of the
-    /// promotion failed or was lost.
+    /// The trials that may train speculatively on an idle slot, best first. A trial is left out if
+    /// it has reached its next rung, or if its last speculative attempt failed or was lost.
     pub fn early_candidates(&self) -> Vec<Promotion> {
         let will_reach_rung = |number: &u32| {
             let stop_request = self
@@ -108,6 +109,7 @@ impl Sweep {
         };
         let active = self.running.iter().chain(&self.waiting).copied();
         let coming: Vec<u32> = active.filter(will_reach_rung).collect();
+
         let mut candidates = self.scheduler.likely_promotions(&coming);
         candidates.retain(|next| {
             let trial = self.live_trial(next.number);
@@ -123,8 +125,8 @@ impl Sweep {
     }
 
     /// Whether a trial whose attempt has ended waits at its rung again, instead of changing to the
-    /// state `next`. True for trials that trained ahead of their promotion: a failure only counts
-    /// if it happens again after the promotion.
+    /// state `next`. True for speculative trials: their failure counts only if the failure happens
+    /// again after the promotion.
     pub(in crate::cluster) fn returns_to_rung(&self, number: u32, next: TrialState) -> bool {
         let trial = self.live_trial(number);
         // A fork must not start from scratch.
@@ -134,7 +136,7 @@ impl Sweep {
         may_train_again && self.promoted_early.contains(&number)
     }
 
-    /// Sets the target of a trial that trained ahead back to its rung. The caller changes its
+    /// Sets the target of a speculative trial back to its rung. The caller changes the trial's
     /// state.
     pub(in crate::cluster) fn reset_target(&mut self, number: u32) {
         let target = self.scheduler.target(number);
@@ -143,7 +145,7 @@ impl Sweep {
         }
     }
 
-    /// Promotes the trials that trained ahead and can be promoted now. They continue, and the
+    /// Promotes the speculative trials that can be promoted now. The trials continue, and the
     /// scheduler gets their results.
     pub(in crate::cluster) fn apply_due_promotions(&mut self) {
         while let Some(number) = self.next_due() {
@@ -152,8 +154,8 @@ impl Sweep {
         }
     }
 
-    /// The first trial that can be promoted and needs no new slot, because it has one or has
-    /// already reached its next rung.
+    /// The first speculative trial that can be promoted and needs no new slot, because the trial
+    /// has a slot or has already reached its next rung.
     fn next_due(&self) -> Option<u32> {
         let needs_no_slot = |number: &u32| {
             let trial = self.live_trial(*number);
@@ -169,8 +171,8 @@ impl Sweep {
         early.find(|number| self.scheduler.can_be_promoted(*number) && needs_no_slot(number))
     }
 
-    /// Lets a trial that trained ahead continue as a promoted one. `target`: the units to which the
-    /// scheduler has promoted it.
+    /// Turns a speculative trial into a promoted trial. `target` is the epoch to which the
+    /// scheduler has promoted the trial.
     pub(in crate::cluster) fn apply_promotion(&mut self, number: u32, target: Option<u64>) {
         self.promoted_early.remove(&number);
         let Some((target, trial)) = target.zip(self.live.get(&number).cloned()) else {

@@ -1,11 +1,11 @@
-//! The place for new state. Snapshots store these structs in one section, as CBOR with the names of
-//! their fields.
+//! New replicated state goes here. Snapshots store these structs in one section, as CBOR with field
+//! names.
 //!
-//! A new field needs only its line in one of the three structs. Older snapshots lack the field, and
-//! give it its default. A field that has its default is not written, so the previous version can
-//! read a snapshot until the new feature is used. From then on, that version refuses the snapshot,
-//! and so cannot drop the field. Never rename a field, and give a struct within a field the same
-//! attributes.
+//! To add a field, add a line to one of the three structs. When an older snapshot lacks the field,
+//! the field gets its default. A field at its default is not written, so the previous version can
+//! read snapshots until the new feature is used. From then on, the previous version refuses the
+//! snapshot, and so cannot silently drop the field. Never rename a field, and give nested structs
+//! the same serde attributes as these structs.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +28,13 @@ pub(crate) struct ClusterFields {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SweepFields {
     pub outputs: Outputs,
-    /// When a retry has replaced the command, with the arguments and their groups until then.
+    /// For each retry that replaced the command: the time of the retry, the previous arguments, and
+    /// the groups of those arguments.
     pub earlier_commands: Vec<(crate::id::WallMs, Vec<String>, Vec<std::ops::Range<usize>>)>,
-    /// When a retry has last replaced any part of the program. The earlier files are not kept.
+    /// When a retry last replaced any part of the program. The earlier files are not kept.
     pub program_replaced: Option<crate::id::WallMs>,
     pub packages: crate::cluster::sweep::packages::Packages,
-    /// By the number of the trial.
+    /// Keyed by trial number.
     pub interruptions: BTreeMap<u32, crate::cluster::attempt::in_place_restart::Interruption>,
     pub observed: crate::cluster::trial::observations::Observed,
     pub step: crate::cluster::pipeline::steps::StepState,
@@ -42,21 +43,22 @@ pub(crate) struct SweepFields {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WorkerFields {
-    /// Members that only upload, with the slots that they had.
+    /// The members that are only uploading, each with the slot that the member had.
     pub uploading: Vec<(Slot, AttemptId)>,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Section {
-    /// Only there to stop the versions that lack a setting of a sweep.
+    /// Exists only so that a version refuses the snapshot if the version does not know a setting
+    /// that a sweep uses.
     release_needed: Option<Release>,
     cluster: Sparse<ClusterFields>,
     sweeps: BTreeMap<SweepId, Sparse<SweepFields>>,
     workers: BTreeMap<WorkerId, Sparse<WorkerFields>>,
 }
 
-/// A struct that is written without the fields that have their defaults.
+/// Serializes a struct without the fields that are at their defaults.
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(transparent)]
 struct Sparse<T>(T);
@@ -73,8 +75,8 @@ impl<T: Default + Serialize> Serialize for Sparse<T> {
     }
 }
 
-/// For `#[serde(with)]` on a large field whose type never changes: stores the field as bytes of
-/// postcard.
+/// Stores a field as postcard bytes. Use this module with `#[serde(with)]` on a large field whose
+/// type never changes.
 pub(in crate::cluster) mod compact {
     use serde::{Deserializer, de, ser};
 
@@ -93,7 +95,7 @@ pub(in crate::cluster) mod compact {
 }
 
 impl Cluster {
-    /// The bytes of the section, unless all fields have their defaults.
+    /// Encodes the section of named fields. `None` if the snapshot does not need the section.
     pub(in crate::cluster) fn encode_named(&self) -> Option<Vec<u8>> {
         let needed = self
             .sweeps()
@@ -105,7 +107,7 @@ impl Cluster {
             sweeps: in_use(self.sweeps().map(|sweep| (sweep.id, &sweep.named))),
             workers: in_use(self.workers().map(|worker| (worker.id(), &worker.named))),
         };
-        // Version 0.3.0 stops at this section even if it is empty.
+        // Even an empty section makes version 0.3.0 refuse the snapshot.
         (section != Section::default() || needed == Some(Release::V0_4)).then(|| encode(section))
     }
 

@@ -1,4 +1,4 @@
-//! Turns the state of a backup into that of a restored fleet.
+//! Turns the state in a backup into the initial state of a restored fleet.
 
 use crate::cluster::{Cluster, SweepState, TrialState};
 use crate::id::{AttemptId, TrialId, WallMs, WorkerId};
@@ -10,17 +10,18 @@ impl Cluster {
         self.sweeps.restore_mark
     }
 
-    /// Sets a new mark, and ends all attempts, since nobody knows them under that mark. Their
-    /// trials continue from their checkpoints, and this does not count as a loss. `at`: the time of
-    /// the backup.
+    /// Sets a new restore mark, and ends all attempts, since nobody knows the attempts under the
+    /// new mark. Their trials continue from their checkpoints, and the attempts do not count as
+    /// lost. `at` is the time of the backup.
     ///
-    /// This is no command: the result is the first snapshot of a new log.
+    /// A restore is not a command in the log: the result is the first snapshot of a new log.
     pub fn restore(&mut self, mark: RestoreMark, at: WallMs) {
         self.sweeps.restore_mark = mark;
         self.pause_restored_in_place(at);
         let mut effects = Vec::new();
-        // The workers stay, so that a drained one that survives is still drained. The others are
-        // lost in the usual way.
+
+        // The workers stay in the state, so that a drained worker that is still alive stays
+        // drained. Workers that are gone are declared lost in the usual way.
         let on_workers = self.workers().flat_map(|worker| {
             let attempts = worker.attempts();
             attempts.map(move |(_, id)| (worker.id(), id))
@@ -32,7 +33,7 @@ impl Cluster {
             self.meter(worker, at);
         }
 
-        // What still runs belongs to clients.
+        // The trials that still run belong to external clients.
         let external = self.sweeps().flat_map(|sweep| {
             let running = sweep.running.iter();
             running.map(move |number| sweep.id_of(*number))
@@ -52,7 +53,8 @@ impl Cluster {
         debug_assert_eq!(crate::cluster::invariants::check_all(self), Ok(()));
     }
 
-    /// The time of a backup is only stored once a second, so an attempt may have started after it.
+    /// Returns `at`, or the start of the trial's last attempt if that is later. The time of a
+    /// backup is stored only once a second, so an attempt may have started after that time.
     fn not_before_start(&self, id: TrialId, at: WallMs) -> WallMs {
         let started = self.trial(id).and_then(|t| Some(t.history.last()?.started));
         started.map_or(at, |started| started.max(at))

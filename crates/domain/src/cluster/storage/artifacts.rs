@@ -1,5 +1,5 @@
-//! Artifacts: files that users attach to trials by name. Their content is stored as blobs. A new
-//! file replaces the one with the same name.
+//! Artifacts: files that users attach to trials by name. The content of an artifact is stored as a
+//! blob. A new file replaces the artifact with the same name.
 
 use std::collections::BTreeMap;
 
@@ -60,6 +60,7 @@ impl Library {
         if self.blobs.is_marked_for_deletion(&blob.digest) {
             return Err(Refusal::BeingDeleted { chunks: 1 });
         }
+
         let artifacts = self.artifacts.entry(trial).or_default();
         if artifacts.len() >= ARTIFACTS_MAX && !artifacts.contains_key(&name) {
             return Err(Refusal::LimitReached {
@@ -67,6 +68,7 @@ impl Library {
                 what: "artifacts of a trial",
             });
         }
+
         let artifact = Artifact { blob, added: at };
         let old = artifacts.insert(name, artifact);
         self.blobs.add_references(&[blob.digest]);
@@ -76,7 +78,8 @@ impl Library {
         Ok(vec![])
     }
 
-    /// Removes an artifact, unless other content has replaced it. Returns whether it was removed.
+    /// Removes an artifact, unless other content has replaced `digest`. Returns whether the
+    /// artifact was removed.
     pub(in crate::cluster) fn detach(
         &mut self,
         trial: TrialId,

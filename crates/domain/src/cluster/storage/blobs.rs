@@ -1,8 +1,8 @@
 //! Reference counts of blobs, and their deletion in two commands.
 //!
-//! `MarkForDeletion` marks blobs that nothing refers to for deletion. While they are condemned,
-//! commands that refer to them are refused, so the leader can delete them on every node. `Deleted`
-//! removes the marks, and the blobs may be uploaded again.
+//! `MarkForDeletion` marks blobs that nothing refers to. While a blob is marked, commands that
+//! refer to the blob are refused, so the leader can safely delete the blob on every node. `Deleted`
+//! removes the marks, and the blobs may then be uploaded again.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::messages::effect::{Effect, Refusal};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Blobs {
     references: ReferenceCounts,
-    /// Blobs that nothing refers to, before they are condemned.
+    /// Blobs that nothing refers to, and that are not yet marked for deletion.
     garbage: BTreeSet<Digest>,
     /// Blobs that are marked for deletion.
     marked_blobs: BTreeSet<Digest>,
@@ -30,7 +30,7 @@ impl Blobs {
         self.marked_blobs.contains(digest)
     }
 
-    /// Blobs that nothing refers to, to be condemned.
+    /// Blobs that nothing refers to, and that are not yet marked for deletion.
     pub fn garbage(&self) -> &BTreeSet<Digest> {
         &self.garbage
     }
@@ -40,7 +40,7 @@ impl Blobs {
         &self.marked_blobs
     }
 
-    /// All blobs with references, and their number.
+    /// All referenced blobs, each with its reference count.
     pub fn referenced(&self) -> impl Iterator<Item = (&Digest, u32)> {
         self.references.iter()
     }
@@ -60,7 +60,7 @@ impl Blobs {
         }
     }
 
-    /// Adds references to blobs, unless one of them is condemned.
+    /// Adds references to blobs. Adds none if any of the blobs is marked for deletion.
     pub(in crate::cluster) fn try_add_references(
         &mut self,
         digests: &[Digest],
@@ -73,7 +73,7 @@ impl Blobs {
         Ok(())
     }
 
-    /// Removes references. Blobs that are left without any become garbage.
+    /// Removes references. A blob that loses its last reference becomes garbage.
     pub(in crate::cluster) fn release(&mut self, digests: &[Digest]) {
         for digest in digests {
             if self.references.remove(digest) {
@@ -82,7 +82,7 @@ impl Blobs {
         }
     }
 
-    /// Lets garbage count as fresh uploads again, which are only deleted when they are old.
+    /// Treats these garbage blobs as fresh uploads again. An upload is deleted only when it is old.
     pub(in crate::cluster) fn spare(&mut self, digests: &[Digest]) {
         for digest in digests {
             self.garbage.remove(digest);
@@ -96,7 +96,7 @@ impl Blobs {
         }
     }
 
-    /// Marks these blobs for deletion, except those that have references again.
+    /// Marks these blobs for deletion, except blobs that are referenced again.
     pub(in crate::cluster) fn mark_for_deletion(&mut self, chunks: Vec<Digest>) -> Vec<Effect> {
         let chunks: Vec<Digest> = chunks
             .into_iter()

@@ -1,4 +1,4 @@
-//! Which sweeps use a dataset, and the deletion of versions that none uses.
+//! Finds the sweeps that use a dataset, and deletes dataset versions that no sweep uses.
 
 use crate::cluster::{Cluster, Outcome, Sweep};
 use crate::dataset::parse_version;
@@ -7,17 +7,20 @@ use crate::messages::effect::Refusal;
 
 impl Cluster {
     /// The names of the sweeps that need these versions of a dataset. Sweeps that have ended count
-    /// too, because they can be continued, and their models exported.
+    /// too, because users can still continue these sweeps and export their models.
     pub fn sweeps_using(&self, name: &str, versions: &[Digest]) -> Vec<String> {
         let mut all = self.library.datasets.get(name).into_iter().flatten();
         let is_whole = all.all(|version| versions.contains(version));
-        // Equal rows may have several names. A sweep needs the name in its spec, and the rows under
-        // any name.
+
+        // Several dataset names may share one version. A sweep needs the version under the name in
+        // its spec. Under another name, the sweep needs the version only if no other dataset has
+        // it.
         let needs = |written: &str, version: Option<Digest>| {
             let version = version.filter(|version| versions.contains(version));
             let is_named = written.split('@').next() == Some(name);
             version.is_some_and(|version| is_named || !self.library.is_shared(name, version))
         };
+
         let is_user = |sweep: &&Sweep| {
             let Some(data) = &sweep.spec.data else {
                 let mut sources = sweep.spec.file_sources();
@@ -30,6 +33,7 @@ impl Cluster {
                 // The joined rows are a copy, but predictions join the newest version of the view.
                 || (is_whole && data.join.iter().any(|view| view == name))
         };
+
         let users = self.sweeps().filter(is_user);
         users.map(|sweep| sweep.name.clone()).collect()
     }
@@ -45,10 +49,12 @@ impl Cluster {
             let version = missing.short();
             return Err(Refusal::NoSuchDataset { version });
         }
+
         let sweeps = self.sweeps_using(name, versions);
         if !sweeps.is_empty() {
             return Err(Refusal::DatasetInUse { sweeps });
         }
+
         self.library.delete_versions(name, versions);
         Ok(vec![])
     }

@@ -1,8 +1,8 @@
-//! Files of programs beyond the usual limit, which only the best trial keeps, and notes on files
-//! that were not kept.
+//! Tracks large files, and notes on files that were not kept. Large files are a program's outputs
+//! beyond the usual limit, and only the best trial keeps them.
 //!
-//! Only the logs and the workers of versions up to 0.3.0 have files in their events. `outputs.rs`
-//! has the files of later workers.
+//! Only versions up to 0.3.0 put files in worker events, so this module serves their logs and
+//! workers. `outputs.rs` handles the files of later workers.
 
 use std::collections::BTreeMap;
 
@@ -22,21 +22,21 @@ const NAMES_MAX: usize = 10;
 pub const ONLY_FOR_THE_BEST: &str =
     "only the best trial keeps more than 100 files and 100 MB; name it in the spec under keep";
 
-/// By the numbers of trials.
+/// The large files and the notes of a sweep's trials, keyed by trial number.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Kept {
     /// The artifacts that are beyond the usual limit.
     large: BTreeMap<u32, BTreeMap<String, Digest>>,
-    /// What the latest attempt has not kept.
+    /// Notes on the files that the trial's latest attempt has not kept.
     pub(in crate::cluster) notes: BTreeMap<u32, Vec<String>>,
 }
 
-/// Says that these files were not kept, and why.
+/// Builds a note which says that these files were not kept, and why.
 pub fn not_kept_note(reason: &str, names: &[String]) -> String {
     format!("not kept ({reason}): {}", list_names(names))
 }
 
-/// The first names, and the number of the others.
+/// Lists the first names, and says how many more names there are.
 pub fn list_names(names: &[String]) -> String {
     let shown: Vec<String> = names
         .iter()
@@ -62,7 +62,7 @@ impl Kept {
 }
 
 impl Sweep {
-    /// Whether a trial has this file only as long as no better one overtakes it.
+    /// Whether this is a large file, which a trial keeps only until a better trial overtakes it.
     pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
         let large = self.kept.large.get(&number);
         large.and_then(|large| large.get(name)) == Some(&digest)
@@ -73,16 +73,19 @@ impl Sweep {
         if self.spec.program.is_none() || self.spec.is_server() {
             return None;
         }
+
         let goal = self.spec.objective.goal;
         let any = match goal {
             Goal::Minimize => f64::INFINITY,
             Goal::Maximize => f64::NEG_INFINITY,
         };
+
         // A winner of `search.confirm` that has lost its files is represented by its first repeat.
         if let Some(repeat) = self.repeat(trial.number) {
             let is_needed = !self.kept.large.contains_key(&repeat.of);
             return (is_needed && repeat.seed == self.seed_of(0)).then_some(any);
         }
+
         let best = self.rank_holders().first().map(|(value, _)| *value);
         let is_ahead = |best: &f64| trial.value.is_none_or(|own| goal.better(*best, own));
         let has_own = self.kept.large.contains_key(&trial.number);
@@ -90,8 +93,8 @@ impl Sweep {
         Some(best.unwrap_or(any))
     }
 
-    /// The trials with large files whose values cannot get worse, best first. NaN stands for no
-    /// value.
+    /// The trials that have large files and whose values cannot get worse, best first. NaN stands
+    /// for no value.
     fn rank_holders(&self) -> Vec<(f64, u32)> {
         let is_best = self.spec.objective.trial_value() == TrialValue::Best;
         let holders = self
@@ -111,7 +114,7 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// Like [`Cluster::keep_files`]. `large`: the names of those beyond the usual limit.
+    /// Like [`Cluster::keep_files`]. `large` names the files beyond the usual limit.
     pub(in crate::cluster) fn keep_large_files(
         &mut self,
         id: AttemptId,
@@ -128,6 +131,7 @@ impl Cluster {
         if !self.keep_files(id, files, at) {
             return;
         }
+
         let number = id.trial.number;
         if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
             if !large.is_empty() {
@@ -138,14 +142,15 @@ impl Cluster {
         self.free_overtaken(id.trial.sweep);
     }
 
-    /// Removes the large files of trials that another one has overtaken. That one must have such
-    /// files itself: a trial that was stopped before it wrote its model does not displace the only
-    /// model.
+    /// Removes the large files of trials that a better trial has overtaken. The better trial must
+    /// have large files itself: a trial that was stopped before it wrote its model must not
+    /// displace the only model.
     pub(in crate::cluster) fn free_overtaken(&mut self, id: SweepId) {
         self.free_beaten(id);
         let Some(sweep) = self.sweep(id).filter(|sweep| sweep.kept.large.len() > 1) else {
             return;
         };
+
         let large = &sweep.kept.large;
         let winner = sweep.state.is_terminal().then(|| sweep.best_trial());
         let overtaken: Vec<u32> = match winner.flatten() {
@@ -154,6 +159,7 @@ impl Cluster {
             }
             _ => sweep.rank_holders().iter().skip(1).map(|r| r.1).collect(),
         };
+
         for number in overtaken {
             self.free_large_files(id, number);
         }

@@ -1,5 +1,5 @@
-//! Datasets, prepared data, artifacts and segments of metrics, all addressed by their content, and
-//! the reference counts of their blobs.
+//! The library holds datasets, prepared data, artifacts and metric segments, all addressed by their
+//! content. The library also holds the reference counts of their blobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,24 +18,28 @@ pub struct Library {
     pub(in crate::cluster) versions: BTreeMap<Digest, Arc<str>>,
     /// The versions registered under a name, oldest first.
     pub(in crate::cluster) datasets: BTreeMap<String, Vec<Digest>>,
-    /// Manifests of prepared data as canonical JSON, by key. The first one for a key is kept.
+    /// Manifests of prepared data as canonical JSON, by key. The first manifest for a key is kept.
     pub(in crate::cluster) prepared: BTreeMap<Digest, Arc<str>>,
     pub(in crate::cluster) blobs: Blobs,
-    /// Segments with the metrics of trials, by the number of the journal from which each was made.
+    /// Segments with the metrics of trials, keyed by the number of the journal from which each
+    /// segment was made.
     pub(in crate::cluster) segments: BTreeMap<u64, BlobRef>,
-    /// How each sweep was submitted. It belongs to [`crate::cluster::Sweep`], and is here because
-    /// snapshots store it here.
+    /// How each sweep was submitted. This data belongs to [`crate::cluster::Sweep`], but stays here
+    /// because the snapshot format has it here.
     pub(in crate::cluster) origins: BTreeMap<SweepId, Origin>,
     pub(in crate::cluster) artifacts: BTreeMap<TrialId, BTreeMap<String, Artifact>>,
-    /// The source of a version under a name, if it differs from that in the manifest.
+    /// The source of a version under a dataset name, if that source differs from the source in the
+    /// manifest.
     pub(in crate::cluster) sources: BTreeMap<(String, Digest), String>,
-    /// Name of the dataset that was added last. Snapshots store it after the state.
+    /// Name of the dataset that was added last. Snapshots store this field after the state.
     #[serde(skip)]
     pub(in crate::cluster) newest: Option<String>,
-    /// Who has created each dataset, if it was a named token. Snapshots store it in a section.
+    /// The creator of each dataset, if the creator used a named token. Snapshots store this field
+    /// in a section.
     #[serde(skip)]
     pub(in crate::cluster) owners: BTreeMap<String, String>,
-    /// When each dataset has last got another newest version. Snapshots store it in a section.
+    /// When the newest version of each dataset last changed. Snapshots store this field in a
+    /// section.
     #[serde(skip)]
     pub(in crate::cluster) updated: BTreeMap<String, WallMs>,
 }
@@ -51,7 +55,8 @@ impl Library {
         self.versions.get(&version).map(AsRef::as_ref)
     }
 
-    /// The source that was given for a version under this name; `None` if the manifest has it.
+    /// The source that was given for a version under this name. `None` if the manifest names that
+    /// source.
     pub fn source(&self, name: &str, version: Digest) -> Option<&str> {
         let key = (name.to_owned(), version);
         self.sources.get(&key).map(String::as_str)
@@ -67,7 +72,7 @@ impl Library {
         self.owners.get(name).map(String::as_str)
     }
 
-    /// When a dataset has last got another newest version. Version 0.2.0 did not record it.
+    /// When the newest version of a dataset last changed. Version 0.2.0 did not record this time.
     pub fn updated(&self, name: &str) -> Option<WallMs> {
         self.updated.get(name).copied()
     }
@@ -150,8 +155,8 @@ impl Library {
         others.any(|(_, versions)| versions.contains(&version))
     }
 
-    /// Removes versions from a dataset. Those that no other dataset has are deleted, together with
-    /// the data that was prepared from them.
+    /// Removes versions from a dataset. A version that no other dataset has is deleted, together
+    /// with the data that was prepared from that version.
     pub(in crate::cluster) fn delete_versions(&mut self, name: &str, versions: &[Digest]) {
         for version in versions {
             self.sources.remove(&(name.to_owned(), *version));
@@ -163,6 +168,7 @@ impl Library {
                 self.versions.remove(version);
             }
         }
+
         self.prepared.retain(|_, text| {
             let manifest = serde_json::from_str::<PreparedManifest>(text).ok();
             let Some(unused) = manifest.filter(|m| !self.versions.contains_key(&m.version)) else {
@@ -172,6 +178,7 @@ impl Library {
             self.blobs.release(&digests);
             false
         });
+
         let left = self.datasets.entry(name.to_owned()).or_default();
         left.retain(|version| !versions.contains(version));
         if left.is_empty() {
@@ -182,8 +189,8 @@ impl Library {
         }
     }
 
-    /// Stores where a version came from. Equal rows share one manifest, which names only the first
-    /// source.
+    /// Stores where a version came from. Datasets with equal rows share one manifest, which names
+    /// only the first source.
     fn set_source(&mut self, name: &str, manifest: &DatasetManifest) {
         let first = self.version(manifest.version);
         let key = (name.to_owned(), manifest.version);
@@ -194,16 +201,16 @@ impl Library {
         }
     }
 
-    /// Adds the manifest of prepared data. The first one for a key stays. The files of a later one
-    /// are the same, or become garbage.
+    /// Adds the manifest of prepared data. The first manifest for a key stays. The files of a later
+    /// manifest are either the same files, or become garbage.
     pub(in crate::cluster) fn add_prepared(&mut self, key: Digest, text: &str) {
         let Ok(manifest) = serde_json::from_str::<PreparedManifest>(text) else {
             return;
         };
         if !self.prepared.contains_key(&key) && manifest.key == key {
             let digests: Vec<Digest> = manifest.blobs().map(|blob| blob.digest).collect();
-            // One of its files is being deleted. The worker finds that the key is unknown, and
-            // uploads everything again.
+            // One of the manifest's files is being deleted. The worker will find that the key is
+            // unknown, and upload everything again.
             if !self.blobs.marked_among(&digests).is_empty() {
                 return;
             }
@@ -249,6 +256,7 @@ impl Library {
         {
             return Ok(vec![]);
         }
+
         self.blobs.try_add_references(&[blob.digest])?;
         self.blobs.release(&[before]);
         self.segments.insert(journal, blob);

@@ -1,5 +1,5 @@
-//! The stored outputs of trials, and which trials a search has beaten. Outputs change no result, so
-//! any attempt may deliver them at any time.
+//! Tracks the stored outputs of trials, and which trials of a search are beaten. Outputs change no
+//! result, so any attempt may deliver its outputs at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ has a part of the model, call bonfire.save(..., shard=True). What the other rank
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Outputs {
-    /// By the number of the trial. Copies of the state share the values.
+    /// Keyed by trial number. Copies of the state share the values.
     trials: BTreeMap<u32, Arc<TrialOutputs>>,
     /// The trials that have large files.
     holders: BTreeSet<u32>,
@@ -30,23 +30,26 @@ pub(crate) struct Outputs {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct TrialOutputs {
-    /// Oldest first.
+    /// The stored sets of files, oldest first.
     #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
     sets: Vec<StoredSet>,
     deleted: Vec<String>,
-    /// Has an entry for each member that has made a delivery.
+    /// Notes on the files that are still on a worker. Has an entry for each member that has made a
+    /// delivery.
     left: BTreeMap<Attempt, Vec<String>>,
-    /// The first part of an attempt, with which the parts of its other ranks are compared.
+    /// The first part that a rank of an attempt has delivered. The parts of the attempt's other
+    /// ranks are compared with this part.
     first_part: Option<(Attempt, RankPart)>,
 }
 
-/// Stored with postcard, so it never changes.
+/// A stored set of output files. Snapshots store this type with postcard, so the type must never
+/// change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredSet {
     pub attempt: Attempt,
     pub added: WallMs,
-    /// Whether the files came after the attempt was lost or replaced. Their names then begin with
-    /// `attempt-N/`.
+    /// Whether the files arrived after the attempt was lost or replaced. The file names then begin
+    /// with `attempt-N/`.
     pub is_late: bool,
     is_large: bool,
     pub files: FileSet,
@@ -85,7 +88,7 @@ impl TrialOutputs {
 }
 
 impl Sweep {
-    /// Oldest first.
+    /// The stored sets of files of a trial, oldest first.
     pub fn outputs(&self, number: u32) -> &[StoredSet] {
         self.named
             .outputs
@@ -98,8 +101,8 @@ impl Sweep {
         self.named.outputs.sets()
     }
 
-    /// Notes on the files of a trial that the fleet does not have: first those that are still on a
-    /// worker.
+    /// Notes on the files of a trial that the fleet has not stored. Notes on files that are still
+    /// on a worker come first.
     pub fn not_kept(&self, number: u32) -> Vec<String> {
         let outputs = self.named.outputs.trials.get(&number);
         let left = outputs
@@ -110,8 +113,8 @@ impl Sweep {
         left.chain(of_events).chain(deleted).cloned().collect()
     }
 
-    /// A note on outputs that an attempt from `first` on has written, and that are still on its
-    /// worker.
+    /// A note on outputs that are still on a worker, and that were written by attempt `first` or a
+    /// later attempt.
     pub(in crate::cluster) fn left_on_worker(
         &self,
         number: u32,
@@ -127,7 +130,7 @@ impl Sweep {
         self.named.outputs.trials.get(&number)?.deleted.first()
     }
 
-    /// Whether the worker of a trial's last attempt has delivered its outputs.
+    /// Whether every member of a trial's last attempt has delivered its outputs.
     pub(crate) fn has_delivered(&self, trial: &Trial) -> bool {
         let members = trial.history.last().map_or(0, |last| last.attempt.member());
         let delivered = self
@@ -143,17 +146,17 @@ impl Sweep {
             > usize::from(members)
     }
 
-    /// Whether another trial is the better choice for good, and has large files of its own. Without
-    /// that second condition, a trial that was stopped before it wrote its model would displace the
-    /// only model. `trial` must have its last value.
+    /// Whether another trial is permanently the better choice, and has large files of its own.
+    /// Without the second condition, a trial that was stopped before it wrote its model would
+    /// displace the only model. `trial` must have reported its last value.
     fn is_beaten(&self, trial: &Trial) -> bool {
         let holders = &self.named.outputs.holders;
         if !self.spec.other_objectives().is_empty() {
             return self.is_dominated(trial);
         }
 
-        // At the end, `search.confirm` may have chosen another trial than the one with the best
-        // value.
+        // When the sweep has ended, `search.confirm` may have chosen a winner other than the trial
+        // with the best value.
         match self
             .state
             .is_terminal()
@@ -173,7 +176,7 @@ impl Sweep {
         }
 
         // A trial that has failed after its training cannot win, but its files may be the best
-        // model. So what it has reported counts.
+        // model. So the value that the trial has reported counts.
         let own = match trial.state {
             TrialState::Failed => trial.value.filter(|value| value.is_finite()),
             _ => self.competing_value(trial),
@@ -183,7 +186,7 @@ impl Sweep {
         let mut rivals = self
             .ended_holders()
             .filter_map(|rival| Some((self.competing_value(&rival)?, rival.number)));
-        // Of equal values, that of the lower number wins.
+        // If values are equal, the trial with the lower number wins.
         rivals.any(|(value, number)| {
             own.is_none_or(|own| {
                 goal.order(value, own)
@@ -193,8 +196,8 @@ impl Sweep {
         })
     }
 
-    /// With several objectives: whether a trial with large files is at least as good in all of
-    /// them, and better in one.
+    /// With several objectives: whether another trial with large files is at least as good as
+    /// `trial` in all objectives, and better in one.
     fn is_dominated(&self, trial: &Trial) -> bool {
         let values = |trial: &Trial| {
             self.objective_values(trial)
@@ -239,9 +242,11 @@ impl Sweep {
                 Some(_) => true,
             };
 
-        // A mean has its place in the ranking only when its trial is completed.
+        // A trial whose value is a mean over instances can be ranked only when the trial is
+        // completed.
         let is_final = trial.state.is_terminal()
             || (is_running && has_last_value && !self.spec.is_mean_over_instances());
+
         let checkpoints = trial
             .checkpoints
             .iter()
@@ -250,12 +255,14 @@ impl Sweep {
         let continued = record(attempt.0 + 1)
             .map(|next| next.from_step)
             .filter(|step| *step > 0);
+
         let sets = self.outputs(trial.number);
         let own = || {
             sets.iter()
                 .filter(|set| set.attempt == writer.id.attempt)
                 .map(|set| &set.files)
         };
+
         AttemptFacts {
             is_running,
             is_broken: record(attempt.0).is_none_or(|own| own.failed_or_lost()),
@@ -286,6 +293,7 @@ impl Cluster {
                 WriterStatus::Unknown
             };
         };
+
         let is_ours = writer
             .trial
             .as_ref()
@@ -298,7 +306,7 @@ impl Cluster {
         })
     }
 
-    /// Stores all files of a delivery, or none. Repeating it changes nothing.
+    /// Stores all files of a delivery, or none. Repeating a delivery changes nothing.
     pub(in crate::cluster) fn deliver(&mut self, delivery: Delivery, at: WallMs) -> Outcome {
         let id = delivery.writer.id.trial;
         let attempt = delivery.writer.id.attempt;
@@ -308,11 +316,13 @@ impl Cluster {
             .zip(self.trial(id))
             .filter(|_| is_known)
             .ok_or(Refusal::NoSuchTrial)?;
+
         let is_lost = trial
             .history
             .last()
             .is_some_and(|last| matches!(last.ended, Some((_, AttemptEnd::Lost(_)))));
         let is_late = is_lost || trial.attempt != attempt.without_member();
+
         let is_new = |files: &FileSet| {
             let mut known = sweep.outputs(id.number).iter();
             files.files() > 0 && !known.any(|set| set.attempt == attempt && set.files == *files)
@@ -328,6 +338,7 @@ impl Cluster {
                 files,
             })
             .collect();
+
         let digests: Vec<Digest> = sets.iter().flat_map(|set| digests_of(&set.files)).collect();
         self.library.blobs.try_add_references(&digests)?;
 
@@ -343,6 +354,7 @@ impl Cluster {
                 .findings
                 .add_warning(id.number, "finished-while-lost".to_owned(), text);
         }
+
         let Outputs { trials, holders } = &mut sweep.named.outputs;
         holders.extend(sets.iter().any(|set| set.is_large).then_some(id.number));
         let outputs = Arc::make_mut(trials.entry(id.number).or_default());
@@ -352,6 +364,7 @@ impl Cluster {
             .deleted
             .into_iter()
             .for_each(|note| outputs.note_deleted(note));
+
         if outputs.add_parts(attempt.without_member(), delivery.parts) {
             sweep.findings.add_warning(
                 id.number,
@@ -359,6 +372,7 @@ impl Cluster {
                 UNSHARDED.to_owned(),
             );
         }
+
         self.free_beaten(id.sweep);
         Ok(vec![])
     }
@@ -373,6 +387,7 @@ impl Cluster {
         else {
             return;
         };
+
         let beaten = sweep.ended_holders().filter(|trial| sweep.is_beaten(trial));
         for number in beaten.map(|trial| trial.number).collect::<Vec<u32>>() {
             sweep.named.outputs.holders.remove(&number);

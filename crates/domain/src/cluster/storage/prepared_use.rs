@@ -1,7 +1,7 @@
-//! Which prepared data is still needed, and the deletion of the rest.
+//! Finds the prepared data that is still needed, and deletes the rest.
 //!
-//! Keys follow from specs, which a later version may read differently. So the leader finds the
-//! unused ones, and the command lists them.
+//! The keys of prepared data are derived from specs, which a later version may read differently. So
+//! the leader finds the unused keys, and the command lists those keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,15 @@ use crate::spec::Spec;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnusedPrepared {
     pub keys: Vec<Digest>,
-    /// Size of the blobs that only these refer to.
+    /// Total size of the blobs that only the unused data refers to.
     pub bytes: u64,
 }
 
 #[derive(Default)]
 struct Needed {
     keys: BTreeSet<Digest>,
-    /// The dataset versions of running searches, and of specs that cannot be read. All their
-    /// prepared data stays.
+    /// The dataset versions of running searches, and of specs that cannot be read. All data
+    /// prepared from these versions stays.
     versions: BTreeSet<Digest>,
 }
 
@@ -48,9 +48,9 @@ impl Needed {
         if may_choose_rows(sweep) {
             self.versions.extend(versions_of(sweep));
         }
-        // For trials that do not exist yet.
+        // Trials that do not exist yet need the data of the sweep's own spec.
         self.add(Some(&sweep.spec), version);
-        // Parameters may choose columns or a model, and with them other rows.
+        // A trial's parameters may choose columns or a model, and so need other prepared rows.
         for trial in sweep.trials() {
             let spec = sweep.spec.with_parameters(&trial.parameters).ok();
             self.add(spec.as_ref(), version);
@@ -59,9 +59,9 @@ impl Needed {
 }
 
 impl Cluster {
-    /// The prepared data that neither a sweep nor a model needs. Looks at every trial.
+    /// The prepared data that neither a sweep nor a model needs. Scans every trial.
     ///
-    /// - `models`: the dataset version of each, and its spec if that can be read.
+    /// - `models`: each model's dataset version, and the model's spec if the spec can be read.
     pub fn unused_prepared(&self, models: &[(Digest, Option<Spec>)]) -> UnusedPrepared {
         let mut needed = Needed::default();
         self.sweeps().for_each(|sweep| needed.add_sweep(sweep));
@@ -74,8 +74,9 @@ impl Cluster {
             .filter_map(|text| serde_json::from_str(text).ok())
             .collect();
 
-        // The pieces of features have keys of their own. They stay for a sweep on their version,
-        // which may continue after them.
+        // Features are computed in chunks, which have keys of their own. The chunks stay while a
+        // sweep on their dataset version lacks features, because the sweep may resume from the
+        // chunks.
         let unfinished: BTreeSet<Digest> = (self.sweeps())
             .filter(|sweep| self.lacks_features(sweep))
             .flat_map(versions_of)
@@ -115,7 +116,7 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn delete_prepared(&mut self, keys: &[Digest], newest: Option<SweepId>) {
-        // Since the keys were found, a sweep may have been submitted, or a search resumed.
+        // Since the leader found the keys, a sweep may have been submitted, or a search resumed.
         let is_later = |sweep: &&Sweep| Some(sweep.id) > newest || may_choose_rows(sweep);
         let later = self.sweeps().filter(is_later);
         let in_use: BTreeSet<Digest> = later.flat_map(versions_of).collect();
@@ -138,7 +139,7 @@ fn may_choose_rows(sweep: &Sweep) -> bool {
     is_search && matches!(sweep.state, SweepState::Running)
 }
 
-/// The versions with the training and the validation rows of a sweep.
+/// The dataset versions with the training rows and the validation rows of a sweep.
 fn versions_of(sweep: &Sweep) -> impl Iterator<Item = Digest> {
     let valid = sweep
         .spec

@@ -1,6 +1,6 @@
 //! The number of references to each blob. A large fleet has a million blobs, and the main loop
-//! copies the state for snapshots and for many requests. So the counts are split into groups that
-//! the copies share.
+//! copies the state for snapshots and for many requests. So the counts are split into copy-on-write
+//! groups, which copies of the state share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::Digest;
 
-/// No group is empty and no count is 0, so equal counts compare as equal. Stored as a single map.
+/// No group is empty and no count is 0, so equal counts compare as equal. Snapshots store all
+/// groups as a single map.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::cluster) struct ReferenceCounts(BTreeMap<u16, Arc<BTreeMap<Digest, u32>>>);
 
-/// The first 12 bits, so that groups are in the order of their digests.
+/// The group of a digest is its first 12 bits, so that groups are in digest order.
 fn group_of(digest: &Digest) -> u16 {
     u16::from_be_bytes([digest.0[0], digest.0[1]]) >> 4
 }
@@ -25,7 +26,7 @@ impl ReferenceCounts {
         group.is_some_and(|group| group.contains_key(digest))
     }
 
-    /// In ascending order.
+    /// Each blob with its reference count, in ascending order of digest.
     pub(in crate::cluster) fn iter(&self) -> impl Iterator<Item = (&Digest, u32)> {
         let counts = self.0.values().flat_map(|group| group.iter());
         counts.map(|(digest, count)| (digest, *count))
@@ -36,7 +37,7 @@ impl ReferenceCounts {
         *Arc::make_mut(group).entry(digest).or_insert(0) += 1;
     }
 
-    /// Removes a reference. Returns whether it was the last one.
+    /// Removes a reference to a blob. Returns whether that was the blob's last reference.
     pub(in crate::cluster) fn remove(&mut self, digest: &Digest) -> bool {
         let Some(group) = self.0.get_mut(&group_of(digest)).map(Arc::make_mut) else {
             return false;

@@ -1,7 +1,8 @@
 //! Everything in the replicated state that refers to blobs.
 //!
-//! The patterns here have no `..`, so a new field does not compile until it is decided whether it
-//! refers to blobs. Invariant I9 then compares this list with the reference counts.
+//! The patterns here have no `..`, so a new field does not compile until its author decides whether
+//! the field refers to blobs. Invariant I9 compares the blobs listed here with the reference
+//! counts.
 
 use crate::cluster::snapshot::named_fields::{ClusterFields, SweepFields};
 use crate::cluster::{Artifact, Cluster, Library, Sweep, Trial};
@@ -9,7 +10,7 @@ use crate::id::Digest;
 use crate::model::checkpoint::Checkpoint;
 
 impl Cluster {
-    /// All blobs that the state refers to, once for each use. Looks at every trial.
+    /// All blobs that the state refers to, once for each use. Scans every trial.
     pub fn blob_uses(&self) -> Vec<Digest> {
         let Cluster {
             library,
@@ -49,6 +50,7 @@ fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,
     } = sweep;
+
     let mut digests = spec.blobs();
     digests.extend(outputs.digests());
     digests.extend(step.digests());

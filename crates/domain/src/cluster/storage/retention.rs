@@ -1,8 +1,10 @@
-//! `checkpoint.keep.trials`: deletes the checkpoints of trials that enough others have beaten.
+//! `checkpoint.keep.trials`: deletes the checkpoints of a trial when enough other trials have
+//! beaten it.
 //!
-//! Only settled trials lose their checkpoints, and only settled ones that have weights can beat
-//! them. So no decision rests on a value that may still change, or on an upload that may still
-//! fail. Like all of `Cluster::apply`, these rules must never change for stored specs.
+//! A trial is settled when its training is over, and not just interrupted. Only settled trials lose
+//! their checkpoints, and only settled trials that have weights can beat another trial. So no
+//! decision rests on a value that may still change, or on an upload that may still fail. Like all
+//! of `Cluster::apply`, these rules must never change for stored specs.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,23 +21,23 @@ pub const DROPPED: &str = "deleted, because checkpoint.keep.trials keeps those o
 /// A settled trial of the search that has checkpoints.
 struct CheckpointHolder<'a> {
     trial: &'a Trial,
-    /// NaN if it has none.
+    /// The trial's value, or NaN if the trial has no value.
     value: f64,
-    /// The value of the model that users can get. It is worse than `value` if the best evaluation
-    /// was not saved.
+    /// The value of the saved model that users can get. This is worse than `value` if the best
+    /// evaluation was not saved.
     saved: Option<f64>,
-    /// `None` if it may win. Otherwise by how much it violates `search.require`.
+    /// By how much the trial violates `search.require`. `None` if the trial may win.
     violation: Option<f64>,
 }
 
 impl CheckpointHolder<'_> {
-    /// A fork may have only the checkpoint of its parent.
+    /// Whether the trial has a checkpoint of its own. A fork may have only its parent's checkpoint.
     fn has_weights(&self) -> bool {
         has_weights(self.trial)
     }
 
-    /// Whether a checkpoint has the weights that gave its value. A program may save them without a
-    /// value, in the same epoch.
+    /// Whether a checkpoint has the weights that gave the trial's value. A program may save those
+    /// weights without a value, in the same epoch.
     fn has_its_value(&self) -> bool {
         let evaluations = self.trial.observations.iter();
         let mut epochs = evaluations
@@ -55,14 +57,14 @@ fn has_weights(trial: &Trial) -> bool {
 }
 
 impl Sweep {
-    /// Whether `checkpoint.keep.trials` has deleted the checkpoints of a trial. It never trains
-    /// again then.
+    /// Whether `checkpoint.keep.trials` has deleted the checkpoints of a trial. Such a trial never
+    /// trains again.
     pub fn has_dropped_checkpoints(&self, number: u32) -> bool {
         self.outranked.contains(&number)
     }
 
-    /// Refuses to continue a trial whose checkpoints were dropped. It would begin anew, and mix its
-    /// values with the earlier ones.
+    /// Refuses to continue a trial whose checkpoints were dropped. The trial would start from
+    /// scratch, and mix its new values with its earlier values.
     pub(in crate::cluster) fn check_not_dropped(&self, number: u32) -> Result<(), Refusal> {
         if !self.has_dropped_checkpoints(number) {
             return Ok(());
@@ -79,19 +81,20 @@ impl Sweep {
         let is_search_over = self.state == SweepState::Completed;
         match (trial.state, &trial.reason) {
             (TrialState::Completed, _) => true,
-            // It waited at a rung, and would be promoted if a sweep that failed or was cancelled
-            // continued.
+            // The trial waited at a rung. If its sweep has failed or was cancelled, continuing the
+            // sweep could still promote the trial.
             (TrialState::Pruned, Some(Reason::NotItsTurn)) => is_search_over,
-            // The same, unless a limit of the sweep has ended it before its target.
+            // The trial is settled when the search is over, unless a limit of the sweep has ended
+            // the trial before its target.
             (TrialState::Pruned, None) => is_search_over && trial.epochs() >= trial.target_epoch,
-            // The scheduler has ended it.
+            // The scheduler has ended the trial.
             (TrialState::Pruned, Some(_)) => true,
-            // Failed trials are retried, and stopped ones resumed.
+            // Failed trials can be retried, and stopped trials can be resumed.
             _ => false,
         }
     }
 
-    /// The trials that lose their checkpoints now. `count`: `checkpoint.keep.trials`.
+    /// The trials that lose their checkpoints now. `count` is `checkpoint.keep.trials`.
     fn decide_outranked(&self, count: usize) -> Vec<u32> {
         let numbers = (0..self.next).filter(|number| !self.has_dropped_checkpoints(*number));
         let mut settled: Vec<Cow<'_, Trial>> = numbers.filter_map(|n| self.trial(n)).collect();
@@ -102,7 +105,8 @@ impl Sweep {
         let all: Vec<&CheckpointHolder<'_>> = holders.iter().collect();
         let mut kept = self.needed_to_confirm(&all);
         kept.extend(self.leading(&all, count, |holder| holder.value));
-        // Usually the same trials. But a better value does not replace a better model.
+        // Ranking by saved model usually gives the same trials. But a better value must not
+        // displace a better model.
         let saved: Vec<&CheckpointHolder<'_>> =
             holders.iter().filter(|h| h.saved.is_some()).collect();
         kept.extend(self.leading(&saved, count, |h| h.saved.unwrap_or(f64::NAN)));
@@ -136,8 +140,8 @@ impl Sweep {
         }
     }
 
-    /// The trials that fewer than `count` others with weights and a value are ahead of. Of equal
-    /// ones, the lower number is ahead.
+    /// The trials that rank behind fewer than `count` trials with weights and a value. If two
+    /// trials are equal, the trial with the lower number ranks first.
     fn leading(
         &self,
         holders: &[&CheckpointHolder<'_>],
@@ -153,6 +157,7 @@ impl Sweep {
             let by_value = self.spec.objective.goal.order(value(a), value(b));
             class(a).cmp(&class(b)).then(by_violation).then(by_value)
         });
+
         let mut numbers = Vec::new();
         let mut ahead = 0;
         for holder in ranked {
@@ -180,8 +185,8 @@ impl Sweep {
         front.map(|index| points[index].0).collect()
     }
 
-    /// The trials that `search.confirm` has compared or may still compare, and the repeats that
-    /// would stand for them if they won.
+    /// The candidates that `search.confirm` has compared or may still compare, and the repeats that
+    /// would stand in for a candidate if the candidate won.
     fn needed_to_confirm(&self, holders: &[&CheckpointHolder<'_>]) -> BTreeSet<u32> {
         let repeats = &self.steering.repeats;
         let mut needed: BTreeSet<u32> = repeats.values().map(|repeat| repeat.of).collect();
@@ -199,8 +204,9 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// Applies `checkpoint.keep.trials` after a command with these effects. That is done once,
-    /// because a command may end thousands of trials, or reopen them one after the other.
+    /// Applies `checkpoint.keep.trials` after a command with these effects. This runs once per
+    /// command, because a command may end thousands of trials, or reopen trials one after the
+    /// other.
     pub(in crate::cluster) fn drop_outranked_checkpoints(&mut self, effects: &[Effect]) {
         let changed = effects.iter().filter_map(|effect| match effect {
             Effect::TrialEnded { trial } => Some(trial.sweep),
@@ -212,6 +218,7 @@ impl Cluster {
                 let count = sweep.spec.checkpoint.keep_trials?;
                 Some(sweep.decide_outranked(count as usize))
             });
+
             for number in outranked.unwrap_or_default() {
                 if let Ok(sweep) = self.sweep_mut(id)
                     && let Ok(trial) = sweep.live_mut(number)
@@ -224,8 +231,8 @@ impl Cluster {
         }
     }
 
-    /// For the snapshot. Has an entry for each sweep with [`crate::model::settings`], so that
-    /// earlier versions refuse the snapshot.
+    /// The trials without checkpoints of each sweep, for the snapshot. Each sweep that uses
+    /// [`crate::model::settings`] has an entry, so that earlier versions refuse the snapshot.
     pub(in crate::cluster) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
         let newer = self
             .sweeps()

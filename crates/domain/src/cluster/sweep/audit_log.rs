@@ -1,5 +1,5 @@
-//! Records which user did what to a sweep. Except for edits, only callers with a named token are
-//! recorded.
+//! The audit log: which user did what to a sweep. Edits are always recorded; other actions are
+//! recorded only if the caller has a named token.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::id::{LogIndex, SweepId, WallMs};
 use crate::messages::command::{Command, SweepAction, TrialAction};
 use crate::messages::effect::Effect;
 
-/// Maximum number of recorded actions of a sweep. The oldest ones are removed.
+/// Maximum number of entries in the audit log of a sweep. The oldest entries are removed first.
 const AUDIT_ENTRIES_MAX: usize = 100;
 pub(in crate::cluster) const SUBMITTED: &str = "submitted";
 
@@ -16,14 +16,14 @@ pub(in crate::cluster) const SUBMITTED: &str = "submitted";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     pub at: WallMs,
-    /// The name of the token.
+    /// The name of the caller's token.
     pub by: String,
-    /// For example `paused`.
+    /// What the user did, for example `paused`.
     pub what: String,
 }
 
-/// The action behind a command: the sweep (`None` for a new one), a description and the time.
-/// `None` for commands that are not recorded.
+/// Describes a command for the audit log: the sweep (`None` for a new sweep), the action and the
+/// time. Returns `None` for commands that are not logged.
 pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
     let text = |text: &str| text.to_owned();
     Some(match command {
@@ -88,8 +88,8 @@ impl Cluster {
             self.library.owners.insert(name, by.clone());
         }
 
-        // A repeated submission creates no sweep, and so changes no owner.
-        // A job that hands over inputs has the owner of its step, whoever has caused the job.
+        // A repeated submission creates no sweep, and so changes no owner. A hand-over job belongs
+        // to the owner of its step, no matter whose command triggered the job.
         let is_submission = matches!(act, None | Some((None, ..)));
         for (_, created) in self.sweeps.all.range_mut(next..).filter(|_| is_submission) {
             created.owner = Some(by.as_str().into());
@@ -119,7 +119,7 @@ impl Cluster {
         effects
     }
 
-    /// The recorded actions on a sweep, oldest first.
+    /// The audit log of a sweep, oldest entry first.
     pub fn acts(&self, sweep: SweepId) -> &[AuditEntry] {
         self.sweeps.acts.get(&sweep).map_or(&[], Vec::as_slice)
     }

@@ -1,4 +1,4 @@
-//! All sweeps, with indexes, so that a command or a decision need not look at each of them.
+//! All sweeps, with indexes, so that a command or a scheduling pass need not scan every sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -14,31 +14,32 @@ use crate::messages::restore_mark::RestoreMark;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::cluster) struct Sweeps {
     pub(in crate::cluster) next: u32,
-    /// Whoever changes a sweep here calls [`Sweeps::mark_changed`].
+    /// Code that changes a sweep in this map must call [`Sweeps::mark_changed`].
     pub(in crate::cluster) all: BTreeMap<SweepId, Sweep>,
     pub(in crate::cluster) names: BTreeMap<String, SweepId>,
-    /// What users did to each sweep. Snapshots store it after the state.
+    /// The audit log of each sweep. Snapshots store this field separately, after the main state.
     #[serde(skip)]
     pub(in crate::cluster) acts: BTreeMap<SweepId, Vec<AuditEntry>>,
-    /// Snapshots store it in a section.
+    /// Snapshots store this field in a separate section.
     #[serde(skip)]
     pub(in crate::cluster) restore_mark: RestoreMark,
     #[serde(skip)]
     indexes: Indexes,
 }
 
-/// A moment in the changes of sweeps: a log entry, and a count that orders the changes within it.
+/// A point in the sequence of changes to sweeps: a log index, and a counter that orders the changes
+/// within that log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision(LogIndex, u64);
 
-/// Not a part of the replicated state: they are neither stored nor compared.
+/// The indexes are not part of the replicated state: they are neither stored nor compared.
 #[derive(Clone, Debug, Default)]
 struct Indexes {
     by_request: BTreeMap<u64, SweepId>,
     change_count: u64,
-    /// When each sweep may have changed last, also a deleted one.
+    /// The last revision at which each sweep may have changed. Includes deleted sweeps.
     last_changes: BTreeMap<SweepId, Revision>,
-    /// The same, oldest first.
+    /// The inverse of `last_changes`, oldest change first.
     changes: BTreeMap<Revision, SweepId>,
     /// Sweeps that may have finished trials to pack.
     unpacked: BTreeSet<SweepId>,
@@ -52,11 +53,11 @@ impl PartialEq for Indexes {
 
 #[cfg(test)]
 thread_local! {
-    /// How often this thread has looked at a sweep.
+    /// How many times this thread has accessed a sweep.
     pub(crate) static SWEEPS_READ: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// Lets tests measure work without a clock.
+/// Counts an access to a sweep, so that tests can measure work without a clock.
 fn count_read() {
     #[cfg(test)]
     SWEEPS_READ.set(SWEEPS_READ.get() + 1);
@@ -109,8 +110,8 @@ impl Sweeps {
 }
 
 impl Cluster {
-    /// All sweeps, oldest first. There may be very many, so this is not for work that is done for
-    /// each command or tick.
+    /// All sweeps, oldest first. There may be very many sweeps, so do not call this for every
+    /// command or tick.
     pub fn sweeps(&self) -> impl DoubleEndedIterator<Item = &Sweep> {
         self.sweeps.all.values().inspect(|_| count_read())
     }
@@ -124,7 +125,7 @@ impl Cluster {
         self.sweeps.names.get(name).copied()
     }
 
-    /// The sweep that was submitted with this request.
+    /// The sweep that was submitted with this request ID.
     pub fn sweep_requested(&self, request: u64) -> Option<&Sweep> {
         self.sweep(*self.sweeps.indexes.by_request.get(&request)?)
     }
@@ -141,8 +142,8 @@ impl Cluster {
         changes.map(|(_, id)| *id).inspect(|_| count_read())
     }
 
-    /// A copy with only what the documents and the sampler of one sweep need. It has no workers,
-    /// datasets or other sweeps.
+    /// A copy of the state with only the data that the documents and the sampler of one sweep need.
+    /// The copy has no workers, datasets or other sweeps.
     pub fn excerpt(&self, id: SweepId) -> Cluster {
         let mut excerpt = Cluster::new();
         excerpt.applied = self.applied;

@@ -1,5 +1,5 @@
-//! Commands of users for sweeps and trials: pause, resume, cancel, stop, delete and fork. Also ends
-//! sweeps.
+//! User commands for sweeps and trials: pause, resume, cancel, stop, delete and fork. This module
+//! also ends sweeps.
 
 use bonfire_search::{Assignment, Ending, Event};
 
@@ -22,6 +22,7 @@ impl Cluster {
         let refuse =
             |action: &str, state: &SweepState| Err(Refusal::wrong_state(state.name(), action));
         let is_set_aside = action == SweepAction::SetAside;
+
         match (action, &sweep.state) {
             (SweepAction::Pause | SweepAction::SetAside, SweepState::Running) => {
                 let reason = if is_set_aside {
@@ -69,12 +70,12 @@ impl Cluster {
         }
     }
 
-    /// Stops a sweep: nothing new starts, and running trials are told to stop. The sweep ends with
-    /// the last of them.
+    /// Stops a sweep: no trial starts, and running trials are told to stop. The sweep ends when its
+    /// last running trial ends.
     ///
     /// - `stop_request`: what running trials are told. The sweep is cancelled unless this is
     ///   [`StopRequest::Limit`].
-    /// - `failed`: too many trials have failed.
+    /// - `failed`: whether the sweep stops because too many trials have failed.
     pub(in crate::cluster) fn stop_sweep(
         &mut self,
         id: SweepId,
@@ -95,7 +96,8 @@ impl Cluster {
         };
         sweep.reason = Some(reason);
 
-        // External clients need no message: they learn it from the answer to their next report.
+        // External clients need no message: they learn of the stop from the response to their next
+        // report.
         let external = sweep.spec.is_external();
         let ends_now = |state| match state {
             TrialState::Pending | TrialState::Paused => true,
@@ -148,12 +150,13 @@ impl Cluster {
         vec![Effect::Stop { slot, id, save }]
     }
 
-    /// Lets the trials of a resumed sweep start again. Those that wait at a rung still wait for
-    /// their promotion.
+    /// Lets the trials of a resumed sweep start again. Trials that are paused at a rung keep
+    /// waiting for their promotion.
     fn resume_trials(&mut self, id: SweepId, at: WallMs) -> Vec<Effect> {
         let Ok(sweep) = self.sweep_mut(id) else {
             return vec![];
         };
+
         let paused: Vec<u32> = sweep
             .live()
             .filter(|t| {
@@ -164,6 +167,7 @@ impl Cluster {
             })
             .map(|t| t.number)
             .collect();
+
         let mut effects = Vec::new();
         for number in paused {
             let trial = TrialId { sweep: id, number };
@@ -176,20 +180,23 @@ impl Cluster {
         let Some(sweep) = self.sweeps.remove(id, self.applied) else {
             return vec![];
         };
+
         self.library.origins.remove(&id);
         self.unlink_step(&sweep);
         for trial in sweep.trials() {
             self.release_checkpoints(&trial.checkpoints);
         }
+
         self.library.remove_artifacts(id);
         self.library.blobs.release(&sweep.named.outputs.digests());
         self.library.blobs.release(&sweep.spec.blobs());
         vec![Effect::SweepDeleted { sweep: id }]
     }
 
-    /// The action to propose when a user asks for `action`. Schedulers do not promote a trial that
-    /// has ended, so one that ended between two rungs trains to the end when it is resumed.
-    /// [`TrialAction::Resume`] itself ends at the next rung, as earlier logs expect.
+    /// The action to propose when a user asks for `action`. Schedulers never promote a trial that
+    /// has ended, so a trial that ended between two rungs trains to the end when it is resumed. A
+    /// plain [`TrialAction::Resume`] trains only to the next rung, because existing logs rely on
+    /// that.
     pub fn action_on_trial(&self, id: TrialId, action: TrialAction) -> TrialAction {
         let (Some(sweep), Some(trial)) = (self.sweep(id.sweep), self.trial(id)) else {
             return action;
@@ -228,7 +235,7 @@ impl Cluster {
         let has_population = sweep.scheduler.kind().population().is_some();
         let is_paused = sweep.live_mut(id.number)?.state == TrialState::Paused;
         if action == TrialAction::Resume && is_paused {
-            sweep.promoted_early.remove(&id.number); // it no longer waits for a promotion
+            sweep.promoted_early.remove(&id.number); // the trial stops awaiting promotion
         }
 
         let trial = sweep.live_mut(id.number)?;
@@ -243,7 +250,8 @@ impl Cluster {
                 trial.reason = Some("stopped by a user".into());
                 Ok(self.transition(id, TrialState::Cancelled, at))
             }
-            // The sampler has already learnt the mean of this trial, which would change.
+            // The sampler has already used the mean of this trial, and resuming would change that
+            // mean.
             (TrialAction::Resume, state @ TrialState::Pruned) if averages => {
                 let action = "resume a trial whose mean value the search has already used";
                 Err(Refusal::wrong_state(state.name(), action))
@@ -263,7 +271,7 @@ impl Cluster {
                     trial.target_epoch = budget;
                 }
                 if left_population || (reached_target && is_paused) {
-                    // The scheduler does not decide about this trial any more.
+                    // The scheduler no longer makes decisions about this trial.
                     let number = id.number;
                     let ending = Ending::Cancelled;
                     sweep.scheduler.observe(&Event::Ended { number, ending });
@@ -303,15 +311,16 @@ impl Cluster {
             })?;
         sweep.requests.insert(request, number);
 
-        // The trial trains to the end. For the scheduler it has ended, so it is not compared at
-        // rungs.
+        // The fork trains to the end. The scheduler is told that the fork has ended, so the fork is
+        // not compared at rungs.
         let ending = Ending::Cancelled;
         sweep.scheduler.observe(&Event::Ended { number, ending });
+
         sweep.reopen("reopened for a forked trial", at);
         let trial = sweep.id_of(number);
         self.library.blobs.add_references(&digests);
         Ok(vec![
-            // The same event that a sampler gets when it is rebuilt from the state.
+            // A sampler that is rebuilt from the state gets this same event.
             Effect::SamplerEvent {
                 sweep: parent.sweep,
                 event,
@@ -370,7 +379,7 @@ impl Cluster {
 }
 
 impl Sweep {
-    /// Tells the running attempt of a trial to stop. External trials have none.
+    /// Tells the running attempt of a trial to stop. External trials have no attempt to stop.
     pub(in crate::cluster) fn stop_attempt(
         &mut self,
         number: u32,
@@ -386,9 +395,10 @@ impl Sweep {
         Some(Effect::Stop { slot, id, save })
     }
 
-    /// If a trial was told to stop: whether it may save first. The best program so far always may,
-    /// unless a user has cancelled it, because many scripts save after they report. A built-in
-    /// model has saved its best evaluation before it looks for orders.
+    /// Whether a trial may save a checkpoint before it stops; `None` if the trial was not told to
+    /// stop. If the best trial so far runs a user's program, that trial may always save unless a
+    /// user cancelled it, because many scripts save after they report. A built-in model saves its
+    /// best evaluation before it checks for orders.
     pub(crate) fn saves_at_stop(&self, trial: &Trial) -> Option<bool> {
         let request = trial.stop_request.as_ref()?;
         let may_win = || {

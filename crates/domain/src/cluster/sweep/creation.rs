@@ -19,7 +19,7 @@ use crate::model::origin::Origin;
 use crate::spec::Spec;
 
 impl Cluster {
-    /// Records how a sweep was submitted. A repeated submission does not change it.
+    /// Records how a sweep was submitted. A repeated submission does not change the record.
     pub(in crate::cluster) fn record_origin(
         &mut self,
         outcome: Outcome,
@@ -52,6 +52,7 @@ impl Cluster {
         let spec = Spec::from_canonical(spec_text).map_err(|e| unreadable(e.to_string()))?;
         let files = spec.file_sources().filter_map(|source| source.version());
         self.library.check_versions(files)?;
+
         let kind = spec
             .search
             .as_ref()
@@ -62,6 +63,7 @@ impl Cluster {
 
         let step = self.new_step(&spec)?;
         self.library.blobs.try_add_references(&spec.blobs())?;
+
         let id = SweepId(self.sweeps.next);
         self.sweeps.next += 1;
         let sweep = Sweep {
@@ -171,12 +173,14 @@ impl Cluster {
         if state != TrialState::Paused || sweep.state != SweepState::Running {
             return Err(refusal());
         }
+
         let target = sweep.scheduler.promote(trial.number).ok_or_else(refusal)?;
         if sweep.promoted_early.contains(&trial.number) {
             sweep.apply_promotion(trial.number, Some(target));
         } else {
             sweep.live_mut(trial.number)?.target_epoch = target;
         }
+
         sweep.set_state(trial.number, TrialState::Pending);
         sweep.apply_due_promotions(); // the results of this trial may promote others
         Ok(vec![Effect::TrialReady { trial, tries: 0 }])

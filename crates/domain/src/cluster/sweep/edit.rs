@@ -1,7 +1,8 @@
 //! Changes the spec of a sweep while it runs.
 //!
-//! The coordinator checks an edit with [`plan_edit`] and writes the whole new spec into the log. So
-//! applying it does not depend on how a version of this program reads specs.
+//! The coordinator validates an edit with [`plan_edit`] and writes the whole new spec into the log.
+//! So the result of applying the edit does not depend on how a given version of this program parses
+//! specs.
 
 use bonfire_search::Assignment;
 
@@ -12,19 +13,19 @@ use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
 use crate::spec::{Edit, Spec};
 
-/// An edit that is ready for the log.
+/// A validated edit that is ready to be written to the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedEdit {
     pub before: Digest,
     pub spec: String,
     /// One line for each change. Empty if the sweep already has these settings.
     pub changes: Vec<String>,
-    /// Whether it changes the search of a sweep that has ended.
+    /// Whether the edit changes the search of a sweep that has ended.
     pub reopens: bool,
 }
 
 impl PlannedEdit {
-    /// `what`: the changes in words, for the history of the sweep.
+    /// Builds the command for this edit. `what` describes the changes for the sweep's audit log.
     pub fn command(self, sweep: SweepId, what: String, at: WallMs) -> Command {
         let PlannedEdit { before, spec, .. } = self;
         if self.reopens {
@@ -50,7 +51,7 @@ impl PlannedEdit {
 /// Applies `--set path=value` to the spec of a sweep.
 ///
 /// # Errors
-/// What is wrong, one problem a line.
+/// Returns the problems with the edit, one on each line.
 pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<PlannedEdit, String> {
     if sweep.spec.is_server() {
         return Err(
@@ -105,7 +106,8 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
             ));
         }
 
-        // The sampler goes through its start points in order, so those that were tried must go.
+        // The sampler takes its start points in order, so points that were already tried must be
+        // removed.
         let is_next = |point: &Assignment| next.iter().any(|other| is_same(other, point));
         search
             .start
@@ -151,6 +153,7 @@ impl Cluster {
             sweep.take_edited_spec(spec, index);
             return Ok(vec![]);
         }
+
         if !matches!(sweep.state, SweepState::Running | SweepState::Paused) {
             let state = if sweep.state.is_terminal() {
                 sweep.state.name()
@@ -159,6 +162,7 @@ impl Cluster {
             };
             return Err(Refusal::wrong_state(state, "edit the sweep"));
         }
+
         if Digest::of(sweep.spec_text.as_bytes()) != before {
             return Err(Refusal::SpecChanged);
         }
@@ -173,6 +177,7 @@ impl Cluster {
         sweep.take_edited_spec(spec, index);
         sweep.sampled -= withdrawn.len() as u32;
         sweep.report_last_trial();
+
         let mut effects = Vec::new();
         for number in withdrawn {
             let sweep = self.sweep_mut(id)?;
@@ -183,14 +188,16 @@ impl Cluster {
                 None => effects.extend(self.transition(trial, TrialState::Cancelled, at)),
             }
         }
+
         for number in self.decide_excess(id) {
             effects.extend(self.sweep_mut(id)?.stop_attempt(number, StopRequest::Yield));
         }
+
         effects.push(Effect::SweepExtended { sweep: id });
         Ok(effects)
     }
 
-    /// Refuses suggestions that were asked for before the last edit.
+    /// Refuses sampler suggestions that were requested before the last edit.
     pub(in crate::cluster) fn check_not_edited_after(
         &self,
         id: SweepId,
@@ -204,8 +211,8 @@ impl Cluster {
         }
     }
 
-    /// The trials that have not started, and are outside the new search space or beyond the new
-    /// limit.
+    /// The trials that an edit cancels: trials that have not started, and that are outside the new
+    /// search space or beyond the new limit.
     fn decide_withdrawals(&self, sweep: &Sweep, spec: &Spec) -> Result<Vec<u32>, Refusal> {
         let Some(search) = &spec.search else {
             return Ok(Vec::new());
@@ -251,14 +258,15 @@ impl Cluster {
         Ok(withdrawn.iter().map(|trial| trial.number).collect())
     }
 
-    /// The trials that give up their slots because more run than `search.limit.parallel` allows:
-    /// first those that have not started, then the newest ones. Programs that cannot continue run
-    /// to their end.
+    /// The trials that must free their slots because more trials are running than
+    /// `search.limit.parallel` allows. Trials that have not started are chosen first, then the
+    /// newest trials. A program that cannot resume runs to its end.
     fn decide_excess(&self, id: SweepId) -> Vec<u32> {
         let sweep = self.sweep(id);
         let Some((sweep, max)) = sweep.and_then(|s| Some((s, s.spec.parallel_max()?))) else {
             return Vec::new();
         };
+
         let mut running: Vec<&Trial> = sweep
             .running
             .iter()
@@ -266,6 +274,7 @@ impl Cluster {
             .filter_map(|n| sweep.live_trial(*n))
             .filter(|t| t.stop_request.is_none())
             .collect();
+
         let excess = running.len().saturating_sub(max as usize);
         running.retain(|trial| sweep.can_continue(trial) || self.is_queued(sweep, trial));
         running.sort_by_key(|trial| !self.is_queued(sweep, trial));
@@ -284,12 +293,13 @@ impl Sweep {
                 || old.space != new.space
                 || old.start != new.start;
             if has_other_points {
-                self.exhausted = None; // if that is still true, the sampler reports it again
+                self.exhausted = None; // the sampler reports it again if still exhausted
             }
             if has_other_points || old.confirm != new.confirm {
                 self.steering.candidates.clear();
             }
         }
+
         self.record_shards_of(&spec);
         self.record_kept_limits(&spec);
         self.set_spec(spec);
@@ -302,8 +312,8 @@ impl Sweep {
         self.steering.edited.is_some() && self.trials_left() > 0
     }
 
-    /// Whether the sampler knows a trial. It knows neither repeats, nor trials that an edit has
-    /// cancelled.
+    /// Whether the sampler knows about a trial. The sampler knows neither repeats nor trials that
+    /// an edit has cancelled.
     pub fn is_searched(&self, trial: &Trial) -> bool {
         let is_withdrawn = trial.reason == Some(Reason::Withdrawn) && trial.observations.is_empty();
         !is_withdrawn && self.repeat(trial.number).is_none()

@@ -1,4 +1,4 @@
-//! What a sweep remembers of edits, interruptions and repeats, and its limit of parallel trials.
+//! A sweep's record of edits, preemptions and repeats, and the sweep's limit on parallel trials.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::messages::command::Repeat;
 pub(crate) struct Steering {
     /// The log entry of the last edit.
     pub(in crate::cluster) edited: Option<LogIndex>,
-    /// The last interruption of each trial that has not ended.
+    /// The last preemption of each trial that has not ended.
     pub(in crate::cluster) preempted: BTreeMap<u32, Preemption>,
     /// The trials that `search.confirm` compares. Empty while the search runs.
     pub(in crate::cluster) candidates: Vec<u32>,
-    /// By their own numbers.
+    /// The repeats, keyed by the trial number of the repeat itself.
     pub(in crate::cluster) repeats: BTreeMap<u32, Repeat>,
 }
 

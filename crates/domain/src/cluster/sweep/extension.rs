@@ -1,4 +1,4 @@
-//! Continues sweeps and trials beyond their first limits.
+//! Continues sweeps and trials beyond their original limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::model::reason::Reason;
 use crate::spec::{Limits, Spec};
 
 impl Cluster {
-    /// Raises the limits of a sweep. An ended sweep continues: trials that ended with it wait or
-    /// train again, as the scheduler decides under the new limits.
+    /// Raises the limits of a sweep. A sweep that has ended continues: trials that ended together
+    /// with the sweep wait or train again, as the scheduler decides under the new limits.
     pub(in crate::cluster) fn extend(
         &mut self,
         id: SweepId,
@@ -49,12 +49,12 @@ impl Cluster {
             ));
         }
 
-        // Works on a copy, so that a refused change has no effect.
+        // Work on a copy of the sweep, so that a refused change has no effect.
         let mut extended = sweep.clone();
         extended.set_spec(spec);
-        extended.steering.candidates.clear(); // they are chosen again at the new end
+        extended.steering.candidates.clear(); // chosen again when the extended search ends
         if limits.trials.is_some() {
-            extended.exhausted = None; // if that is still true, the sampler reports it again
+            extended.exhausted = None; // the sampler reports it again if still exhausted
         }
 
         let mut effects = Vec::new();
@@ -89,6 +89,7 @@ impl Cluster {
             return refused("its trials are external: the client that reports their values decides how long they train".to_owned());
         }
         sweep.check_not_dropped(id.number)?;
+
         let trial = sweep.live_mut(id.number)?;
         if matches!(trial.state, TrialState::Running | TrialState::Pending) {
             return refused(format!(
@@ -102,20 +103,23 @@ impl Cluster {
                 "it has trained {trained} epochs: give a higher number than {epochs}"
             ));
         }
+
         trial.reset_end();
         trial.target_epoch = epochs.into();
-        // The scheduler does not decide about this trial any more.
+
+        // The scheduler no longer makes decisions about this trial.
         let number = id.number;
         let ending = Ending::Cancelled;
         sweep.promoted_early.remove(&number);
         sweep.scheduler.observe(&Event::Ended { number, ending });
+
         sweep.allow_restart(number);
         sweep.reopen("reopened for a resumed trial", at);
         Ok(self.transition(id, TrialState::Pending, at))
     }
 
-    /// Stops counting the time of a sweep of which nothing runs. The next attempt starts the clock
-    /// again.
+    /// Stops counting the running time of a sweep that has no running trial. The next attempt
+    /// starts the clock again.
     pub(in crate::cluster) fn stop_clock(&mut self, id: SweepId, at: WallMs) -> Outcome {
         let sweep = self.sweep_mut(id)?;
         if sweep.runs_on_workers() && sweep.running.is_empty() {
@@ -125,8 +129,8 @@ impl Cluster {
         Ok(vec![])
     }
 
-    /// Moves the times from which time limits are measured. The start times that users see stay as
-    /// they are.
+    /// Shifts the timestamps from which time limits are measured. The start times that users see do
+    /// not change.
     pub(in crate::cluster) fn shift_times(&mut self, by_ms: i64) -> Vec<Effect> {
         let open = self.sweeps().filter(|sweep| !sweep.state.is_terminal());
         for id in open.map(|sweep| sweep.id).collect::<Vec<_>>() {
@@ -155,8 +159,8 @@ impl Trial {
         self.ended = None;
     }
 
-    /// Whether it ended only because its sweep did. Trials that were ended by a scheduler, a user
-    /// or a failure have a reason.
+    /// Whether the trial ended only because its sweep ended. A trial that was ended by a scheduler,
+    /// a user or a failure has a reason.
     fn ended_with_sweep(&self) -> bool {
         let stopped = matches!(self.state, TrialState::Pruned | TrialState::Cancelled);
         stopped && matches!(self.reason, None | Some(Reason::NotItsTurn))
@@ -169,8 +173,8 @@ impl Sweep {
         self.spec = Arc::new(spec);
     }
 
-    /// Lets an ended sweep run again. `forgive`: earlier failures do not count towards the limit of
-    /// failures any more.
+    /// Lets an ended sweep run again. If `forgive` is set, earlier failures no longer count towards
+    /// the limit on failed trials.
     pub(in crate::cluster) fn restart(&mut self, forgive: bool, at: WallMs) -> Result<(), Refusal> {
         let failed = self.count(TrialState::Failed);
         let mut spec = Spec::clone(&self.spec);
@@ -186,6 +190,7 @@ impl Sweep {
                 search.limit.forgiven = failed;
             }
         }
+
         self.set_spec(spec);
         self.state = SweepState::Running;
         self.reason = None;
@@ -201,11 +206,11 @@ impl Sweep {
         open.iter().any(|state| self.count(*state) > 0) || self.next_move().is_some()
     }
 
-    /// Creates the scheduler again for the new limits, and reopens the trials that ended with the
-    /// sweep if there is something left for them to do.
+    /// Rebuilds the scheduler for the new limits. Reopens the trials that ended with the sweep, if
+    /// these trials have work left.
     pub(in crate::cluster) fn reopen_trials(&mut self) -> Result<Vec<Effect>, Refusal> {
         // With the wilcoxon scheduler, the result of a trial is the mean over folds or seeds. The
-        // sampler has already learnt it, so these trials cannot continue.
+        // sampler has already used that mean, so these trials cannot continue.
         if self.spec.is_mean_over_instances() {
             return Ok(vec![]);
         }
@@ -247,6 +252,7 @@ impl Sweep {
         self.scheduler = scheduler.map_err(|error| Refusal::NotExtended {
             problem: error.to_string(),
         })?;
+
         self.report_last_trial();
         let mut effects = Vec::new();
         for trial in &trials {
@@ -258,7 +264,8 @@ impl Sweep {
         Ok(effects)
     }
 
-    /// Tells the scheduler if the limit or the space allows no more trials.
+    /// Tells the scheduler to expect no more trials, if the trial limit is reached or the search
+    /// space is exhausted.
     pub(in crate::cluster) fn report_last_trial(&mut self) {
         let limit = self.spec.search.as_ref().and_then(|s| s.limit.trials);
         if self.exhausted.is_some() || limit.is_some_and(|limit| self.sampled >= limit) {
@@ -266,8 +273,8 @@ impl Sweep {
         }
     }
 
-    /// The events of a trial for the new scheduler, each with its log index. `reopens`: the trial
-    /// continues, so its end is left out.
+    /// The events of a trial to replay into the new scheduler, each with its log index. If
+    /// `reopens` is set, the trial continues, so its end event is left out.
     fn scheduler_events(&self, trial: &Trial, reopens: bool) -> Vec<(LogIndex, u32, Event)> {
         if trial.parent.is_some() || self.repeat(trial.number).is_some() {
             // A fork or repeat trains to its end and is not compared at rungs.
@@ -280,7 +287,7 @@ impl Sweep {
         events
     }
 
-    /// Gives a trial the state and the target that it has for the new scheduler.
+    /// Sets the state and the target of a trial to match the new scheduler.
     fn restore_trial(&mut self, trial: &Trial, reopens: bool, is_early: bool) -> Outcome {
         let number = trial.number;
         if self.repeat(number).is_some() {
@@ -308,7 +315,7 @@ impl Sweep {
             return Ok(vec![]);
         }
 
-        // A trial that was compared at a rung that no longer exists stays where it is.
+        // A trial that was compared at a rung that no longer exists keeps its state.
         let has_waited = trial.state != TrialState::Completed && trial.ended_at_target();
         let next = if waits {
             TrialState::Paused

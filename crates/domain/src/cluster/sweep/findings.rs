@@ -1,5 +1,5 @@
-//! What workers find out about the program of a sweep: warnings for its users, and how it counts
-//! its epochs.
+//! What workers find out about the program of a sweep: warnings for the sweep's users, and how the
+//! program numbers its epochs.
 
 use std::collections::BTreeSet;
 
@@ -10,32 +10,32 @@ use crate::id::AttemptId;
 use crate::messages::order::FirstEpoch;
 use crate::model::checkpoint::Checkpoint;
 
-/// Maximum number of warnings of a sweep, and of trials that one names.
+/// Maximum number of warnings for each sweep, and maximum number of trials that a warning lists.
 const WARNINGS_MAX: usize = 32;
 const TRIALS_MAX: usize = 10;
-/// The topic of the warning that a program's epoch 0 was an evaluation before its training. Later
-/// trials take its epochs as they are.
+/// The topic of the warning that a program's epoch 0 was an evaluation before any training. After
+/// this warning, later trials use the program's epoch numbers unchanged.
 pub const UNTRAINED_EPOCH: &str = "untrained-epoch";
-/// The topic of the warning that a program has read other training rows after a restart, or on
+/// The topic of the warning that a program read different training rows after a restart, or on
 /// another worker.
 const ROWS_DIFFER: &str = "rows-differ";
 
 /// A sign that the results of a sweep are not what its user wants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
-    /// A short name. A sweep has one warning for each.
+    /// A short name for the kind of warning. A sweep has at most one warning for each topic.
     pub topic: String,
-    /// As the first trial has reported it.
+    /// The message, as the first trial reported it.
     pub text: String,
-    /// The numbers of the first trials that have reported it.
+    /// The numbers of the first trials that reported this warning.
     pub trials: Vec<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Findings {
     warnings: Vec<Warning>,
-    /// The trials whose programs call their first epoch 0. After a restart, the program no longer
-    /// shows that.
+    /// The trials whose programs number their epochs from 0. This is recorded because the reports
+    /// of a restarted program no longer reveal where its numbering began.
     from_zero: BTreeSet<u32>,
 }
 
@@ -65,12 +65,12 @@ impl Findings {
 }
 
 impl Sweep {
-    /// Oldest first.
+    /// The warnings of the sweep, oldest first.
     pub fn warnings(&self) -> &[Warning] {
         &self.findings.warnings
     }
 
-    /// How the next attempt of a trial counts.
+    /// Whether the next attempt of a trial numbers its epochs from 0 or from 1, if that is known.
     pub fn first_epoch(&self, trial: &Trial) -> FirstEpoch {
         let Findings {
             warnings,
@@ -79,7 +79,9 @@ impl Sweep {
         if self.spec.program.is_none() {
             return FirstEpoch::One;
         }
-        // A checkpoint from before the first report does not show how its program counts.
+
+        // A checkpoint from before the first report does not reveal how the program numbers its
+        // epochs.
         let is_trained = |from: &&Checkpoint| from.epoch > 0 || from.value.is_some();
         if let Some(from) = trial.last_checkpoint().filter(is_trained) {
             let author = parent_at(trial, from.step).unwrap_or(trial.number);
@@ -89,8 +91,9 @@ impl Sweep {
                 FirstEpoch::One
             };
         }
-        // Trials must be comparable. If the earlier ones have taken their epochs as they are, as
-        // all did up to version 0.2.0, so does this.
+
+        // Trials must be comparable. If earlier trials used the program's epoch numbers unchanged,
+        // as all trials did up to version 0.2.0, this trial does so too.
         let has_values = || self.best.is_some() || self.live().any(|t| !t.observations.is_empty());
         let is_refuted = warnings.iter().any(|one| one.topic == UNTRAINED_EPOCH);
         if is_refuted || (from_zero.is_empty() && has_values()) {
@@ -100,8 +103,8 @@ impl Sweep {
         }
     }
 
-    /// The parameters in which a fork differs from its parent, as long as it starts from the
-    /// parent's checkpoint.
+    /// The parameters in which a fork differs from its parent. Empty once the fork no longer starts
+    /// from the parent's checkpoint.
     pub(crate) fn changed_parameters(&self, trial: &Trial) -> Vec<String> {
         let from = trial.last_checkpoint();
         let parent = from.and_then(|from| self.trial(parent_at(trial, from.step)?));
@@ -116,14 +119,15 @@ impl Sweep {
     }
 }
 
-/// The parent of a trial, if the checkpoint at `step` comes from it.
+/// The parent of a trial, if the trial's checkpoint at `step` comes from that parent.
 fn parent_at(trial: &Trial, step: u64) -> Option<u32> {
     let (parent, fork_step) = trial.parent?;
     (fork_step == step).then_some(parent)
 }
 
 impl Cluster {
-    /// It also counts if the attempt has just ended with the failure of another member.
+    /// Records a warning from the latest attempt of a trial, even if that attempt has just ended
+    /// because another member failed.
     pub(in crate::cluster) fn add_warning(&mut self, id: AttemptId, topic: String, text: String) {
         let latest = self.trial(id.trial).map(|trial| trial.attempt);
         let is_latest = latest == Some(id.attempt.without_member());

@@ -1,4 +1,4 @@
-//! Whose a sweep is: the name of the token that has submitted it.
+//! The owner of a sweep: the name of the token that submitted the sweep.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use crate::cluster::{Cluster, Sweep};
 use crate::id::SweepId;
 
 impl Sweep {
-    /// `None` if it was submitted with the fleet's own token, or by the coordinator itself. It
-    /// never changes.
+    /// The owner of the sweep, which never changes. `None` if the sweep was submitted with the
+    /// fleet's own token, or by the coordinator itself.
     pub fn owner(&self) -> Option<&str> {
         self.owner.as_deref()
     }
 
-    /// Whether it should run, but none of its trials has a worker.
+    /// Whether the sweep should be running, but none of its trials has a worker.
     pub fn is_waiting(&self) -> bool {
         self.state == crate::cluster::SweepState::Running
             && !self.spec.is_external()
@@ -22,14 +22,14 @@ impl Sweep {
 }
 
 impl Cluster {
-    /// Who has submitted a sweep, unless later actions have pushed that out of its record.
+    /// Who submitted a sweep, unless later entries have pushed the submission out of the audit log.
     fn submitter(&self, id: SweepId) -> Option<&str> {
         let first = self.acts(id).first().filter(|act| act.what == SUBMITTED);
         first.map(|act| act.by.as_str())
     }
 
-    /// Sets the owners of a decoded state from the recorded actions, which earlier versions have
-    /// written too.
+    /// Sets the owners in a decoded state from the audit log, which snapshots of earlier versions
+    /// also contain.
     pub(in crate::cluster) fn derive_owners(&mut self) {
         let found = self
             .sweeps()
@@ -38,8 +38,8 @@ impl Cluster {
         self.set_owners(found);
     }
 
-    /// The owners that [`Cluster::derive_owners`] would get wrong. Only these need a section in a
-    /// snapshot.
+    /// The owners that [`Cluster::derive_owners`] would get wrong. A snapshot needs to store only
+    /// these owners in a section.
     pub(in crate::cluster) fn underivable_owners(&self) -> Vec<(SweepId, Option<&str>)> {
         let owners = self.sweeps().map(|sweep| (sweep.id, sweep.owner()));
         owners

@@ -11,14 +11,15 @@ use crate::id::AttemptId;
 /// Maximum number of packages of a trial.
 pub const PACKAGES_MAX: usize = 500;
 
-/// Most trials have the same packages, so each list is stored once. Copies of the state share the
-/// lists.
+/// Most trials have the same packages, so each distinct list is stored once. Clones of the state
+/// share the lists.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Packages {
-    /// Each list with the number of its trials. A new list takes the place of one without trials.
+    /// The distinct lists, each with a count of the trials that use it. A new list replaces a list
+    /// that no trial uses.
     lists: Vec<(Arc<[String]>, u32)>,
-    /// By the number of a trial, its index in `lists`.
+    /// Maps a trial number to the index of the trial's list in `lists`.
     trials: Arc<BTreeMap<u32, usize>>,
 }
 
@@ -42,7 +43,8 @@ impl Packages {
 }
 
 impl Sweep {
-    /// Those of the last attempt that has reported any, each as `name==version`.
+    /// The packages of a trial, each as `name==version`, from the last attempt that reported
+    /// packages.
     pub fn packages(&self, number: u32) -> &[String] {
         let Packages { lists, trials } = &self.named.packages;
         trials

@@ -1,5 +1,5 @@
-//! What only sweeps of users' programs have: their files, kept files, the digest of their image,
-//! and objectives that are never reported.
+//! Features that only sweeps of users' programs have: the program's files, kept files, the image
+//! digest, and the detection of an objective that is never reported.
 
 use crate::cluster::trial::Trial;
 use crate::cluster::{Cluster, Sweep};
@@ -9,13 +9,13 @@ use crate::messages::effect::Effect;
 use crate::model::fault::{AttemptEnd, Failure};
 use crate::spec::Spec;
 
-/// A sweep gives up when this many trials have ended without the objective, and none has reported
-/// it.
+/// A sweep gives up when this many trials have ended without reporting the objective, and no trial
+/// has reported the objective.
 const WITHOUT_OBJECTIVE_MAX: usize = 3;
 
 impl Cluster {
-    /// Attaches the files of an attempt to its trial. They also count if the attempt has just ended
-    /// with the failure of another member. Returns false if there is a later attempt.
+    /// Attaches the files of an attempt to its trial, even if the attempt has just ended because
+    /// another member failed. Returns false if the trial has a later attempt.
     pub(in crate::cluster) fn keep_files(
         &mut self,
         id: AttemptId,
@@ -27,13 +27,13 @@ impl Cluster {
             return false;
         }
         for (name, blob) in files {
-            // A refused file must not hold up the others, or the end of the attempt.
+            // A refused file must not block the other files, or the end of the attempt.
             let _ = self.library.attach(id.trial, name, blob, at);
         }
         true
     }
 
-    /// Writes the first digest that is reported into the spec, so that all later attempts of the
+    /// Writes the first reported image digest into the spec, so that all later attempts of the
     /// sweep run in the same image.
     pub(in crate::cluster) fn pin_image(&mut self, id: AttemptId, digest: String) {
         let is_current = self.current(id).is_some();
@@ -49,8 +49,8 @@ impl Cluster {
         }
     }
 
-    /// Tells all members of an attempt to save and end. The trial then waits for slots like any
-    /// other.
+    /// Tells all members of an attempt to save a checkpoint and exit. The trial then waits for
+    /// slots like any other trial.
     pub(in crate::cluster) fn resize(&mut self, id: AttemptId) -> Vec<Effect> {
         match self.current(id).and_then(|trial| trial.slot) {
             Some(slot) => self.yield_slot(id.trial, slot),
@@ -73,8 +73,9 @@ impl Sweep {
             .is_some_and(|(last, replaced)| last.started < replaced)
     }
 
-    /// Why the sweep should give up after this trial has ended, if its objective seems to be
-    /// misspelt. Older trials may still report it.
+    /// The reason for the sweep to give up after trial `number` has ended, if the objective's name
+    /// seems to be misspelt. Returns `None` while older trials run, since they may still report the
+    /// objective.
     pub(in crate::cluster) fn misspelt_objective(&self, number: u32) -> Option<String> {
         let detail = lacks_objective(self.live_trial(number)?)?;
         let is_oldest = self.running.first().is_none_or(|first| *first > number);
@@ -85,7 +86,7 @@ impl Sweep {
     }
 }
 
-/// What the worker has said about a trial that failed because it never reported the objective.
+/// The worker's error message for a trial that failed because it never reported the objective.
 fn lacks_objective(trial: &Trial) -> Option<&str> {
     match &trial.history.last()?.ended {
         Some((

@@ -43,7 +43,8 @@ impl Cluster {
         let searches = has_other_trials(old, new);
         let confirms = old.confirm != new.confirm;
         let forgives = old.limit.failed() == new.limit.failed();
-        // Works on a copy, so that a refused change has no effect.
+
+        // Work on a copy of the sweep, so that a refused change has no effect.
         let mut continued = sweep.clone();
         continued.take_edited_spec(spec, index);
         let mut effects = Vec::new();
@@ -72,8 +73,8 @@ fn has_other_trials(old: &SearchSpec, new: &SearchSpec) -> bool {
 }
 
 impl Sweep {
-    /// The search stays ended, also if it was cancelled or has reached `stop_at` before its last
-    /// trial.
+    /// Reopens the sweep only to run repeats. The search does not resume, even if the search was
+    /// cancelled or reached `stop_at` before its last trial.
     fn reopen_for_repeats(&mut self, at: WallMs) {
         let reason = self
             .reason

@@ -1,5 +1,5 @@
-//! Edits that change the workers or the device of a sweep. The slots of an attempt follow from its
-//! spec, so none may run meanwhile.
+//! Edits that change the workers or the device of a sweep. The slots of an attempt are derived from
+//! the spec, so no attempt may run during such an edit.
 
 use crate::cluster::{Cluster, Sweep};
 use crate::id::{Digest, SweepId};
@@ -9,7 +9,7 @@ use crate::placement::{is_place_for, slots_needed};
 use crate::spec::Spec;
 
 impl Cluster {
-    /// Refuses a spec with other workers or another device while an attempt of the sweep has a
+    /// Refuses a spec that changes the workers or the device while an attempt of the sweep has a
     /// slot.
     pub(in crate::cluster) fn check_placement_edit(
         &self,
@@ -29,7 +29,7 @@ impl Cluster {
         Err(Refusal::NotExtended { problem })
     }
 
-    /// Refuses slots that were chosen for the spec before an edit.
+    /// Refuses slots that were chosen before an edit and do not fit the edited spec.
     pub(in crate::cluster) fn check_slots_fit(
         &self,
         id: SweepId,
@@ -38,6 +38,7 @@ impl Cluster {
         let Some(sweep) = self.sweep(id).filter(|s| s.is_edited()) else {
             return Ok(());
         };
+
         let resources = &sweep.spec.resources;
         let members = usize::from(resources.min_workers())..=usize::from(resources.workers);
         let has_device = |place: &Place| {
@@ -50,6 +51,7 @@ impl Cluster {
                 }
             })
         };
+
         if members.contains(&places.len()) && places.iter().all(has_device) {
             return Ok(());
         }
@@ -62,8 +64,8 @@ impl Sweep {
         self.steering.edited.is_some()
     }
 
-    /// The spec of an edit that changes where trials run, and not the search. An ended sweep takes
-    /// it for trials that are resumed later.
+    /// The edited spec, if the edit changes where trials run and leaves the search unchanged. An
+    /// ended sweep accepts such a spec, for trials that are resumed later.
     pub(in crate::cluster) fn with_other_placement(
         &self,
         before: Digest,
@@ -75,8 +77,8 @@ impl Sweep {
             .then_some(spec)
     }
 
-    /// With other virtual shards, the trials that have trained no longer have the bits of an
-    /// undisturbed run.
+    /// If `spec` changes the virtual shards, marks the trials that have checkpoints as inexact:
+    /// their results will no longer be bit-identical to an uninterrupted run.
     pub(in crate::cluster) fn record_shards_of(&mut self, spec: &Spec) {
         if self.spec.has_same_shards(spec) {
             return;

@@ -9,8 +9,8 @@ use crate::messages::effect::{Effect, Refusal};
 use crate::spec::Spec;
 
 impl Cluster {
-    /// Resumes all failed trials. A sweep that had given up because of them also runs its remaining
-    /// trials.
+    /// Resumes all failed trials. A sweep that had given up because of these failures also runs its
+    /// remaining trials.
     ///
     /// - `corrected`: a canonical spec with the program for all attempts that start from now on.
     pub(in crate::cluster) fn retry(
@@ -66,8 +66,8 @@ impl Cluster {
 
         let mut effects = Vec::new();
         if sweep.state == SweepState::Failed && sweep.scheduler.kind().population().is_none() {
-            // If that is refused, for example because its time is used up, only the failed trials
-            // run.
+            // If the restart is refused, for example because the sweep has reached its time limit,
+            // only the failed trials run.
             let mut restarted = sweep.clone();
             if restarted.restart(false, at).is_ok()
                 && let Ok(reopened) = restarted.reopen_trials()
@@ -92,7 +92,8 @@ fn refused(problem: &str) -> Refusal {
     Refusal::NotExtended { problem }
 }
 
-/// Takes the program of a canonical spec, except for its data and what the scheduler depends on.
+/// Replaces the program in `spec` with the program of the canonical spec `corrected`. The old
+/// program's data, and the settings that the scheduler depends on, are kept.
 fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
     let corrected = Spec::from_canonical(corrected).map_err(|error| Refusal::SpecUnreadable {
         problem: error.to_string(),
@@ -100,25 +101,30 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
     let (Some(old), Some(mut new)) = (&mut spec.program, corrected.program) else {
         return Err(refused("only a command and its files can be replaced"));
     };
+
     if new.here.is_some() != old.here.is_some() {
         return Err(refused(
             "a retry cannot move a sweep into or out of your own folder: repeat its workdir",
         ));
     }
+
     new.account = old.account.take();
     new.by_steps = old.by_steps;
     new.pauses = old.pauses;
-    // The data stays, but may be read in the other way. A client that sends none does not know
-    // these settings.
+
+    // The data stays the same, but the retry may turn streaming on or off. A client that sends no
+    // data files does not know these settings.
     if new.data_files.is_empty() || old.data_files.is_empty() {
         new.streams = old.streams;
     }
     new.data_files.clone_from(&old.data_files);
     new.reads_in_place = old.reads_in_place;
     new.dots_exponents = old.dots_exponents;
+
     if (&new.image, new.image_file) == (&old.image, old.image_file) {
         new.image_digest = old.image_digest.take();
     }
+
     *old = new;
     Ok(())
 }

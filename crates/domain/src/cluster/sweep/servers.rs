@@ -25,16 +25,19 @@ impl Cluster {
         let index = self.applied;
         let mut effects = Vec::new();
         if id.sweep == self.next_sweep() && id.number == 0 {
-            // With the log index in them, a name or request that is taken only delays the start.
+            // The name and the request ID contain the log index, so a collision with an existing
+            // name or ID only delays the start.
             let name = format!("{name}-{}", index.0);
             effects = self.create_sweep(!index.0, name, spec, None, at)?;
         }
+
         let sweep = self.sweep_mut(id.sweep)?;
         if *sweep.spec_text != *spec || sweep.next != id.number || !sweep.takes_servers() {
             return Err(Refusal::SpecChanged);
         }
+
         sweep.reopen("reopened for a new server", at);
-        sweep.sampled = 1; // the sampler creates none
+        sweep.sampled = 1; // so that the sampler creates no trial
         let target = sweep.last_target();
         sweep.add_trial(Trial::new(id.number, Assignment::new(), target, index));
         effects.push(Effect::TrialCreated { trial: id });
@@ -55,8 +58,8 @@ impl Cluster {
 }
 
 impl Sweep {
-    /// Whether servers can be added. Those of earlier versions are the trials of a search, if there
-    /// are several.
+    /// Whether servers can be added to this sweep. Earlier versions ran multiple servers as the
+    /// trials of a search, and such a sweep accepts no new servers.
     pub(crate) fn takes_servers(&self) -> bool {
         use SweepState::{Completed, Failed, Running};
         self.spec.search.is_none() && matches!(self.state, Running | Completed | Failed)
@@ -70,7 +73,7 @@ impl Sweep {
 }
 
 impl Trial {
-    /// Whether it was told to stop, and will not start again.
+    /// Whether the trial was told to stop and will not start again.
     pub fn is_ending(&self) -> bool {
         !matches!(self.stop_request, None | Some(StopRequest::Yield))
     }

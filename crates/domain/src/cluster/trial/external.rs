@@ -1,8 +1,8 @@
-//! External trials: clients ask for them, train them and report the results. They have attempts but
-//! no slot.
+//! External trials: a client asks for a trial, trains it and reports the results. An external trial
+//! has attempts but no slot.
 //!
-//! If a client does not report in time, it keeps the trial until another client asks for one. Until
-//! then a late result still counts.
+//! A client that does not report in time keeps its trial until another client asks for a trial.
+//! Until then, a late result still counts.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::model::fault::{AttemptEnd, Failure, LostCause, failed};
 pub const INTERMEDIATE_VALUES_MAX: usize = 10_000;
 
 impl Cluster {
-    /// Assigns a trial to a client. The leader has chosen one that waits, or one whose client did
-    /// not report in time. Repeating the request returns the same trial.
+    /// Assigns a trial to a client. The leader has chosen a waiting trial, or a trial whose client
+    /// did not report in time. Repeating the request returns the same trial.
     pub(in crate::cluster) fn give(
         &mut self,
         request: u64,
@@ -163,11 +163,12 @@ impl Cluster {
                             .unwrap_or(1),
                     ),
                 };
+
                 let mut effects = Vec::new();
                 let mut best_candidate = None;
                 if sweep.spec.is_mean_over_instances() {
-                    // The final value is not the result on an instance. The client has computed it
-                    // from all of them.
+                    // The final value is not a result on one instance. The client has computed the
+                    // final value from the results on all instances.
                     let trial = sweep.live_mut(id.number)?;
                     if let Some(unit) = unit {
                         trial.observations.push(Observation {
@@ -187,6 +188,7 @@ impl Cluster {
                     effects.extend(sweep.learn(event, id.number, value));
                     best_candidate = value;
                 }
+
                 sweep
                     .live_mut(id.number)?
                     .record_end(at, AttemptEnd::Reached);
@@ -216,7 +218,7 @@ impl Cluster {
                 }
                 self.tell_intermediate(id, unit, value, &metrics, at)
             }
-            // The trial was stopped or waits at a rung, which the client could not know. Later
+            // The client could not know that the trial was stopped or waits at a rung, so its later
             // reports are ignored.
             _ if stopped => Ok(vec![answer(false, false, false)]),
             (_, state) => Err(Refusal::wrong_state(
@@ -256,8 +258,8 @@ impl Cluster {
                 Some(TrialState::Completed)
             }
             Verdict::Continue => None,
-            // At a rung: it continues at once if it is among the best now. Otherwise a client gets
-            // it after its promotion.
+            // A trial at a rung continues at once if it is among the best trials now. Otherwise the
+            // trial pauses, and is assigned to a client after its promotion.
             Verdict::Pause if !may_pause => None,
             Verdict::Pause => match sweep.scheduler.promote(id.number) {
                 Some(target) => {
@@ -314,6 +316,7 @@ impl Cluster {
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return vec![];
         };
+
         let objective = &sweep.spec.objective;
         let goal = objective.goal;
         let reached = objective
@@ -361,8 +364,9 @@ impl Sweep {
         };
         let (event, best_candidate) = self.record(id.number, observation, metrics);
         let verdict = self.scheduler.observe(&event);
+
         let (effects, best_candidate) = if self.spec.is_mean_over_instances() {
-            // the sampler learns the mean at the trial's end
+            // The sampler learns the mean when the trial ends.
             (vec![], None)
         } else {
             (self.learn(event, id.number, best_candidate), best_candidate)
@@ -374,8 +378,8 @@ impl Sweep {
         }
     }
 
-    /// Passes an event to the sampler. `best_candidate`: a value that may become the best of the
-    /// sweep.
+    /// Passes an event to the sampler. `best_candidate` is a value that may become the sweep's best
+    /// value.
     fn learn(&mut self, event: Event, number: u32, best_candidate: Option<f64>) -> Vec<Effect> {
         if let Some(value) = best_candidate {
             self.update_best(number, value);
@@ -384,8 +388,8 @@ impl Sweep {
         vec![Effect::SamplerEvent { sweep, event }]
     }
 
-    /// Removes the request of a client whose attempt is over, so that repeating it does not return
-    /// this trial.
+    /// Removes the request of a client whose attempt is over, so that repeating the request does
+    /// not return this trial.
     pub(in crate::cluster) fn forget_client(&mut self, number: u32) {
         self.requests.retain(|_, trial| *trial != number);
     }
@@ -395,16 +399,17 @@ impl Sweep {
 struct RecordedValue {
     effects: Vec<Effect>,
     verdict: Verdict,
-    /// A value that may become the best of the sweep.
+    /// A value that may become the sweep's best value.
     best_candidate: Option<f64>,
 }
 
-/// Whether a report repeats an earlier one; `None` if not. Otherwise returns whether the client
-/// should continue, and whether the trial has the reported value.
+/// Checks whether a report repeats an earlier report, and returns `None` if not. For a repeated
+/// report, returns whether the client should continue, and whether the trial has the reported
+/// value.
 ///
-/// While a trial is open, the first value at a unit counts, whatever later attempts report there.
-/// After its end only an equal report counts as a repetition. A value at the last rung has ended
-/// the trial, so a different final value changes nothing.
+/// While a trial is open, the first value at a step counts, whatever later attempts report at that
+/// step. After the trial has ended, only an identical report counts as a repetition. A value at the
+/// last rung ends the trial, so a different final value changes nothing.
 fn repeats(
     trial: &Trial,
     report: &ClientReport,

@@ -1,12 +1,12 @@
-//! Checks which parameters a fork may change: those with which its parent's checkpoint can
-//! continue.
+//! Checks which parameters a fork may change. A change is allowed if training can still resume from
+//! the parent's checkpoint.
 
 use bonfire_search::{Assignment, Range, Value};
 
 use crate::spec::{Spec, nearest};
 
-/// Checks the changes of a fork. Returns the epochs of its whole training, or what is wrong and
-/// what to do.
+/// Checks the changes of a fork. Returns the total number of epochs of the fork's training, or a
+/// message that says what is wrong and what to do.
 ///
 /// A checkpoint contains weights, the optimizer's state and a position in the data. So the data and
 /// its order, the shape of the model and the kind of optimizer must stay the same.
@@ -28,6 +28,7 @@ pub fn check(
     };
     let old = trial_spec(parent)?;
     let new = trial_spec(fork)?;
+
     let unchanged = [
         ("data", old.data == new.data && old.task == new.task),
         (
@@ -81,6 +82,7 @@ pub fn check_program_parameters(
     let Some(search) = spec.search.as_ref().filter(|_| spec.allows_any_names()) else {
         return Ok(());
     };
+
     let known = search.space.parameters();
     for (name, value) in fork {
         if parent.get(name).is_some_and(|old| old.is_same(value)) {
@@ -98,17 +100,19 @@ pub fn check_program_parameters(
             return Err(format!("{name} cannot be {value}: it must be {expected}"));
         }
     }
+
     Ok(())
 }
 
-/// What a value must be; `None` if it has the right type. Numbers need not be among those that are
-/// searched.
+/// Describes the type that `value` should have, or returns `None` if the type is right. A number
+/// may lie outside the searched range.
 fn wrong_type(range: &Range, value: &Value) -> Option<String> {
     let all_values = |is: fn(&Value) -> bool| range.values().map(|values| values.iter().all(is));
     let is_integer = matches!(range, Range::Integer { .. });
     let takes_integers = all_values(|value| matches!(value, Value::Int(_))).unwrap_or(is_integer);
     let takes_numbers = all_values(|value| value.as_f64().is_some()).unwrap_or(true);
     let number = value.as_f64();
+
     if takes_integers {
         let is_whole = number.is_some_and(|number| number.fract() == 0.0);
         return (!is_whole).then(|| "a whole number".to_owned());
@@ -116,6 +120,7 @@ fn wrong_type(range: &Range, value: &Value) -> Option<String> {
     if takes_numbers {
         return number.is_none().then(|| "a number".to_owned());
     }
+
     let values: Vec<String> = range
         .values()
         .unwrap_or_default()

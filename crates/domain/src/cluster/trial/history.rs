@@ -1,5 +1,5 @@
-//! Finished trials, packed 4,096 at a time into immutable blocks, which are shared and not copied
-//! when a snapshot is taken.
+//! Finished trials, packed 4,096 at a time into immutable blocks. Taking a snapshot shares the
+//! blocks instead of copying them.
 //!
 //! A snapshot contains all finished trials: about 150 bytes each, plus 12 for each observation.
 
@@ -17,7 +17,7 @@ pub(in crate::cluster) const PACKED_TRIALS: usize = 4_096;
 pub(in crate::cluster) struct PackedTrials {
     /// Trial numbers, ascending.
     numbers: Vec<u32>,
-    /// Start of each trial in the encoding, followed by the end of the last one.
+    /// The offset of each trial in `bytes`, followed by the end of the last trial.
     offsets: Vec<u32>,
     bytes: Vec<u8>,
 }
@@ -77,8 +77,8 @@ impl History {
         self.blocks.iter().rev().find_map(|block| block.get(number))
     }
 
-    /// All packed trials, oldest block first. May contain older versions of a trial; the last one
-    /// is current.
+    /// All packed trials, oldest block first. A trial may appear in several versions, and its last
+    /// version is current.
     pub(in crate::cluster) fn trials(&self) -> impl Iterator<Item = Trial> + '_ {
         self.blocks.iter().flat_map(|block| block.trials())
     }

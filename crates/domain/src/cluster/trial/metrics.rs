@@ -1,8 +1,8 @@
-//! Metrics of trials: which evaluations meet the requirements of `search.require`, by how much
-//! others violate them, and the values of further objectives, which are those after the first in
-//! `search.objectives`.
+//! Metrics of trials: which evaluations meet the requirements of `search.require`, by how much the
+//! other evaluations violate them, and the values of further objectives. Further objectives are the
+//! objectives after the first in `search.objectives`.
 //!
-//! A metric keeps its last value until a new one is reported. Evaluations before the first report
+//! A metric keeps its last value until a new value is reported. Evaluations before the first report
 //! use the first reported values.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub struct TrialMetrics {
 enum Feasibility {
     /// There are no requirements for metrics, or some metrics are not known yet.
     Unknown,
-    /// `first`: the first checked evaluation; earlier ones get the same result.
+    /// `first` is set for the first checked evaluation. Earlier evaluations get the same result.
     Feasible {
         first: bool,
     },
@@ -73,13 +73,13 @@ impl TrialMetrics {
     /// Whether an evaluation meets the requirements, or may do so because its metrics are not
     /// known.
     pub(crate) fn may_be_feasible_at(&self, step: u64) -> bool {
-        // Evaluations before the first checked one have the same result as that one.
+        // Evaluations before the first checked evaluation share its result.
         let is_infeasible = |first: &u64| step < *first && self.violations.contains_key(first);
         let first = self.first_checked_step.as_ref();
         !self.violations.contains_key(&step) && !first.is_some_and(is_infeasible)
     }
 
-    /// Forgets the evaluations at all other steps.
+    /// Forgets all evaluations except those at `steps`.
     pub(in crate::cluster) fn keep_only(&mut self, steps: &BTreeSet<u64>) {
         self.violations.retain(|step, _| steps.contains(step));
         self.further_objectives
@@ -163,7 +163,7 @@ impl Sweep {
     }
 
     /// Records the objective of a live trial. Returns the event for schedulers and samplers, and
-    /// the value if it may become the best of the sweep.
+    /// the value if it may become the sweep's best value.
     pub(in crate::cluster) fn record(
         &mut self,
         number: u32,
@@ -175,11 +175,13 @@ impl Sweep {
         let has_requirements = self.metric_requirements().is_some();
         let goal = self.spec.objective.goal;
         let averages = self.spec.is_mean_over_instances();
+
         let stored = self.metrics.get(&number);
         let event = stored.map(|stored| stored.event(number, &observation));
         let at = observation.epoch;
         let value = observation.value;
         let event = event.unwrap_or(Event::Observed { number, at, value });
+
         let Some(trial) = self.live.get_mut(&number).map(Arc::make_mut) else {
             return (event, None);
         };
@@ -253,13 +255,14 @@ impl Sweep {
         has_any.then(|| search.require.clone())
     }
 
-    /// Checks that reported metrics are known and complete. `is_final`: they come with the last
-    /// value.
+    /// Checks that reported metrics are known and complete. `is_final` says that the metrics come
+    /// with the trial's last value.
     ///
     /// # Errors
-    /// A metric that neither requirements nor objectives use, one that is not finite, or one that
-    /// was never reported. The first value needs the metrics of all objectives. Those of
-    /// requirements are needed with the last value, and as soon as an evaluation was checked.
+    /// Refuses a metric that no requirement or objective uses, a metric that is not finite, and a
+    /// report that lacks a needed metric which was never reported. The metrics of all objectives
+    /// are needed with the first value. The metrics of requirements are needed with the last value,
+    /// and as soon as an evaluation has been checked.
     pub(in crate::cluster) fn check_metrics(
         &self,
         number: u32,
@@ -353,9 +356,9 @@ impl Sweep {
         self.metrics.get(&number)
     }
 
-    /// The step of a trial's best checkpoint. Those that violate `search.require` come last. The
-    /// one from which a fork began does not count, because its value is that of the parent. If the
-    /// last or mean value counts, it is the last one.
+    /// The step of a trial's best checkpoint. Checkpoints that violate `search.require` rank last.
+    /// The checkpoint that a fork began from does not count, because its value is the parent's. If
+    /// the objective uses the last or mean value, the best checkpoint is the last checkpoint.
     pub(crate) fn best_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.trial(number)?;
         let goal = self.spec.objective.goal;
@@ -369,6 +372,7 @@ impl Sweep {
         if self.spec.objective.trial_value() != TrialValue::Best {
             return checkpoints.map(|c| c.step).max();
         }
+
         let evaluated = checkpoints.filter_map(|c| Some((c.step, c.value?)));
         let best = evaluated.min_by(|(a, a_value), (b, b_value)| {
             let by_feasibility = is_infeasible(*a).cmp(&is_infeasible(*b));

@@ -1,5 +1,5 @@
-//! What is recorded of trials only for their users: how far a job has come, its time limit, and
-//! which files a worker has found in place.
+//! Facts about trials that are recorded only for users: a job's progress, its time limit, and the
+//! files that a worker has found in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,19 +11,20 @@ use crate::id::{Attempt, AttemptId};
 use crate::model::observation::{Progress, SeenFiles};
 use crate::spec::Spec;
 
-/// By the number of the trial. Copies of the state share the maps.
+/// Each map is keyed by trial number. Copies of the state share the maps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Observed {
     progress: Arc<BTreeMap<u32, (Attempt, Progress)>>,
     files: Arc<BTreeMap<u32, Arc<SeenFiles>>>,
-    /// The time limits in milliseconds that attempts have kept when an edit has lowered
+    /// The earlier time limits, in milliseconds, that running attempts kept when an edit lowered
     /// `limits.time`.
     kept_limits: BTreeMap<u32, (Attempt, u64)>,
 }
 
 impl Sweep {
-    /// How far the last attempt of a trial has come, unless the trial has evaluations that say so.
+    /// The progress of a trial's latest attempt. `None` if the trial has evaluations, which already
+    /// show its progress.
     pub fn progress(&self, trial: &Trial) -> Option<Progress> {
         let (attempt, progress) = self.named.observed.progress.get(&trial.number)?;
         (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
@@ -40,7 +41,8 @@ impl Sweep {
         Some(limit_ms(&self.spec).max(kept.map_or(0, |(_, ms)| *ms))).filter(|ms| *ms < u64::MAX)
     }
 
-    /// Must be called before an edit replaces the spec.
+    /// Lets running attempts keep their time limits if the spec `new` lowers the limit. Must be
+    /// called before an edit replaces the spec.
     pub(in crate::cluster) fn record_kept_limits(&mut self, new: &Spec) {
         if limit_ms(new) < limit_ms(&self.spec) {
             let running = self

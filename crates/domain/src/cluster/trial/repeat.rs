@@ -5,7 +5,7 @@ use bonfire_search::{Assignment, Range, SamplerKind, SchedulerKind, Space, Sugge
 use crate::cluster::{Sweep, Trial, TrialState};
 use crate::spec::{Notify, Spec, SweepKind};
 
-/// The tag of the new sweep that names the first trial.
+/// The tag of the new sweep that names the original trial.
 const REPEAT_OF: &str = "repeat_of";
 const SUFFIX: &str = "-repeat";
 /// Maximum length of a spec's name.
@@ -52,8 +52,8 @@ pub fn warning(sweep: &Sweep, trial: &Trial) -> Option<String> {
     })
 }
 
-/// The spec for a trial without an [`obstacle`]. `None` if the search was edited, and no longer
-/// allows the trial's parameters.
+/// The spec that repeats a trial without an [`obstacle`]. `None` if the search was edited and no
+/// longer allows the trial's parameters.
 pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     let mut spec = sweep.spec_of(trial).into_owned();
     spec.name = spec
@@ -66,8 +66,9 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     spec.step.after.clear();
     spec.step.file = None;
     spec.step.inputs_of = (!spec.step.inputs.is_empty()).then(|| sweep.name.clone());
+
     let tracking = &mut spec.tracking;
-    // With these tags, `tune` would take the repeat for the result of its search.
+    // With these tags, `tune` would mistake the repeat for the result of its search.
     tracking.tags.retain(|key, _| !key.starts_with("bonfire."));
 
     tracking
@@ -77,6 +78,7 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     if tracking.experiment.is_empty() {
         tracking.experiment.clone_from(&sweep.name);
     }
+
     if std::mem::take(&mut spec.limits.is_from_fleet) {
         spec.limits.time = None;
     }
@@ -86,8 +88,8 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         return Some(spec);
     };
 
-    // The search stays, because a command also needs the names of the parameters that this trial
-    // lacks.
+    // The spec keeps its search, because a command also needs the names of the parameters that this
+    // trial lacks.
     if !search.space.contains(&trial.parameters) {
         search.space = with_values(&search.space, &trial.parameters)?;
     }
@@ -101,10 +103,10 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     search.confirm = None;
 
     search.scheduler = match (search.scheduler, end) {
-        // These decide what the value of a single trial is.
+        // These schedulers determine the value of a single trial, so the repeat keeps them.
         (own @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => own,
-        // Fewer `train.epochs` would change the schedule of the learning rate, so a single rung
-        // ends the trial.
+        // Lowering `train.epochs` would change the learning rate schedule, so a single rung ends
+        // the trial instead.
         (_, Some(max)) => SchedulerKind::Asha {
             min: max,
             max,
@@ -118,7 +120,8 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         .then_some(spec)
 }
 
-/// Replaces the ranges that an edit has moved away from these values.
+/// Replaces each range that an edit has moved away from `values` with the single value from
+/// `values`.
 fn with_values(space: &Space, values: &Assignment) -> Option<Space> {
     let mut parameters = space.parameters().to_vec();
     for parameter in &mut parameters {

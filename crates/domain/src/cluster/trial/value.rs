@@ -1,7 +1,7 @@
 //! The value of a trial, and the best trial of a search.
 //!
-//! The state has the best value that each trial has reported. What counts for users is derived from
-//! it here: the value of a model that they can get.
+//! The state stores the best value that each trial has reported. From that, this module derives the
+//! value that matters to users: the value of a model that they can actually get.
 
 use std::ops::RangeInclusive;
 
@@ -12,9 +12,10 @@ use crate::messages::effect::Effect;
 use crate::spec::TrialValue;
 
 impl Sweep {
-    /// The value that `search.objective.value` chooses. Of a failed trial only the checkpoints are
-    /// left, so it has the value of the best one, and neither a last nor a mean value. The mean of
-    /// a trial that was cut short cannot be compared with others.
+    /// The value of a trial, as `search.objective.value` defines it. A failed trial leaves only its
+    /// checkpoints, so it has the value of its best checkpoint, and no last or mean value. A trial
+    /// that was cut short has no mean value, because its mean is not comparable with that of other
+    /// trials.
     pub fn value_of(&self, trial: &Trial) -> Option<f64> {
         let has_failed = trial.state == TrialState::Failed;
         let observations = trial.observations.iter();
@@ -38,7 +39,7 @@ impl Sweep {
         value.is_finite().then_some(value)
     }
 
-    /// The value of a trial that may win, because its model meets the requirements.
+    /// The value of a trial, if the trial may win because its model meets the requirements.
     pub(in crate::cluster) fn competing_value(&self, trial: &Trial) -> Option<f64> {
         let is_saved_feasible = |metrics: &TrialMetrics| {
             let step = self.best_checkpoint(trial.number);
@@ -74,14 +75,14 @@ impl Sweep {
         self.find_best(|trial| self.competing_value(trial))
     }
 
-    /// Looks at every trial. Of equal values, that of the lower number wins.
+    /// Finds the best value by scanning all trials. In a tie, the trial with the lower number wins.
     fn find_best(&self, value: impl Fn(&Trial) -> Option<f64>) -> Option<(f64, u32)> {
         let trials = self.trials();
         let values = trials.iter().filter_map(|t| Some((value(t)?, t.number)));
         values.min_by(|a, b| self.spec.objective.goal.order(a.0, b.0))
     }
 
-    /// Updates the best value of the sweep. Of equal values the earlier one stays.
+    /// Updates the best value of the sweep. In a tie, the trial with the lower number wins.
     pub(crate) fn update_best(&mut self, number: u32, value: f64) {
         let goal = self.spec.objective.goal;
         let is_better = |(best, best_number): (f64, u32)| {
@@ -92,14 +93,15 @@ impl Sweep {
         }
     }
 
-    /// For trials whose values are results on instances: the sampler learns the mean at the end. A
-    /// complete trial may be the best one.
+    /// Passes the mean of an ended trial to the sampler, if the trial's values are results on
+    /// instances. A completed trial may also become the best trial.
     pub(crate) fn learn_mean(&mut self, number: u32, next: TrialState) -> Option<(Effect, f64)> {
         if !self.spec.is_mean_over_instances()
             || !matches!(next, TrialState::Completed | TrialState::Pruned)
         {
             return None;
         }
+
         let (event, value) = self.live_trial(number)?.mean_event()?;
         if next == TrialState::Completed {
             self.update_best(number, value);
@@ -108,14 +110,14 @@ impl Sweep {
         Some((Effect::SamplerEvent { sweep, event }, value))
     }
 
-    /// Whether the sampler only learns a last or mean value, at the end of a trial. With early
-    /// stopping it needs the learning curves.
+    /// Whether the sampler learns only a trial's last or mean value, when the trial ends. With
+    /// early stopping, the sampler needs the learning curves.
     pub(crate) fn learns_final_values(&self) -> bool {
         self.spec.objective.trial_value() != TrialValue::Best
             && self.scheduler.kind() == SchedulerKind::None
     }
 
-    /// The event with this value, for a trial that has ended.
+    /// The event that gives the sampler the last or mean value of an ended trial.
     pub(crate) fn final_event(&self, trial: &Trial) -> Option<Event> {
         if !self.learns_final_values() || self.repeat(trial.number).is_some() {
             return None;
@@ -127,8 +129,8 @@ impl Sweep {
         })
     }
 
-    /// Removes evaluations of a running trial, which the one at `step` replaces. Returns whether
-    /// there were any.
+    /// Removes those evaluations of a running trial that the evaluation at `step` replaces. Returns
+    /// whether any evaluation was removed.
     pub(in crate::cluster) fn discard(
         &mut self,
         number: u32,
@@ -168,6 +170,7 @@ impl Sweep {
         if let Ok(trial) = self.live_mut(number) {
             trial.value = value;
         }
+
         if self.best.is_some_and(|(_, best)| best == number) {
             self.best = self.find_best(|trial| trial.value.filter(|_| self.competes(trial)));
         }

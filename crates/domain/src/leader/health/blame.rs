@@ -1,9 +1,9 @@
 //! Finds out whether a machine or a GPU is the cause of failures (decision 0043).
 //!
-//! An early failure is an incident. It is confirmed when its trial runs well elsewhere, and
-//! forgotten when that fails elsewhere, too. Only confirmed incidents lead to a quarantine, so a
-//! program that fails everywhere closes nothing. `judge.rs` feeds this ledger. It is not
-//! replicated: a new leader starts with an empty one.
+//! An early failure is an incident. An incident is confirmed when its trial runs well elsewhere,
+//! and forgotten when the trial fails elsewhere, too. Only confirmed incidents lead to a
+//! quarantine, so a program that fails everywhere takes no machine out of service. `failures.rs`
+//! feeds this ledger. The ledger is not replicated: a new leader starts with an empty ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,20 +12,22 @@ use crate::cluster::Sweep;
 use crate::id::{Attempt, AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
 use crate::model::fault::Failure;
 
-/// The confirmed incidents of so many trials keep their sweep away.
+/// Confirmed incidents of this many trials of one sweep quarantine a site for that sweep.
 const SWEEP_TRIALS: usize = 2;
-/// Those of so many trials, from more than one sweep, keep all away.
+/// Confirmed incidents of this many trials, from more than one sweep, quarantine a site for all
+/// sweeps.
 const QUARANTINE_TRIALS: usize = 3;
-/// The length of the first quarantine. Each further one is twice as long, until a trial runs well
-/// there.
+/// The length of a site's first quarantine. Each further quarantine is twice as long, until a trial
+/// runs well at the site.
 const QUARANTINE_MS: u64 = 600_000;
 const QUARANTINE_MS_MAX: u64 = 4 * 3_600_000;
-/// A sweep leaves a worker alone on which two of its trials have just failed, for as long as they
-/// have been failing there, within these bounds. They are short, because the cause may also be the
-/// parameters of those trials.
+/// A sweep avoids a worker on which two of its trials have just failed. The pause lasts as long as
+/// the trials have been failing there, within these bounds. The bounds are short, because the
+/// parameters of those trials may be the real cause.
 const PAUSE_MS_MIN: u64 = 10_000;
 const PAUSE_MS_MAX: u64 = 120_000;
-/// Attempts whose starts are this close have met the same machine.
+/// Attempts that start within this time of each other count as having found the machine in the same
+/// state.
 pub(in crate::leader) const SAME_START_MS: u64 = 1_000;
 pub(in crate::leader) const REMEMBERED_MS: u64 = 24 * 3_600_000;
 
@@ -33,18 +35,18 @@ pub(in crate::leader) const REMEMBERED_MS: u64 = 24 * 3_600_000;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Site {
     pub(in crate::leader) worker: WorkerId,
-    /// None: the whole worker.
+    /// Empty if the site is the whole worker.
     pub(in crate::leader) gpus: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::leader) enum Verdict {
     Open,
-    /// Its trial has run well elsewhere.
+    /// The trial has run well elsewhere.
     Confirmed,
-    /// Another trial of its sweep has run well there since.
+    /// Another trial of the same sweep has since run well at the site.
     Cleared,
-    /// Its trial has failed for good, and was never tried elsewhere.
+    /// The trial has failed permanently, and was never tried elsewhere.
     Unknown,
 }
 
@@ -58,34 +60,35 @@ pub(in crate::leader) struct Incident {
     pub(in crate::leader) at: Now,
     pub(in crate::leader) error: String,
     pub(in crate::leader) verdict: Verdict,
-    /// Its trial had no retry left, and gets another attempt.
+    /// The trial had no retry left, but gets another attempt.
     pub(in crate::leader) is_excused: bool,
-    /// That attempt waits for a slot elsewhere.
+    /// The trial's extra attempt waits for a slot elsewhere.
     pub(in crate::leader) keeps_away: bool,
-    /// For how long after the failure it does, as things stand.
+    /// For how long after the failure the extra attempt waits, as currently decided.
     pub(in crate::leader) patience_ms: u64,
-    /// Other GPUs of the machine count as elsewhere, because they work, or there is no other
-    /// machine.
+    /// Other GPUs of the same machine count as elsewhere, because those GPUs work or because there
+    /// is no other machine.
     pub(in crate::leader) is_of_gpus: bool,
-    /// More speaks against this machine than against the trial, which therefore also waits for
-    /// machines that are closed or away.
+    /// The evidence points to the machine rather than the trial, so the trial also waits for
+    /// machines that are cordoned or unreachable.
     pub(in crate::leader) awaits_repair: bool,
-    /// Another sweep has run well there since.
+    /// Another sweep has since run well at the site.
     pub(in crate::leader) others_ran: bool,
 }
 
-/// Why a site should be set aside.
+/// Why a site should be quarantined.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct Charge {
     pub(in crate::leader) site: Site,
-    /// Only for this sweep.
+    /// If set, the quarantine only applies to this sweep.
     pub(in crate::leader) sweep: Option<SweepId>,
     pub(in crate::leader) reason: String,
     /// The time of the latest failure.
     pub(in crate::leader) at: Now,
 }
 
-/// It is kept after its end, so that the next one is longer.
+/// A quarantine of a site. The record outlives the quarantine, so that the next quarantine can be
+/// longer.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct Quarantine {
     pub(in crate::leader) charge: Charge,
@@ -96,11 +99,12 @@ pub(in crate::leader) struct Quarantine {
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::leader) struct Ledger {
-    /// As of the last tick or failure.
+    /// The time of the last tick or failure.
     pub(in crate::leader) now: Now,
     pub(in crate::leader) incidents: BTreeMap<AttemptId, Incident>,
     quarantines: BTreeMap<(WorkerId, Option<SweepId>), Quarantine>,
-    /// The start of the latest attempt that has run well on a GPU, for workers with incidents.
+    /// For each worker with incidents, the start of the latest attempt that has run well on one of
+    /// its GPUs.
     worked: BTreeMap<WorkerId, WallMs>,
 }
 
@@ -121,7 +125,8 @@ impl Incident {
         self.keeps_away && self.verdict == Verdict::Open
     }
 
-    /// Whether an attempt that has started at this time tells if the trouble is over.
+    /// Whether an attempt that started at `started` is late enough to show whether the problem is
+    /// over.
     pub(in crate::leader) fn is_before(&self, started: WallMs) -> bool {
         self.started.0 <= started.0.saturating_add(SAME_START_MS)
     }
@@ -157,14 +162,14 @@ impl Ledger {
         self.incidents.range(ids)
     }
 
-    /// Those that have not ended.
+    /// The quarantines that have not ended.
     pub(in crate::leader) fn quarantines(&self) -> impl Iterator<Item = &Quarantine> {
         let all = self.quarantines.values();
         all.filter(|one| self.now.since(one.began) < one.length_ms)
     }
 
-    /// Whether a whole worker is or was in quarantine for this sweep, and has run nothing well
-    /// since.
+    /// Whether a whole worker is or was in quarantine for this sweep, and no attempt has run well
+    /// on the worker since.
     pub(in crate::leader) fn has_quarantined(&self, worker: WorkerId, sweep: SweepId) -> bool {
         let mut found = [None, Some(sweep)]
             .map(|scope| self.quarantines.get(&(worker, scope)))
@@ -173,21 +178,22 @@ impl Ledger {
         found.any(|one| one.charge.site.gpus.is_empty())
     }
 
-    /// The workers about which a good run says something new.
+    /// The workers with incidents or quarantines. Only for these workers does a good run tell
+    /// anything new.
     pub(in crate::leader) fn workers(&self) -> BTreeSet<WorkerId> {
         let of_incidents = self.incidents.values().map(|one| one.site.worker);
         let quarantined = self.quarantines.keys().map(|(worker, _)| *worker);
         of_incidents.chain(quarantined).collect()
     }
 
-    /// Whether a GPU of its worker has run an attempt well since an incident.
+    /// Whether an attempt has run well on a GPU of the incident's worker since the incident.
     pub(in crate::leader) fn has_worked_since(&self, incident: &Incident) -> bool {
         let started = self.worked.get(&incident.site.worker);
         started.is_some_and(|started| incident.is_before(*started))
     }
 
-    /// Whether more than this incident speaks against its worker. `works`: other trials of its
-    /// sweep run well.
+    /// Whether there is evidence against the incident's worker besides this incident. `works` says
+    /// whether other trials of the same sweep run well.
     pub(in crate::leader) fn is_suspect(
         &self,
         id: AttemptId,
@@ -197,6 +203,7 @@ impl Ledger {
         let worker = incident.site.worker;
         let sweep = id.trial.sweep;
         let was_quarantined = |scope| self.quarantines.contains_key(&(worker, scope));
+
         let mut confirmed = 0;
         let speaks_against = |(other_id, other): (&AttemptId, &Incident)| {
             if other.site.worker != worker || other_id.trial == id.trial {
@@ -207,25 +214,28 @@ impl Ledger {
                 (Verdict::Cleared, _) => false,
                 (Verdict::Confirmed, true) => true,
                 (_, true) => works,
-                // It may lack what only some programs need.
+                // The worker may lack something that only some programs need.
                 _ if other.others_ran => confirmed > 1,
-                // Somebody who debugs a script fails again and again.
+                // A user who debugs a script causes one failure after another, so only other users'
+                // failures count.
                 (Verdict::Unknown, false) => other.owner != incident.owner,
                 (Verdict::Open | Verdict::Confirmed, false) => true,
             }
         };
+
         was_quarantined(None)
             || was_quarantined(Some(sweep))
             || self.incidents.iter().any(speaks_against)
     }
 
-    /// The incidents whose sites a sweep leaves alone for now, so that a bad machine does not take
-    /// one trial after the other.
+    /// The incidents whose sites a sweep avoids for now, so that a bad machine does not fail one
+    /// trial after another.
     pub(in crate::leader) fn pauses(&self, sweep: SweepId) -> Vec<&Incident> {
         let mut by_worker: BTreeMap<WorkerId, Vec<&Incident>> = BTreeMap::new();
         for (_, one) in self.of_sweep(sweep).filter(|(_, one)| one.is_waiting()) {
             by_worker.entry(one.site.worker).or_default().push(one);
         }
+
         let is_recent = |all: &Vec<&Incident>| {
             let ages = all.iter().map(|one| self.now.since(one.at));
             let latest = ages.clone().min().unwrap_or(0);
@@ -239,8 +249,8 @@ impl Ledger {
             .collect()
     }
 
-    /// An attempt has run well at these sites. Returns the earlier attempts of its trial whose
-    /// incidents this confirms.
+    /// Records that an attempt has run well at these sites. Returns the trial's earlier attempts
+    /// whose incidents are now confirmed.
     pub(in crate::leader) fn record_success(
         &mut self,
         id: AttemptId,
@@ -252,12 +262,13 @@ impl Ledger {
         self.incidents.retain(|failed, one| {
             let is_same_sweep = failed.trial.sweep == id.trial.sweep;
             if failed.trial == id.trial && one.is_undecided() {
-                // If it has run well at the same site, it fails only now and then.
+                // If the trial has run well at the same site, its failure was only intermittent.
                 let is_confirmed = one.verdict == Verdict::Open && !has_run_at(&one.site);
                 confirmed.extend(is_confirmed.then_some(*failed));
                 one.verdict = Verdict::Confirmed;
                 return is_confirmed;
             }
+
             let is_on_worker = sites.iter().any(|site| site.worker == one.site.worker);
             if failed.trial == id.trial || !is_on_worker || !one.is_before(started) {
                 return true;
@@ -275,6 +286,7 @@ impl Ledger {
             let applies = sweep.is_none_or(|sweep| sweep == id.trial.sweep);
             !(applies && started > one.since && has_run_at(&one.charge.site))
         });
+
         for site in sites.iter().filter(|site| !site.gpus.is_empty()) {
             let latest = self.worked.entry(site.worker).or_insert(started);
             *latest = started.max(*latest);
@@ -283,7 +295,7 @@ impl Ledger {
         confirmed
     }
 
-    /// Decides the incidents of a trial that has ended without running well.
+    /// Settles the incidents of a trial that has ended without running well.
     pub(in crate::leader) fn record_end(&mut self, trial: TrialId, has_failed: bool) {
         let own = self.of_trial(trial).filter(|(_, one)| one.is_undecided());
         let ids: Vec<AttemptId> = own.map(|(id, _)| *id).collect();
@@ -292,6 +304,7 @@ impl Ledger {
         let Some((id, mut last)) = own.pop().filter(|_| has_failed) else {
             return;
         };
+
         let is_elsewhere = |(_, one): &(AttemptId, Incident)| {
             one.machine != last.machine || (one.is_of_gpus && !one.site.includes(&last.site))
         };
@@ -305,7 +318,8 @@ impl Ledger {
         }
     }
 
-    /// What follows from this confirmed incident, and the others on its worker.
+    /// The quarantine, if any, that this confirmed incident and the other incidents on its worker
+    /// justify.
     pub(in crate::leader) fn charge(&self, id: AttemptId) -> Option<Charge> {
         let latest = self.incidents.get(&id)?;
         let confirmed = |counts: &dyn Fn(&AttemptId, &Incident) -> bool| {
@@ -345,7 +359,7 @@ impl Ledger {
         })
     }
 
-    /// The GPUs that explain these incidents of one worker; none if it is the machine.
+    /// The GPUs that explain these incidents of one worker; empty if the whole machine is to blame.
     fn blamed_gpus(&self, incidents: &[&Incident]) -> Vec<String> {
         let used: BTreeSet<&String> = incidents.iter().flat_map(|one| &one.site.gpus).collect();
         let is_common = |gpu: &&&String| incidents.iter().all(|one| one.site.gpus.contains(*gpu));
@@ -354,6 +368,7 @@ impl Ledger {
             .filter(is_common)
             .map(|gpu| (*gpu).clone())
             .collect();
+
         let others_work = |one: &&Incident| !one.site.gpus.is_empty() && self.has_worked_since(one);
         if common.is_empty() && incidents.iter().all(others_work) {
             used.into_iter().cloned().collect()
@@ -362,7 +377,7 @@ impl Ledger {
         }
     }
 
-    /// Begins a quarantine, or widens one that has not ended.
+    /// Begins a quarantine, or widens a quarantine that has not ended.
     pub(in crate::leader) fn quarantine(&mut self, charge: Charge, since: WallMs) {
         let key = (charge.site.worker, charge.sweep);
         let began = self.now;
@@ -372,10 +387,12 @@ impl Ledger {
                 last.charge = charge;
                 return;
             }
-            // That failure is from before the last quarantine, and the machine may be repaired.
+            // The failure happened before the last quarantine, and the machine may have been
+            // repaired since.
             Some(last) if charge.at < last.began => return,
             Some(last) => (2 * last.length_ms).min(QUARANTINE_MS_MAX),
         };
+
         let quarantine = Quarantine {
             charge,
             since,
@@ -385,12 +402,13 @@ impl Ledger {
         self.quarantines.insert(key, quarantine);
     }
 
-    /// Forgets what speaks against a worker, or one of its GPUs.
+    /// Forgets the incidents and quarantines of a worker, or of one of its GPUs.
     pub(in crate::leader) fn forgive(&mut self, worker: WorkerId, device: Option<&str>) {
         let is_meant = |gpu: &String| device.is_none_or(|device| gpu == device);
         self.incidents.retain(|_, Incident { site, .. }| {
             site.worker != worker || !(device.is_none() || site.gpus.iter().any(is_meant))
         });
+
         self.quarantines.retain(|(other, _), one| {
             let gpus = &mut one.charge.site.gpus;
             if *other != worker || gpus.is_empty() {
@@ -401,7 +419,8 @@ impl Ledger {
         });
     }
 
-    /// Forgets what is old, and the undecided incidents of sweeps that do not run.
+    /// Forgets old incidents and quarantines, and the undecided incidents of sweeps that do not
+    /// run.
     pub(in crate::leader) fn tidy(&mut self, runs: impl Fn(SweepId) -> bool) {
         let now = self.now;
         self.incidents.retain(|id, one| {
@@ -415,8 +434,8 @@ impl Ledger {
     }
 }
 
-/// Too much time or memory, panics and values that are not finite say nothing about a machine.
-/// Servers have their own rules.
+/// Whether the machine may have caused a failure. Exceeded time or memory limits, panics and
+/// non-finite values say nothing about a machine. Servers have their own rules.
 pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
     let may_be = match failure {
         Failure::Command
@@ -426,7 +445,7 @@ pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
         // A script without `set -e` hides the error of its program.
         | Failure::NoObjective
         | Failure::OutOfGpuMemory => true,
-        // For example, its interpreter is on a disk that is not mounted.
+        // For example, the program's interpreter is on a disk that is not mounted.
         Failure::Unusable => sweep.spec.program.is_some(),
         _ => false,
     };

@@ -6,8 +6,8 @@ use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::command::Command;
 use crate::placement::Load;
 
-/// A disk may be full for this long before trials move, because they lose the work since their last
-/// checkpoint.
+/// How long a disk may be full before its trials move. Trials do not move at once, because they
+/// lose the work since their last checkpoint.
 const FULL_MS_MAX: u64 = 3_000;
 
 impl Leader {
@@ -16,8 +16,9 @@ impl Leader {
         contact.is_some_and(|contact| contact.status.disk_full)
     }
 
-    /// Ends an attempt that waits for a disk, if it can continue on idle slots. This does not count
-    /// as a failure. Without such slots it keeps waiting, and loses nothing if the disk gets space.
+    /// Ends an attempt that waits for a full disk, if its trial can continue on idle slots. This
+    /// does not count as a failure. Without idle slots the attempt keeps waiting, and loses nothing
+    /// if disk space is freed.
     pub(in crate::leader) fn move_from_full_disk(
         &mut self,
         time: Time,
@@ -27,6 +28,7 @@ impl Leader {
         if !self.pending.is_empty() {
             return None;
         }
+
         let contacts = self.contacts.values().filter(|contact| {
             let since = contact.disk_full_since;
             contact.connected && since.is_some_and(|since| time.now.since(since) >= FULL_MS_MAX)
@@ -46,6 +48,7 @@ impl Leader {
         let Some(sweep) = cluster.sweep(id.trial.sweep).filter(|_| is_running) else {
             return false;
         };
+
         // Members on other workers free their slots, too.
         let mut load = load.clone();
         for place in cluster.places_of(id) {

@@ -1,5 +1,5 @@
-//! Tells the ledger of `blame.rs` which attempts have failed early and which run well, and decides
-//! which failures do not count.
+//! Tells the ledger in `blame.rs` which attempts have failed early and which run well, and decides
+//! which failures are excused.
 
 mod review;
 
@@ -18,10 +18,11 @@ use crate::placement::CPU;
 /// An attempt runs well once it has lasted this long after its downloads. A checkpoint proves
 /// nothing: a bad GPU may last for a few epochs.
 const EARLY_MS: u64 = 600_000;
-/// Most failures are bugs, and their users wait. So a trial waits only this long for another
-/// machine, unless its own is suspect.
+/// How long a trial waits for another machine, unless the machine on which it failed is suspect.
+/// The wait is short, because most failures are bugs and their users are waiting.
 const PATIENCE_MS: u64 = 300_000;
-/// The same for a worker that has run nothing well yet, as after a restart of its machine.
+/// Replaces [`PATIENCE_MS`] if no attempt has run well on the worker yet, for example after a
+/// restart of its machine.
 const NEW_WORKER_PATIENCE_MS: u64 = 3_600_000;
 /// The most failures in a row that are excused without proof.
 const EXCUSES_MAX: usize = 3;
@@ -31,7 +32,7 @@ const ERROR_CHARS_MAX: usize = 200;
 #[derive(Clone, Debug, Default)]
 pub(in crate::leader) struct Health {
     pub(in crate::leader) ledger: Ledger,
-    /// The workers whose last heartbeat has troubles.
+    /// The workers whose last heartbeat reported health conditions.
     pub(in crate::leader) troubled: BTreeSet<WorkerId>,
     /// The workers on which an attempt has reached its target.
     proven: BTreeSet<WorkerId>,
@@ -82,7 +83,7 @@ impl Health {
         self.lasted_ms(time, sweep, trial) >= EARLY_MS && !cluster.is_queued(sweep, trial)
     }
 
-    /// Whether other trials of a sweep get clearly further than that of an incident.
+    /// Whether other trials of a sweep get clearly further than the trial of an incident.
     fn works(&self, time: Time, sweep: &Sweep, incident: &Incident) -> bool {
         let results = [
             TrialState::Completed,
@@ -97,7 +98,8 @@ impl Health {
 }
 
 impl Leader {
-    /// Returns the commands that must come before the report of this end of a member.
+    /// Judges the end of a member. Returns the commands that must come before the report of that
+    /// end.
     pub(in crate::leader) fn judge_end(
         &mut self,
         time: Time,
@@ -111,6 +113,7 @@ impl Leader {
         else {
             return vec![];
         };
+
         self.health.ledger.now = time.now;
         let has_failed = matches!(end, AttemptEnd::Failed { .. });
         if has_failed || (trial.is_failing() && trial.has_failed()) {
@@ -120,22 +123,24 @@ impl Leader {
                 .into_iter()
                 .collect::<Vec<_>>();
         }
+
         let is_judged = matches!(
             trial.stop_request,
             Some(StopRequest::Prune { .. } | StopRequest::Converge { .. })
         );
-        // Another member may end without an error while the first one fails.
+        // Another member may end without an error while the first member fails.
         let has_reached = *end == AttemptEnd::Reached && member.attempt.member() == 0;
         if trial.is_failing() || !(has_reached || is_judged) {
             return vec![];
         }
+
         self.health.proven.insert(worker);
         self.record_success(time, cluster, id)
     }
 
-    /// A program fails as soon as it loses a peer, which may be long before the leader declares
-    /// that worker lost. Returns the commands that excuse the failed attempts which still have a
-    /// member on it. The machines of the other members are no longer suspect.
+    /// Returns the commands that excuse the failed attempts which still have a member on a lost
+    /// worker. A program fails as soon as it loses a peer, which may be long before the leader
+    /// declares the peer's worker lost. The machines of the other members are no longer suspect.
     pub(in crate::leader) fn excuse_peers_of(
         &mut self,
         cluster: &Cluster,
@@ -144,24 +149,26 @@ impl Leader {
         let Some(worker) = cluster.worker(lost) else {
             return vec![];
         };
+
         let mut commands = Vec::new();
         for id in worker.attempts().map(|(_, id)| id.without_member()) {
             let Some(trial) = cluster.current(id).filter(|trial| trial.has_failed()) else {
                 continue;
             };
             self.health.ledger.incidents.remove(&id);
-            // An excused failure counts against `retry.lost`. If that is used up, `retry.attempts`
-            // may still allow a restart.
+            // An excused failure counts against `retry.lost`. If `retry.lost` is used up,
+            // `retry.attempts` may still allow a restart.
             let may_restart = |sweep: &Sweep| trial.lost < sweep.spec.retry.lost;
             if cluster.sweep(id.trial.sweep).is_some_and(may_restart) {
                 let reason = format!("its worker {} was lost", worker.info.name);
                 commands.push(Command::Excuse { id, reason });
             }
         }
+
         commands
     }
 
-    /// Returns why a failure does not count.
+    /// Returns the reason why a failure is excused; `None` if it is not excused.
     fn judge_failure(
         &mut self,
         time: Time,
@@ -194,8 +201,8 @@ impl Leader {
             return may_restart.then_some(health_condition);
         }
 
-        // Of the members of a group, the first one that fails is the suspect. Events may also be
-        // repeated.
+        // Record only one incident per attempt. The first member of a group that fails is the
+        // suspect, and events may also be repeated.
         if !self.health.ledger.incidents.contains_key(&id) {
             let failure = failure.filter(|failure| may_be_the_machine(sweep, failure))?;
             if trial.is_failing()
@@ -204,10 +211,12 @@ impl Leader {
             {
                 return None;
             }
+
             let is_last = failure.fault().retry == Retry::Never
                 || trial.faults + 1 >= sweep.spec.retry.attempts;
             let runs_once = sweep.spec.program.iter().any(|program| program.runs_once)
                 || !sweep.spec.may_start_over();
+
             let incident = self.incident(time, cluster, worker, sweep, trial, end)?;
             self.record_incident(
                 time,
@@ -223,7 +232,7 @@ impl Leader {
         incident.is_excused.then(|| text.to_owned())
     }
 
-    /// What a worker reports about the machines and GPUs of an attempt.
+    /// A health condition that a worker reports for the machines or GPUs of an attempt.
     fn health_condition_of(&self, cluster: &Cluster, id: AttemptId) -> Option<String> {
         let mut holds = self.health_conditions(cluster);
         let has_image = cluster.sweep(id.trial.sweep)?.spec.has_image();
@@ -274,7 +283,8 @@ impl Leader {
         })
     }
 
-    /// `needs_excuse`: the trial would fail otherwise.
+    /// Adds an incident to the ledger, and decides whether to excuse it. `needs_excuse` says that
+    /// the trial would fail without an excuse.
     fn record_incident(
         &mut self,
         time: Time,
@@ -311,8 +321,9 @@ impl Leader {
                 let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
                 return has_gpu && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
             }
-            // It has failed on this worker twice, while other trials of its sweep have run well
-            // there in between.
+
+            // The trial itself is at fault if it has failed on this worker twice, while other
+            // trials of its sweep have run well there in between.
             let is_own_fault = |one: &&Incident| {
                 one.site.worker == incident.site.worker
                     && (one.verdict == Verdict::Cleared || one.is_of_gpus)
@@ -320,12 +331,14 @@ impl Leader {
             if earlier.iter().any(is_own_fault) {
                 return false;
             }
+
             let works = self.health.works(time, sweep, &incident);
             let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
             incident.awaits_repair
                 || (excuses == 0 && !has_moved && !seems_broken)
                 || ledger.is_suspect(id, &incident, works)
         };
+
         let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
         incident.is_excused = is_excused;
 
@@ -335,7 +348,8 @@ impl Leader {
     }
 
     /// Whether another trial has failed on the same GPU before, while another GPU of the worker did
-    /// better. Without that sign, the failure of a sweep's trial on the only machine counts.
+    /// better. Without that evidence, a sweep's trial that fails on the only machine is not
+    /// excused.
     fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
         let ledger = &self.health.ledger;
         let site = &incident.site;
@@ -347,6 +361,7 @@ impl Leader {
         });
         let starts = on_other_gpus.filter_map(|(other, ..)| cluster.current(other)?.limit_start());
         let oldest = starts.min();
+
         ledger.incidents.iter().any(|(other, one)| {
             let is_outlived = oldest.is_some_and(|start| {
                 let ended = one.started.0 + one.lasted_ms;
@@ -364,13 +379,14 @@ impl Leader {
         })
     }
 
-    /// An attempt has run well. Returns the commands that excuse the failures of its trial at other
-    /// sites.
+    /// Records that an attempt has run well. Returns the commands that excuse its trial's failures
+    /// at other sites.
     fn record_success(&mut self, time: Time, cluster: &Cluster, id: AttemptId) -> Vec<Command> {
         let started = cluster.current(id).and_then(Trial::limit_start);
         let Some(started) = started.filter(|_| !self.health.ledger.is_empty()) else {
             return vec![];
         };
+
         let sites = sites_of(cluster, id);
         let mut commands = Vec::new();
         for id in self.health.ledger.record_success(id, &sites, started) {
@@ -383,10 +399,12 @@ impl Leader {
                 self.quarantine(time, cluster, id.trial.sweep, charge);
             }
         }
+
         commands
     }
 
-    /// Executors of several trials have crashed on a worker, however late.
+    /// Quarantines a worker on which the executors of several trials have crashed, no matter how
+    /// late in their attempts.
     pub(in crate::leader) fn judge_crashes(
         &mut self,
         time: Time,
@@ -407,7 +425,7 @@ impl Leader {
         self.quarantine(time, cluster, sweep, charge)
     }
 
-    /// Sets a site aside, unless it is the last one on which this sweep can run.
+    /// Quarantines a site, unless it is the last site on which this sweep can run.
     fn quarantine(
         &mut self,
         time: Time,
@@ -420,25 +438,26 @@ impl Leader {
         if gpus.all(|slot| charge.site.gpus.contains(&slot.device)) {
             charge.site.gpus.clear();
         }
+
         self.health.ledger.now = time.now;
         self.can_spare(cluster, cluster.sweep(sweep)?, &charge.site)
             .then(|| self.health.ledger.quarantine(charge, time.wall))
     }
 }
 
-/// Whether the last checkpoint of a running trial is from another worker, on which something is
-/// closed now.
+/// Whether the last checkpoint of a running trial is from another worker, which now has a cordon.
 fn has_left_for_repair(cluster: &Cluster, trial: &Trial, now_on: WorkerId) -> bool {
     let saver = trial.last_checkpoint().map(|saved| saved.attempt);
     let mut records = trial.history.iter();
     let record = records.find(|record| Some(record.attempt.without_member()) == saver);
-    // A worker that was started again has other digits after the name of its machine.
+    // Match by machine name, because a restarted worker has different digits after the name of its
+    // machine.
     let has_saved = |one: &Cordon| record.is_some_and(|on| on.worker.contains(&one.machine));
     let mut cordons = cluster.cordons().iter();
     cordons.any(|one| one.worker != now_on && has_saved(one))
 }
 
-/// One for each worker of an attempt.
+/// The sites of an attempt, one for each of its workers.
 fn sites_of(cluster: &Cluster, id: AttemptId) -> Vec<Site> {
     let mut sites: BTreeMap<WorkerId, Vec<String>> = BTreeMap::new();
     for place in cluster.places_of(id) {

@@ -1,7 +1,7 @@
 //! Collects the [holds](crate::model::hold) on workers and GPUs, and keeps trials away from them.
 //!
-//! Closures and reported troubles always apply. What the leader has only concluded from failures
-//! gives way if a trial could run nowhere else.
+//! Cordons and reported health conditions always apply. A hold that the leader has only inferred
+//! from failures is ignored if a trial could run nowhere else.
 
 use std::borrow::Cow;
 use std::vec::IntoIter;
@@ -16,19 +16,19 @@ use crate::model::hold::{Cordon, Hold, HoldKind, machine_of};
 use crate::model::place::Place;
 use crate::placement::Load;
 
-/// The most holds that the reason of a waiting trial names.
+/// The most holds that are named in the reason why a trial waits.
 const NAMED_MAX: usize = 3;
 
-/// Where a trial has failed early.
+/// The slots that a trial avoids because it has failed early there.
 pub(in crate::leader) struct Exclusions {
-    /// It does not start on these.
+    /// The trial does not start on these slots.
     barred: Vec<SlotId>,
-    /// It takes these last.
+    /// The trial takes these slots last.
     last_resort: Vec<SlotId>,
 }
 
-/// All holds, also those on workers that are away. Without a leader, only what users have decided
-/// is known.
+/// All holds, including the holds on unreachable workers. Without a leader, only the holds that
+/// users have set are known.
 pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'a>> {
     let mut holds: Vec<Hold<'a>> = cluster.cordons().iter().map(Cordon::hold).collect();
     for worker in cluster.workers() {
@@ -48,7 +48,7 @@ pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'
 }
 
 impl Leader {
-    /// What workers report.
+    /// The holds for the health conditions that workers report.
     pub(in crate::leader) fn health_conditions<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -100,8 +100,8 @@ impl Leader {
         holds
     }
 
-    /// The slots that are closed or in trouble. A check that is under way does not count: it ends
-    /// in a moment.
+    /// The slots that are cordoned or have a health condition. A running health check does not
+    /// count, because it ends in a moment.
     pub(in crate::leader) fn unusable_slots(&self, cluster: &Cluster) -> Vec<SlotId> {
         let cordons = cluster.cordons().iter().map(Cordon::hold);
         let health_conditions = self.health_conditions(cluster).into_iter();
@@ -109,7 +109,7 @@ impl Leader {
         holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
     }
 
-    /// Whether a worker or a GPU is closed, in trouble or away, and may come back.
+    /// Whether any worker or GPU is cordoned, unhealthy or unreachable, and may come back.
     pub(in crate::leader) fn expects_repair(&self, cluster: &Cluster) -> bool {
         !cluster.cordons().is_empty()
             || !self.unusable_slots(cluster).is_empty()
@@ -117,7 +117,7 @@ impl Leader {
             || self.unreachable_workers(cluster).next().is_some()
     }
 
-    /// The slots on which pools should not count.
+    /// The slots that pools should not count as capacity.
     pub(in crate::leader) fn slots_set_aside(&self, cluster: &Cluster) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
         let quarantines = self.health.ledger.quarantines();
@@ -127,8 +127,8 @@ impl Leader {
         slots
     }
 
-    /// The slots that the sweep cannot use, and those in quarantine as far as it can do without
-    /// them.
+    /// The slots that the sweep cannot use, plus the quarantined slots as far as the sweep can run
+    /// without them.
     fn slots_out(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
         if sweep.spec.has_image() {
@@ -139,6 +139,7 @@ impl Leader {
             let workers = health_conditions.filter_map(|hold| cluster.worker(hold.worker));
             slots.extend(workers.flat_map(|worker| slots_of(worker, |_| true)));
         }
+
         for one in self.health.ledger.quarantines() {
             if one.charge.sweep.is_none_or(|id| id == sweep.id) {
                 let count = slots.len();
@@ -148,10 +149,11 @@ impl Leader {
                 }
             }
         }
+
         slots
     }
 
-    /// Whether a sweep can still run if this site is set aside, too.
+    /// Whether a sweep can still run if this site is quarantined, too.
     pub(in crate::leader) fn can_spare(
         &self,
         cluster: &Cluster,
@@ -162,8 +164,8 @@ impl Leader {
         self.can_start_without(cluster, sweep, &slots)
     }
 
-    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot do without
-    /// them.
+    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot run without
+    /// these slots and no incident waits for a repair.
     pub(in crate::leader) fn slots_at_incidents(
         &self,
         cluster: &Cluster,
@@ -174,6 +176,7 @@ impl Leader {
         for one in incidents.iter().filter(|one| one.is_of_gpus) {
             slots.extend(slots_at(cluster, &one.site));
         }
+
         for worker in cluster.workers() {
             let machine = machine_of(&worker.info);
             let is_here = |one: &&Incident| !one.is_of_gpus && one.machine == machine;
@@ -181,12 +184,13 @@ impl Leader {
                 slots.extend(slots_of(worker, |_| true));
             }
         }
+
         let all = [&self.slots_out(cluster, sweep)[..], &slots[..]].concat();
         let awaits_repair = incidents.iter().any(|one| one.awaits_repair);
         (awaits_repair || self.can_start_without(cluster, sweep, &all)).then_some(slots)
     }
 
-    /// The incidents of a trial that waits for another machine; otherwise none.
+    /// The open incidents of a trial, if the trial waits for another machine; otherwise empty.
     fn awaited(&self, trial: TrialId) -> Vec<&Incident> {
         let all = self.health.ledger.of_trial(trial).map(|(_, one)| one);
         let mut open: Vec<&Incident> = all.filter(|one| one.verdict == Verdict::Open).collect();
@@ -203,13 +207,14 @@ impl Leader {
         for hold in health_conditions.filter(|hold| hold.kind == HoldKind::Checking) {
             slots.extend(slots_held(cluster, &hold));
         }
+
         if self.health.ledger.of_sweep(sweep.id).next().is_some() {
             let only = sweep
                 .waiting()
                 .first()
                 .filter(|_| sweep.waiting().len() == 1);
-            // What holds for the only trial that wants slots holds for the sweep, so that it can
-            // reserve others.
+            // If only one trial wants slots, its exclusions apply to the whole sweep, so that the
+            // sweep can reserve other slots.
             let incidents = match only.filter(|_| sweep.trials_left() == 0) {
                 Some(number) => self.awaited(sweep.id_of(*number)),
                 None => self.health.ledger.pauses(sweep.id),
@@ -219,10 +224,11 @@ impl Leader {
                 slots.extend(more.unwrap_or_default());
             }
         }
+
         slots
     }
 
-    /// A load in which the barred slots of a sweep are taken.
+    /// The load with the barred slots of a sweep marked as taken.
     pub(in crate::leader) fn load_with_holds<'l>(
         &self,
         cluster: &Cluster,
@@ -236,7 +242,8 @@ impl Leader {
         load
     }
 
-    /// Whether a sweep may be kept from slots that others with the same needs can use.
+    /// Whether a sweep may be barred from slots that other sweeps with the same requirements can
+    /// use.
     pub(in crate::leader) fn has_own_holds(&self, sweep: SweepId) -> bool {
         let ledger = &self.health.ledger;
         ledger.of_sweep(sweep).any(|(_, one)| one.is_waiting())
@@ -245,8 +252,9 @@ impl Leader {
                 .any(|one| one.charge.sweep == Some(sweep))
     }
 
-    /// Where the only trial of a job does not want to run; empty for a search. Jobs of one queue
-    /// with the same answer fit the same slots.
+    /// The sites that a job's only trial must avoid, each with whether the trial waits for a
+    /// repair; empty for a search. Jobs of one queue with the same excluded sites fit the same
+    /// slots.
     pub(in crate::leader) fn sites_excluded_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
         let site = |one: &Incident| {
             let mut site = one.site.clone();
@@ -259,7 +267,7 @@ impl Leader {
         }
     }
 
-    /// `None` unless the trial has failed early.
+    /// The slots that a trial avoids; `None` unless the trial has failed early.
     pub(in crate::leader) fn exclusions(
         &self,
         cluster: &Cluster,
@@ -278,7 +286,7 @@ impl Leader {
         })
     }
 
-    /// Names the holds on what a sweep could use.
+    /// Names the holds on the workers and GPUs that a sweep could use.
     pub(in crate::leader) fn why_set_aside(
         &self,
         cluster: &Cluster,
@@ -293,6 +301,7 @@ impl Leader {
                 && (hold.device.is_none() || sweep.spec.resources.gpu > 0.0)
                 && worker.is_some_and(|worker| self.check_fit(sweep, worker).is_ok())
         });
+
         let line = |hold: &Hold<'_>| HoldDocument::of(cluster, hold).line(hold.name);
         let mut lines: Vec<String> = holds.iter().take(NAMED_MAX).map(line).collect();
         if holds.len() > NAMED_MAX {
@@ -323,7 +332,8 @@ impl Leader {
 }
 
 impl Exclusions {
-    /// Lets `take` choose from the free places that are not barred. The others stay in `free`.
+    /// Lets `take` choose from the free places that are not barred. The places that it does not
+    /// take stay in `free`.
     pub(in crate::leader) fn choose(
         &self,
         free: &mut IntoIter<Vec<Place>>,

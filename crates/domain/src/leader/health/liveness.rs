@@ -16,30 +16,33 @@ use crate::model::worker::WorkerInfo;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contact {
     pub connected: bool,
-    /// The description that it sent when it connected.
+    /// The description that the worker sent when it connected.
     pub info: Option<WorkerInfo>,
-    /// From its greeting.
+    /// The capabilities from the worker's greeting.
     pub capabilities: Option<Capabilities>,
-    /// When it last sent something. A new leader starts with a time in the future, which gives
-    /// workers longer to connect.
+    /// When the worker last sent a message. A new leader starts with a time in the future, which
+    /// gives workers longer to connect.
     pub last_message: Now,
-    /// The same time for users; `None` if this leader has never heard it.
+    /// The wall-clock time of the last message, to show to users; `None` if this leader has never
+    /// heard from the worker.
     pub last_heard: Option<WallMs>,
     /// See [`WorkerTimeouts::silent_ms`](crate::model::worker_timeouts::WorkerTimeouts::silent_ms).
     pub is_silent: bool,
-    /// When its last silence ended.
+    /// When the worker's last silence ended.
     pub returned: Option<Now>,
-    /// If its stream has closed before it was silent: how long after its last message.
+    /// How long after its last message the worker's stream closed. Only set if the stream closed
+    /// before the worker counted as silent.
     pub closed_after_ms: Option<u64>,
-    /// Whether an operator has ended the wait for it.
+    /// Whether an operator has ended the wait for the worker.
     pub is_given_up: bool,
     pub status: WorkerStatus,
     pub disk_full_since: Option<Now>,
-    /// Whether it runs as a job of a cluster.
+    /// Whether the worker runs as a job of a cluster.
     pub is_job: bool,
-    /// Whether another worker has started in its data directory since its last heartbeat.
+    /// Whether another worker has started in this worker's data directory since this worker's last
+    /// heartbeat.
     pub is_replaced: bool,
-    /// The earlier process whose closures it takes over when it joins.
+    /// The earlier worker process whose cordons this worker takes over when it joins.
     pub predecessor: Option<WorkerId>,
 }
 
@@ -83,8 +86,8 @@ impl Leader {
         self.contacts.get(&worker)
     }
 
-    /// What each worker can do. One that has not greeted this leader yet gets no trials anyway, and
-    /// is not said to lack anything.
+    /// The capabilities of each worker. A worker that has not greeted this leader yet gets no
+    /// trials anyway, so it is not reported as lacking any capability.
     pub(in crate::leader) fn capabilities(&self) -> impl Fn(WorkerId) -> Capabilities {
         |worker| {
             let greeted = self
@@ -125,7 +128,8 @@ impl Leader {
             if self.can_be_removed(cluster, replaced) {
                 actions.push(self.remove(time, cluster, replaced));
             } else if let Some(contact) = self.contacts.get_mut(&replaced) {
-                // Its connection may be dead, or the directory may be a copy.
+                // The replaced worker's connection may be dead, or the new worker's directory may
+                // be a copy.
                 contact.is_replaced = true;
             }
         }
@@ -161,10 +165,11 @@ impl Leader {
         self.health.record_heartbeat(time, worker, &status);
 
         let must_join = match cluster.worker(worker) {
-            // It was declared lost. If it is leaving, it only joins so that the ends of its
-            // attempts can be acknowledged.
+            // The worker was declared lost. A leaving worker only joins again so that the ends of
+            // its attempts can be acknowledged.
             None => !status.leaving || !status.attempts.is_empty(),
-            // It joined with an old heartbeat, and no longer has the event that is expected next.
+            // The worker joined with an old heartbeat, and no longer has the event that the leader
+            // expects next.
             Some(state) => state.next_event < status.first_unacknowledged,
         };
         let must_join = must_join && !self.is_changing(worker);
@@ -253,6 +258,7 @@ impl Leader {
                 order: Order::Leave,
             }];
         };
+
         let is_busy = !status.attempts.is_empty() || state.attempts().next().is_some();
         match state.admission {
             _ if self.is_changing(worker) => vec![],
@@ -273,7 +279,7 @@ impl Leader {
     }
 
     /// Whether a worker is disconnected and not being removed already. A connected worker is alive,
-    /// even if another one claims to replace it.
+    /// even if another worker claims to replace it.
     fn can_be_removed(&self, cluster: &Cluster, worker: WorkerId) -> bool {
         let connected = self.contacts.get(&worker).is_some_and(|c| c.connected);
         cluster.worker(worker).is_some() && !connected && !self.is_changing(worker)
@@ -288,11 +294,13 @@ impl Leader {
         let Some(contact) = self.contacts.get_mut(&worker) else {
             return vec![];
         };
+
         contact.connected = false;
         let silent_ms = time.now.since(contact.last_message);
         contact.closed_after_ms = (silent_ms < self.config.timeouts.silent_ms).then_some(silent_ms);
+
         if contact.status.leaving && contact.status.attempts.is_empty() {
-            // It has left as planned, so there is no need to wait for it.
+            // The worker has left as planned, so there is no need to wait for it.
             if let Some(info) = contact.info.clone() {
                 self.record_away(time, info);
             }
@@ -312,6 +320,7 @@ impl Leader {
         } else {
             (LostCause::WorkerGone, Command::Lose { worker, at })
         };
+
         let state = cluster.worker(worker).into_iter();
         let members: Vec<AttemptId> = state
             .flat_map(WorkerState::attempts)
@@ -320,6 +329,7 @@ impl Leader {
         for &id in &members {
             self.record_cut_short(time, cluster, worker, id);
         }
+
         let mut commands = self.excuse_peers_of(cluster, worker);
         commands.extend(self.guard_loss(cluster, worker));
         commands.extend(judge_loss(
@@ -347,7 +357,8 @@ impl Leader {
         self.change_worker(worker, commands.collect())
     }
 
-    /// Lets the worker's later events go on without one whose blobs cannot be confirmed now.
+    /// Postpones an event whose blobs cannot be confirmed now, so that the worker's later events
+    /// can proceed.
     pub(in crate::leader) fn event_waits(
         &mut self,
         time: Time,
@@ -359,17 +370,20 @@ impl Leader {
         if let Some(contact) = self.contacts.get_mut(&worker) {
             contact.hear(time);
         }
-        // Two events change nothing, so their blobs do not matter: one that is repeated, and a
+
+        // Two kinds of events change nothing, so their blobs do not matter: a repeated event, and a
         // checkpoint of an outdated attempt.
         let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
         let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
         if turn == Some(EventTiming::Past) || is_outdated {
             return self.events(time, cluster, worker, vec![(sequence, event)]);
         }
+
         let is_postponed = |state: &WorkerState| state.postponed.contains_key(&sequence);
         if cluster.worker(worker).is_some_and(is_postponed) {
             return vec![];
         }
+
         let command = Command::PostponeEvent {
             worker,
             sequence,
@@ -390,8 +404,8 @@ impl Leader {
             contact.hear(time);
         }
 
-        // Its attempts seem to have ended, but may be back by the time that these events are
-        // applied. The worker sends them again.
+        // The worker's attempts seem to have ended, but may be restored by the time these events
+        // are applied. Drop the events: the worker sends them again.
         if self.may_get_attempts_back(cluster, worker) {
             return vec![];
         }
@@ -400,8 +414,8 @@ impl Leader {
         let mut commands = Vec::with_capacity(events.len());
         let is_ending_job = |contact: &Contact| contact.is_job && contact.status.leaving;
         for (sequence, mut event) in events {
-            // `check_progress` may turn such an end into a failure, which says nothing about the
-            // machine.
+            // `check_progress` may turn a yielded attempt into a failure. Such a failure says
+            // nothing about the machine.
             let has_yielded =
                 matches!(&event, WorkerEvent::Ended { end, .. } if *end == AttemptEnd::Yielded);
             self.check_progress(time, cluster, worker, &mut event);
@@ -450,7 +464,7 @@ impl Leader {
         }
 
         let mut actions = vec![self.propose(commands, pending)];
-        // An attempt that ends frees its slot, so the next one can be proposed right away.
+        // An attempt that ends frees its slot, so the next attempt can be proposed right away.
         actions.extend(self.schedule(time, cluster));
         actions
     }

@@ -1,5 +1,5 @@
 //! Remembers lost workers for a while, so that users see what has happened, and trials that need
-//! them wait. A new leader does not know those of the last one.
+//! these workers wait. A new leader does not know which workers the previous leader has lost.
 
 use crate::cluster::{Cluster, WorkerState};
 use crate::id::{Now, WallMs, WorkerId};
@@ -10,7 +10,7 @@ use crate::model::worker::WorkerInfo;
 const REMEMBERED_MS: u64 = 3_600_000;
 /// For this long, a worker that was lost or has left is expected to come back.
 const AWAY_MS: u64 = 24 * 3_600_000;
-/// Maximum number of remembered workers. The oldest ones are forgotten.
+/// Maximum number of remembered workers. The oldest entries are forgotten first.
 const REMEMBERED_MAX: usize = 100;
 
 /// Why a worker was lost.
@@ -37,8 +37,8 @@ pub struct LostWorker {
 }
 
 impl Leader {
-    /// The workers that were lost recently and have not come back, oldest first. Not those that
-    /// have left as planned, or were started again.
+    /// The workers that were lost recently and have not come back, oldest first. Leaves out workers
+    /// that have left as planned or were restarted.
     pub fn lost_workers<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -47,8 +47,8 @@ impl Leader {
         lost.filter(|lost| cluster.worker(lost.info.worker).is_none())
     }
 
-    /// The workers that were lost or have left, and may come back. Not jobs: their pools say what
-    /// they can bring.
+    /// The workers that were lost or have left, and may come back. Leaves out workers that run as
+    /// jobs, because their pools report which workers they can provide.
     pub fn unreachable_workers<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -67,8 +67,8 @@ impl Leader {
         }
     }
 
-    /// A worker that is started again has a new id, but its name or its data directory tells which
-    /// one it was.
+    /// Records that a worker is back. A restarted worker has a new id, but its name or its data
+    /// directory identifies the earlier worker.
     pub(in crate::leader) fn record_return(
         &mut self,
         time: Time,
@@ -78,8 +78,8 @@ impl Leader {
         let count = self.away.len();
         self.away
             .retain(|(away, _)| away.name != info.name && Some(away.worker) != replaces);
-        // It stays away until the log has it. Otherwise work that waits for it would take GPUs of
-        // several models in that moment.
+        // The worker counts as unreachable until its join is in the log. Otherwise trials that wait
+        // for the worker would take a mix of GPU models in the meantime.
         if self.away.len() < count || replaces.is_some() {
             self.record_away(time, info.clone());
         }

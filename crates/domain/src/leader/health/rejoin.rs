@@ -1,5 +1,5 @@
-//! What a worker gets back when it returns: a new process the closures of the earlier one, and a
-//! lost process the attempts that it still runs.
+//! Restores the state of a worker that returns. A new worker process inherits the cordons of the
+//! earlier process, and a process that was declared lost gets back the attempts that it still runs.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::messages::order::WorkerStatus;
 use crate::model::hold::{Cordon, machine_of};
 use crate::model::worker::WorkerInfo;
 
-/// A new leader knows only those of trials in place, which cannot start elsewhere instead.
+/// An attempt that a lost worker may still be running. A new leader only knows the stranded
+/// attempts of trials that run in place, which cannot start elsewhere instead.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct Stranded {
     attempt: StrandedAttempt,
@@ -19,8 +20,8 @@ pub(in crate::leader) struct Stranded {
 }
 
 impl Leader {
-    /// The earlier process of a new worker, if it has closures. Call it before the return is
-    /// recorded.
+    /// The earlier process of a new worker, if that process has cordons. Call this before
+    /// [`Leader::record_return`].
     pub(in crate::leader) fn closed_predecessor(
         &self,
         cluster: &Cluster,
@@ -30,14 +31,16 @@ impl Leader {
         if cluster.cordons().is_empty() || cluster.worker(info.worker).is_some() {
             return None;
         }
+
         let is_gone = |id| self.contact(id).is_none_or(|contact| !contact.connected);
-        // A machine may have several workers. One whose past is known has nothing to do with the
-        // others.
+        // A machine may have several workers. A worker whose own past is known does not inherit
+        // from the other workers of its machine.
         let is_known = |id: WorkerId| {
             cluster.worker(id).is_some()
                 || self.unreachable_workers(cluster).any(|w| w.worker == id)
         };
         let has_past = is_known(info.worker) || replaces.is_some_and(is_known);
+
         let rank = |one: &Cordon| match one.worker {
             id if id == info.worker => Some(0),
             id if Some(id) == replaces => Some(1),
@@ -45,6 +48,7 @@ impl Leader {
             id if is_gone(id) && !has_past && one.machine == machine_of(info) => Some(3),
             _ => None,
         };
+
         let cordons = cluster.cordons().iter();
         let ranked = cordons.filter_map(|one| Some((rank(one)?, one.worker)));
         let best = ranked.min().map(|(_, id)| id);
@@ -115,8 +119,8 @@ impl Leader {
         })
     }
 
-    /// Leaves the attempts that a worker may keep out of its status, so that they are not stopped
-    /// while it joins again.
+    /// Removes the attempts that a worker may keep from its status, so that the leader does not
+    /// stop them while the worker rejoins.
     pub(in crate::leader) fn hide_resumable(
         &self,
         cluster: &Cluster,
@@ -142,6 +146,7 @@ impl Leader {
         let Some(contact) = self.contact(info.worker) else {
             return vec![];
         };
+
         let keep_closed = |from| Command::KeepClosed {
             from,
             to: info.worker,
@@ -151,6 +156,7 @@ impl Leader {
             members: one.members.clone(),
             at: time.wall,
         };
+
         let attempts = self.resumable(cluster, info.worker, &contact.status);
         let cordons = contact.predecessor.map(keep_closed).into_iter();
         cordons.chain(attempts.map(resume)).collect()

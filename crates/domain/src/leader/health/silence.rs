@@ -1,7 +1,7 @@
-//! Decides how long the leader waits for a worker that it does not hear (decision 0047).
+//! Decides how long the leader waits for a silent worker (decision 0047).
 //!
-//! A process that dies closes its connection, and is replaced at once. Any other silence may be the
-//! network's, while the worker trains on.
+//! A worker process that dies closes its connection, and is replaced at once. Any other silence may
+//! be a network problem, while the worker keeps training.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,13 @@ use crate::messages::command::Command;
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::time::time_text;
 
-/// The least time to connect again. The last message may be old already when a stream breaks, if a
-/// coordinator on its way has hung.
+/// The minimum time that a worker gets to reconnect. If a coordinator between the worker and the
+/// leader has hung, the last message may already be old when the stream breaks.
 const RECONNECT_MS_MIN: u64 = 2_000;
 
 impl Leader {
-    /// Marks silent workers, and gives up what has waited long enough.
+    /// Marks silent workers, and gives up on the workers and members that have been silent for too
+    /// long.
     pub(in crate::leader) fn review_silence(
         &mut self,
         time: Time,
@@ -39,11 +40,13 @@ impl Leader {
                 unheard.push(worker);
             }
         }
+
         if silent_count >= 2 && 2 * silent_count >= cluster.workers().count() {
-            // The workers of an outage return seconds apart.
+            // After an outage, the workers return seconds apart.
             self.outage_end = Now(time.now.0.saturating_add(self.config.start_grace_ms));
         }
         self.is_outage = time.now < self.outage_end;
+
         unheard
             .into_iter()
             .filter_map(|worker| self.review_worker(time, cluster, worker))
@@ -90,7 +93,7 @@ impl Leader {
         Some(self.remove(time, cluster, id))
     }
 
-    /// After how much silence a worker is lost, and why.
+    /// After how much silence a worker counts as lost, and the reason to record for the loss.
     fn limit_of(&self, contact: &Contact) -> (u64, Loss) {
         let timeouts = self.config.timeouts;
         if contact.is_given_up {
@@ -100,6 +103,7 @@ impl Leader {
             let least_ms = timeouts.lost_ms.min(closed_after_ms + RECONNECT_MS_MIN);
             return (timeouts.closed_ms.max(least_ms), Loss::Disconnected);
         }
+
         let ms = if contact.is_replaced {
             timeouts.replaceable_ms
         } else if self.is_outage {
@@ -107,6 +111,7 @@ impl Leader {
         } else {
             timeouts.lost_ms
         };
+
         (
             ms,
             if contact.info.is_some() {
@@ -123,10 +128,12 @@ impl Leader {
         let Some(spec) = cluster.sweep(member.trial.sweep).map(|sweep| &sweep.spec) else {
             return false;
         };
-        // A program in place cannot start again while a member may still run.
+        // A program that runs in place cannot restart while one of its members may still be
+        // running.
         if spec.runs_in_place() {
             return false;
         }
+
         let members_min = spec.resources.min_workers();
         let has_enough_others = || {
             let members = cluster.fleet().members(member);
@@ -145,8 +152,9 @@ impl Leader {
             .is_some_and(|contact| contact.answers() && contact.returned.is_none_or(is_long_ago))
     }
 
-    /// The excuse for an attempt on several workers that fails while one of them is silent, or has
-    /// just been. A program's own connections may time out sooner than the leader gives up.
+    /// The excuse for a multi-worker attempt that fails while one of its workers is silent, or has
+    /// just been silent. A program's own connections may time out before the leader gives up on the
+    /// worker.
     pub(super) fn silence_in_group(
         &self,
         time: Time,
@@ -160,6 +168,7 @@ impl Leader {
                 contact.is_silent || (contact.connected && !self.is_steady(time, **worker))
             })
         };
+
         let silent = workers
             .iter()
             .find(was_silent)
@@ -201,7 +210,7 @@ impl Leader {
         }
     }
 
-    /// If the leader waits for a silent worker: how long, and how to end the wait.
+    /// If the leader waits for a silent worker, explains for how long and how to end the wait.
     pub fn why_silent(&self, cluster: &Cluster, worker: WorkerId) -> Option<String> {
         let contact = self.contact(worker).filter(|contact| contact.is_silent)?;
         let name = &cluster.worker(worker)?.info.name;
@@ -210,6 +219,7 @@ impl Leader {
             .last_heard
             .map(|at| format!(" since {} UTC", &time_text(at)[11..19]))
             .unwrap_or_default();
+
         let others = if self.is_outage {
             ", like at least half of the fleet"
         } else {

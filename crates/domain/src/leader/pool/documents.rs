@@ -1,4 +1,4 @@
-//! The documents of pools, and what they say about a sweep that waits.
+//! The documents that describe pools, and a pool's explanation of why a sweep waits.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +16,17 @@ pub struct PoolDocument {
     pub kind: String,
     /// `starting`, `ready`, `full`, `busy`, `paused` or `unreachable`.
     pub state: String,
-    /// Why the cluster takes no more jobs or cannot be reached, or why the last job has failed.
+    /// Why the cluster accepts no more jobs or is unreachable, or why the last job has failed.
     pub reason: Option<String>,
-    /// The time until a pool that pauses tries again.
+    /// The time until a paused pool tries again.
     pub paused_seconds: Option<u64>,
     /// The output of the last job that has failed.
     pub last_lines: Vec<String>,
     pub max: usize,
     pub offers: Offer,
     pub jobs: Vec<JobDocument>,
-    /// The sweeps that its workers have turned out not to suit, each with the reason.
+    /// The sweeps that the pool's workers have turned out to be unable to run, each with the
+    /// reason.
     pub unsuitable: BTreeMap<String, String>,
 }
 
@@ -42,7 +43,7 @@ impl PoolDocument {
         self.jobs.iter().filter(|job| job.state == state).count()
     }
 
-    /// The jobs without a worker, such as `3 jobs waiting (Priority)`, and what has gone wrong.
+    /// Summarizes the jobs without a worker, such as `3 jobs waiting (Priority)`, and any problems.
     pub fn summary(&self) -> Vec<String> {
         let mut alike: BTreeMap<(&str, Option<&str>), usize> = BTreeMap::new();
         for job in self.jobs.iter().filter(|job| job.state != "working") {
@@ -50,6 +51,7 @@ impl PoolDocument {
                 .entry((&job.state, job.reason.as_deref()))
                 .or_default() += 1;
         }
+
         let text = |((state, reason), count): ((&str, Option<&str>), usize)| {
             let jobs = if count == 1 { "job" } else { "jobs" };
             let reason = reason
@@ -57,11 +59,13 @@ impl PoolDocument {
                 .unwrap_or_default();
             format!("{count} {jobs} {state}{reason}")
         };
+
         let pause = self.paused_seconds.map(|seconds| {
             let minutes = seconds.div_ceil(60);
             let name = &self.pool;
             format!("paused after repeated failures, for {minutes} min or until bonfire fleet resume {name}")
         });
+
         let jobs = alike.into_iter().rev().take(REASONS_MAX).map(text);
         jobs.chain(pause).chain(self.reason.clone()).collect()
     }
@@ -69,7 +73,7 @@ impl PoolDocument {
     /// Whether all workers of the pool together could run a trial of this spec.
     ///
     /// # Errors
-    /// What they lack.
+    /// Says what the pool's workers lack.
     pub fn check_fit(&self, spec: &Spec) -> Result<(), String> {
         let room = self
             .offers
@@ -84,7 +88,7 @@ impl PoolDocument {
         }
     }
 
-    /// What the pool does for a sweep that waits for slots.
+    /// Explains what the pool is doing for a sweep that waits for slots.
     pub fn explain(&self, sweep: &str, spec: &Spec) -> Option<String> {
         let name = &self.pool;
         if let Some(lack) = self
@@ -94,6 +98,7 @@ impl PoolDocument {
         {
             return Some(format!("pool {name} cannot run it: {lack}"));
         }
+
         let mut parts = self.summary();
         parts.extend(
             self.last_lines
@@ -103,6 +108,7 @@ impl PoolDocument {
         if self.count("working") >= self.max {
             parts.push(format!("it has its maximum of {} workers", self.max));
         }
+
         (!parts.is_empty()).then(|| format!("pool {name}: {}", parts.join(", ")))
     }
 }

@@ -1,32 +1,33 @@
-//! The life of one job, from the request until nothing is left of it.
+//! The lifecycle of one job, from its submission until it is cleaned up.
 
 use super::{ClusterError, JobState};
 use crate::id::Now;
 
-/// A job that the cluster has not listed for this long is gone. A single list may be incomplete.
+/// A job that the cluster has not listed for this long counts as gone. One listing is not enough,
+/// because a listing may be incomplete.
 const MISSING_MS_MAX: u64 = 30_000;
 /// Time for the worker of a running job to join.
 const JOIN_MS_MAX: u64 = 900_000;
 /// Time for a lost worker to come back, and for a job to end after its worker has left.
 const ABSENT_MS_MAX: u64 = 30_000;
-/// A job that is still there this long after it was stopped is stopped again.
+/// A job that still exists this long after it was stopped is stopped again.
 const END_MS_MAX: u64 = 300_000;
-/// Pause after a failure to stop a job. It doubles with each further one.
+/// The delay after a failure to stop a job. The delay doubles with each further failure.
 const STOP_PAUSE_MS: u64 = 5_000;
 const STOP_FAILURES_MAX: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AllocationPhase {
-    /// The cluster has not answered the request yet.
+    /// The cluster has not answered the submission yet.
     Submitting,
     Queued,
     Running,
     MustStop {
         at: Now,
     },
-    /// The cluster has not answered the request to stop it yet.
+    /// The cluster has not answered the request to stop the job yet.
     Stopping,
-    /// The cluster may still list it.
+    /// The job was stopped, but the cluster may still list the job.
     Stopped,
     Gone,
 }
@@ -36,15 +37,16 @@ pub(super) struct Allocation {
     pub phase: AllocationPhase,
     /// When the phase began.
     pub since: Now,
-    /// Why it waits, or cannot be stopped.
+    /// Why the job is queued, or why the job cannot be stopped.
     pub reason: Option<String>,
     pub has_joined: bool,
     pub has_worker: bool,
-    /// Why it has brought no worker. Taken when the job is stopped.
+    /// Why the job has produced no worker. The pool takes this value once the job is stopped.
     pub failure: Option<String>,
-    /// Whether the cluster has accepted it, as far as is known.
+    /// Whether the cluster has accepted the job, as far as is known.
     was_accepted: bool,
-    /// Whether the cluster has said that it has ended, or that there is no room for it.
+    /// Whether the cluster has said that the job has ended, or that there is no capacity for the
+    /// job.
     is_over: bool,
     absent_since: Option<Now>,
     missing_since: Option<Now>,
@@ -68,7 +70,7 @@ impl Allocation {
         }
     }
 
-    /// Whether the cluster has it, and it is still wanted.
+    /// Whether the cluster has the job, and the pool still wants the job.
     pub fn is_active(&self) -> bool {
         matches!(
             self.phase,
@@ -76,12 +78,12 @@ impl Allocation {
         )
     }
 
-    /// Whether a worker is to be expected from it.
+    /// Whether the job's worker is still expected to join.
     pub fn is_under_way(&self) -> bool {
         !self.has_joined && (self.is_active() || self.phase == AllocationPhase::Submitting)
     }
 
-    /// Whether it may count against a limit of the cluster.
+    /// Whether the job may count against a limit of the cluster.
     pub fn takes_room(&self) -> bool {
         !self.is_over
     }
@@ -98,7 +100,8 @@ impl Allocation {
         self.enter(now, AllocationPhase::MustStop { at: now });
     }
 
-    /// Stops it. This is only a failure of the pool if its worker has never joined.
+    /// Stops the job. This counts as a failure of the pool only if the job's worker has never
+    /// joined.
     fn fail(&mut self, now: Now, reason: &str) {
         self.failure = (!self.has_joined).then(|| reason.to_owned());
         self.stop(now);
@@ -109,23 +112,22 @@ impl Allocation {
         self.was_accepted = error.is_none();
         match error {
             None => self.enter(now, AllocationPhase::Queued),
-            // A part of it may exist, such as its secret.
+            // Stop the refused job anyway: a part of the job, such as its secret, may exist.
             Some(ClusterError::Full(_)) => {
                 self.is_over = true;
                 self.stop(now);
             }
-            // The next lists show whether the cluster has it.
+            // The next listings will show whether the cluster has the job.
             Some(ClusterError::Busy(error)) => {
                 self.reason = Some(error);
                 self.enter(now, AllocationPhase::Queued);
             }
-            // The answer may have been lost after the cluster had accepted the job, so it is
-            // stopped.
+            // The cluster may have accepted the job before the answer was lost, so stop the job.
             Some(ClusterError::Broken(error)) => self.fail(now, &error),
         }
     }
 
-    /// `state`: `None` if the cluster does not list the job.
+    /// Updates the job from a listing. `state` is `None` if the cluster does not list the job.
     pub fn listed(&mut self, now: Now, state: Option<&JobState>) {
         if self.phase == AllocationPhase::Stopped {
             match state {
@@ -143,8 +145,9 @@ impl Allocation {
         self.missing_since = state.is_none().then_some(missing_since);
         self.was_accepted |= state.is_some();
         self.is_over = !self.has_worker && state.is_some_and(JobState::is_over);
+
         match state {
-            // A connected worker shows more than a list.
+            // A connected worker is better evidence than a listing.
             _ if self.has_worker => self.enter(now, AllocationPhase::Running),
             Some(JobState::Queued(reason)) => {
                 self.reason.clone_from(reason);
@@ -163,9 +166,9 @@ impl Allocation {
         }
     }
 
-    /// Takes in whether its worker is in the fleet.
+    /// Records whether the job's worker is in the fleet.
     ///
-    /// - `is_lost`: its worker has gone without saying so.
+    /// - `is_lost`: the job's worker has disappeared without announcing that it leaves.
     pub fn observe(&mut self, now: Now, has_worker: bool, is_lost: bool, can_list: bool) {
         let has_left = self.has_worker && !has_worker && !is_lost;
         self.has_worker = has_worker;
@@ -173,9 +176,11 @@ impl Allocation {
         self.was_accepted |= has_worker;
         let absent_since = self.absent_since.unwrap_or(now);
         self.absent_since = (self.has_joined && !has_worker).then_some(absent_since);
+
         if !self.is_active() {
             return;
         }
+
         let has_begun = self.phase == AllocationPhase::Running || !can_list;
         if has_worker {
             self.reason = None;
@@ -189,7 +194,8 @@ impl Allocation {
         }
     }
 
-    /// Returns what went wrong.
+    /// Handles the reply to a request to stop the job. Returns an error message if something went
+    /// wrong.
     pub fn stopped(
         &mut self,
         now: Now,
@@ -208,6 +214,7 @@ impl Allocation {
             );
             return None;
         };
+
         let at = Now(now.0 + (STOP_PAUSE_MS << self.stop_failures));
         self.stop_failures += 1;
         if self.stop_failures >= STOP_FAILURES_MAX {
@@ -216,6 +223,7 @@ impl Allocation {
                 "cannot be stopped, and is given up: stop it yourself: {error}"
             ));
         }
+
         self.enter(now, AllocationPhase::MustStop { at });
         self.reason = Some(format!("cannot be stopped: {error}"));
         self.reason.clone()

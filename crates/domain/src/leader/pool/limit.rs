@@ -1,9 +1,9 @@
-//! The number of jobs that a cluster takes from a pool, as its refusals have shown.
+//! The number of jobs that a cluster accepts from a pool, as inferred from the cluster's refusals.
 
 use crate::id::Now;
 
-/// Time after a refusal until one more job is tried. Other jobs of the same user count against the
-/// limit too, and may have ended.
+/// The time after a refusal until the pool tries one more job. Other jobs of the same user count
+/// against the limit too, and may have ended by then.
 const RETRY_MS: u64 = 60_000;
 
 #[derive(Clone, Debug)]
@@ -11,12 +11,12 @@ pub(super) struct Limit {
     jobs: usize,
     refusal: String,
     refused_at: Now,
-    /// Whether it is time to try one more job. This stays so until the next refusal.
+    /// Whether it is time to try one more job. Stays true until the next refusal.
     pub is_due: bool,
 }
 
 impl Limit {
-    /// The cluster has refused a job while it had this many.
+    /// Records that the cluster refused a job while it had `jobs` jobs of the pool.
     pub fn new(now: Now, jobs: usize, refusal: String) -> Limit {
         Limit {
             jobs,
@@ -30,12 +30,12 @@ impl Limit {
         self.is_due = now.since(self.refused_at) >= RETRY_MS;
     }
 
-    /// The cluster has accepted a job, and has this many now.
+    /// Records that the cluster has accepted a job, and now has `jobs` jobs of the pool.
     pub fn raise(&mut self, jobs: usize) {
         self.jobs = self.jobs.max(jobs);
     }
 
-    /// How many jobs may be asked for in addition to these.
+    /// How many more jobs the pool may submit if it already has `jobs` jobs.
     pub fn room(&self, jobs: usize) -> usize {
         (self.jobs + usize::from(self.is_due)).saturating_sub(jobs)
     }

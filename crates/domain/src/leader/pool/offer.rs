@@ -1,4 +1,4 @@
-//! What the worker of a pool is expected to have.
+//! The resources that a pool's workers are expected to have.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use crate::placement::{
 };
 use crate::spec::{ModelSpec, Spec};
 
-/// What each worker of a pool has, according to its configuration.
+/// The resources of each worker of a pool, according to the pool's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// Slots without a GPU.
     pub slots: u16,
     pub gpus: u16,
-    /// In bytes. `None`: enough for any trial.
+    /// The memory in bytes. `None` means enough for any trial.
     pub memory: Option<u64>,
     pub labels: BTreeMap<String, String>,
 }
@@ -28,14 +28,14 @@ impl Offer {
     /// How many members of attempts of this spec one worker can run at a time.
     ///
     /// # Errors
-    /// What the workers lack.
+    /// Says what the pool's workers lack.
     pub fn check_fit(&self, spec: &Spec) -> Result<usize, Unschedulable> {
         let worker = self.worker_for(spec);
         check_fit(spec, &worker.labels, worker.memory, &worker.slots)
     }
 
-    /// The expected worker. What a configuration cannot tell, such as the models in its binary, is
-    /// assumed to suit the spec.
+    /// The worker that the pool is expected to provide. Whatever the configuration cannot tell,
+    /// such as the models in the worker's binary, is assumed to suit the spec.
     pub(super) fn worker_for(&self, spec: &Spec) -> WorkerInfo {
         let mut assumed = vec![PROGRAMS.to_owned(), TORCH.to_owned()];
         if let ModelSpec::Custom { name, .. } = &spec.model {

@@ -1,5 +1,5 @@
-//! Decides how many jobs each pool needs: places the waiting trials on free slots, then on jobs
-//! that are under way, then on new jobs.
+//! Decides how many jobs each pool needs. The plan places the waiting trials first on free slots,
+//! then on submitted jobs whose worker has not joined yet, then on new jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,17 @@ pub(super) struct Supply<'a> {
     pub offer: &'a Offer,
     /// Jobs whose workers have not joined yet.
     pub under_way: usize,
-    /// Further jobs that it may ask for.
+    /// The number of further jobs that the pool may submit.
     pub room: usize,
-    /// Sweeps that its workers have turned out not to suit.
+    /// Sweeps that the pool's workers have turned out to be unable to run.
     pub unsuitable: BTreeSet<&'a str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AllocationPlan {
-    /// For each pool, the jobs that should be under way.
+    /// For each pool, the desired number of jobs whose worker has not joined yet.
     pub jobs: Vec<usize>,
-    /// Idle workers of pools that a group needs.
+    /// Idle pool workers that must stay, because a group needs them.
     pub keep: BTreeSet<WorkerId>,
 }
 
@@ -44,7 +44,7 @@ struct Coming {
 struct Suitable {
     pool: usize,
     worker: WorkerInfo,
-    /// The members that fit on one worker.
+    /// The number of members that fit on one worker.
     members: usize,
 }
 
@@ -71,7 +71,8 @@ pub(super) fn decide_jobs(situation: &PoolSituation, supplies: &[Supply<'_>]) ->
                 .map(|pool| coming[pool.pool].room_for(demand, pool));
             wanted = wanted.min(whole_groups(here + later.sum::<usize>(), demand.group));
             if wanted > here {
-                // Also those of another class: it may become the largest one.
+                // Also keep workers of other numerics classes, because another class may become the
+                // largest.
                 let needed = present.iter().filter(|(machine, load)| {
                     machine.job().is_some()
                         && machine.info.labels.contains_key(POOL_LABEL)
@@ -100,8 +101,8 @@ pub(super) fn decide_jobs(situation: &PoolSituation, supplies: &[Supply<'_>]) ->
     AllocationPlan { jobs, keep }
 }
 
-/// In the order of the configuration. Trials without a GPU only use pools with GPUs if no other one
-/// suits them.
+/// The pools that can run a sweep's trials, in the order of the configuration. Trials without a GPU
+/// use pools with GPUs only if no other pool suits these trials.
 fn suitable_pools(demand: &SweepDemand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
     let check = |(pool, supply): (usize, &Supply<'_>)| {
         let worker = supply.offer.worker_for(&demand.spec);
@@ -113,6 +114,7 @@ fn suitable_pools(demand: &SweepDemand, supplies: &[Supply<'_>]) -> Vec<Suitable
             members,
         })
     };
+
     let mut suitable: Vec<Suitable> = supplies.iter().enumerate().filter_map(check).collect();
     let has_no_gpus = |pool: &Suitable| supplies[pool.pool].offer.gpus == 0;
     if suitable.iter().any(has_no_gpus) {
@@ -136,8 +138,8 @@ fn take_present(demand: &SweepDemand, machine: &Machine, load: &mut Load, wanted
     }
 }
 
-/// The numerics class with room for the most members, and their number. Programs may mix classes,
-/// so they have none.
+/// The numerics class with capacity for the most members, and that number of members. The class is
+/// `None` for a program, because programs may mix classes.
 fn largest_class<'a>(demand: &SweepDemand, present: &[Present<'a>]) -> (Option<&'a str>, usize) {
     let mut classes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for (machine, load) in present {
@@ -153,7 +155,7 @@ fn largest_class<'a>(demand: &SweepDemand, present: &[Present<'a>]) -> (Option<&
     largest.unwrap_or_default()
 }
 
-/// How many of these members can be part of a group.
+/// How many of these members fit into groups of an allowed size.
 fn whole_groups(members: usize, group_size: (usize, usize)) -> usize {
     let (min, max) = group_size;
     match members % max {
@@ -163,7 +165,7 @@ fn whole_groups(members: usize, group_size: (usize, usize)) -> usize {
 }
 
 impl Coming {
-    /// The members that could still be placed.
+    /// The number of members that could still be placed on this pool.
     fn room_for(&self, demand: &SweepDemand, pool: &Suitable) -> usize {
         let room = |load: &Load| {
             take_free(
@@ -178,8 +180,8 @@ impl Coming {
         on_planned + (self.jobs_max - self.jobs.len()) * pool.members
     }
 
-    /// Places up to `wanted` members, and adds jobs until there are `jobs_max`. Returns the number
-    /// of members that have a place.
+    /// Places up to `wanted` members, adding jobs as needed up to a total of `jobs_max`. Returns
+    /// the number of members that were placed.
     fn take(
         &mut self,
         demand: &SweepDemand,
@@ -203,6 +205,7 @@ impl Coming {
                 );
             }
         }
+
         while taken < wanted && self.jobs.len() < jobs_max.min(self.jobs_max) {
             let mut load = Load::new();
             taken += take_free(

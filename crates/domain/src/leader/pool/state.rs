@@ -1,4 +1,4 @@
-//! One pool: its jobs, its failures, and how fast it asks the cluster.
+//! The state of one pool: its jobs, its failures, and the rate of its requests to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +10,24 @@ use crate::id::Now;
 use crate::leader::pool::{JobDocument, PoolDocument};
 use crate::placement::check_fit;
 
-/// At most this many jobs are under way, or as many as have a worker.
+/// Maximum number of submitted jobs whose worker has not joined yet. If more jobs than this have a
+/// worker, the number of those jobs is the maximum instead.
 const UNDER_WAY_MAX: usize = 32;
-/// A waiting job is cancelled after nothing has needed it for this long, or for the idle time of
-/// the pool if that is shorter.
+/// A queued job is cancelled after nothing has needed the job for this long, or for the pool's idle
+/// time if that is shorter.
 const SURPLUS_MS_MAX: u64 = 60_000;
-/// Time between two lists of the jobs: usually, while a job is expected to change, and at least
-/// while a command waits for their end.
+/// The intervals at which a pool lists its jobs. `LIST_MS` is the usual interval, and
+/// `LIST_SOON_MS` applies while a job is expected to change. `LIST_RELEASED_MS` is the minimum
+/// while a command waits for the jobs to end.
 const LIST_MS: u64 = 30_000;
 const LIST_SOON_MS: u64 = 10_000;
 const LIST_RELEASED_MS: u64 = 2_000;
 /// How long after its last change a job without a worker is expected to change again.
 const CHANGING_MS: u64 = 30_000;
-/// A pool pauses after this many jobs in a row have brought no worker, and gives up on a sweep that
-/// this many workers cannot run.
+/// A pool pauses after this many jobs in a row have produced no worker. A pool also gives up on a
+/// sweep that this many of its workers cannot run.
 const FAILURES_MAX: usize = 3;
-/// The first pause. Each further one is twice as long.
+/// The length of a pool's first pause. Each further pause is twice as long.
 const PAUSE_MS: u64 = 300_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
@@ -35,14 +37,14 @@ pub(super) struct Pool {
     jobs: BTreeMap<String, Allocation>,
     /// Jobs whose worker has just joined.
     joined: Vec<String>,
-    /// The result of the last list; `None` before the first one.
+    /// When the jobs were last listed, and the result. `None` before the first listing.
     listed: Option<(Now, Result<(), ClusterError>)>,
     is_listing: bool,
-    /// Set while the cluster takes fewer jobs than are needed.
+    /// Set while the cluster accepts fewer jobs than the pool needs.
     limit: Option<Limit>,
     surplus_since: Option<Now>,
     failures: Failures,
-    /// By the name of the sweep.
+    /// The workers that cannot run a sweep, by the name of the sweep.
     misfits: BTreeMap<String, IncompatibleWorkers>,
     is_released: bool,
 }
@@ -57,7 +59,7 @@ struct Failures {
     last_lines: String,
 }
 
-/// Workers that cannot run a sweep, although the configuration says so.
+/// Workers that cannot run a sweep, although the pool's configuration says that they can.
 #[derive(Clone, Debug, Default)]
 struct IncompatibleWorkers {
     jobs: BTreeSet<String>,
@@ -96,7 +98,7 @@ impl Pool {
         self.is_released = true;
     }
 
-    /// Returns what went wrong.
+    /// Handles the reply to a request. Returns an error message if something went wrong.
     pub fn receive(&mut self, now: Now, reply: Reply) -> Option<String> {
         match reply {
             Reply::Listed(result) => {
@@ -130,7 +132,8 @@ impl Pool {
         }
     }
 
-    /// Returns the error, unless the cluster has failed before.
+    /// Records the result of listing the jobs. Returns the error message, unless the previous
+    /// result was an error too.
     fn set_listed(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
         let was_reachable = self.list_error().is_none();
         self.listed = Some((now, result));
@@ -142,8 +145,8 @@ impl Pool {
         self.listed.as_ref()?.1.as_ref().err()
     }
 
-    /// Takes in what the answer to a new job says about the cluster. Returns what is new and holds
-    /// the pool up.
+    /// Records what the reply to a job submission says about the cluster. Returns a message if a
+    /// new problem blocks the pool.
     fn started(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
         match result {
             Ok(()) => {
@@ -157,14 +160,14 @@ impl Pool {
                 let reason = limit.reason();
                 self.limit.replace(limit).is_none().then_some(reason)
             }
-            // Nothing more is asked for until a list has come.
+            // The pool submits no more jobs until a listing succeeds.
             Err(busy @ ClusterError::Busy(_)) => self.set_listed(now, Err(busy)),
-            // It is counted when the job is stopped.
+            // This failure is counted when the job is stopped.
             Err(ClusterError::Broken(_)) => None,
         }
     }
 
-    /// Takes in the workers of the fleet, by the names of their jobs.
+    /// Updates the pool from the fleet's workers. `workers` is keyed by job name.
     pub fn observe(
         &mut self,
         now: Now,
@@ -183,18 +186,20 @@ impl Pool {
                 self.failures = Failures::default();
             }
         }
+
         if let Some(limit) = &mut self.limit {
             limit.observe(now);
         }
         self.failures.paused_until.take_if(|until| now >= *until);
         self.misfits
             .retain(|_, misfit| now.since(misfit.at) < PAUSE_MS_MAX);
+
         for demand in situation.demands.iter().filter(|_| !own.is_empty()) {
             self.check_workers(now, demand, &own);
         }
     }
 
-    /// Notes it if none of the pool's workers could ever run the trials of a sweep.
+    /// Records a mismatch if none of the pool's workers could ever run the trials of a sweep.
     fn check_workers(&mut self, now: Now, demand: &SweepDemand, workers: &[&Machine]) {
         let lacks = workers
             .iter()
@@ -203,9 +208,11 @@ impl Pool {
             self.misfits.remove(&demand.sweep);
             return;
         };
+
         if self.settings.offer.check_fit(&demand.spec).is_err() {
             return;
         }
+
         let misfit = self.misfits.entry(demand.sweep.clone()).or_default();
         for (job, reason) in lacks {
             if misfit.jobs.len() < FAILURES_MAX && misfit.jobs.insert(job.to_owned()) {
@@ -215,7 +222,7 @@ impl Pool {
         }
     }
 
-    /// The sweeps for which the pool asks for no more jobs, each with the reason.
+    /// The sweeps for which the pool submits no more jobs, each with the reason.
     fn unsuitable(&self) -> impl Iterator<Item = (&str, &str)> {
         let enough = FAILURES_MAX.min(self.settings.max);
         let misfits = self
@@ -233,12 +240,14 @@ impl Pool {
         let is_open = matches!(self.listed, Some((_, Ok(()))))
             && self.failures.paused_until.is_none()
             && !self.is_released;
+
         let mut room = self.settings.max.saturating_sub(self.jobs.len());
-        // When more jobs are tried, the plan must see all the room, or a group that needs several
-        // of them would get none.
+        // When it is time to probe the cluster's limit, the plan must see the pool's full capacity.
+        // Otherwise a group that needs several more jobs would get no job.
         if let Some(limit) = self.limit.as_ref().filter(|limit| !limit.is_due) {
             room = room.min(limit.room(self.count(Allocation::takes_room)));
         }
+
         Supply {
             offer: &self.settings.offer,
             under_way: self.count(Allocation::is_under_way),
@@ -247,8 +256,8 @@ impl Pool {
         }
     }
 
-    /// Brings the number of jobs that are under way closer to `wanted`, and cleans up after those
-    /// that have ended.
+    /// Brings the number of jobs whose worker is still expected closer to `wanted`, and cleans up
+    /// after jobs that have ended.
     pub fn act(
         &mut self,
         now: Now,
@@ -260,14 +269,15 @@ impl Pool {
         let under_way = self.count(Allocation::is_under_way);
         self.cancel_surplus(now, under_way.saturating_sub(wanted));
 
-        // After a pause, one job shows whether the pool works again.
+        // After a pause, a single job tests whether the pool works again.
         let under_way_max = if self.failures.count >= FAILURES_MAX {
             1
         } else {
             UNDER_WAY_MAX.max(self.count(|job| job.has_worker))
         };
 
-        // A failure that is not counted yet may be the one that pauses the pool.
+        // Submit nothing while a failure is not counted yet, because that failure may pause the
+        // pool.
         let is_failing = self.count(|job| job.failure.is_some()) > 0;
         self.limit
             .take_if(|limit| limit.is_due && wanted <= under_way);
@@ -285,7 +295,8 @@ impl Pool {
             requests.push(Request::Start { job });
         }
 
-        // Attempts to stop a job are limited, so none is spent on a cluster that does not answer.
+        // The number of tries to stop a job is limited, so do not waste a try on a cluster that
+        // does not answer.
         let can_stop =
             self.is_released || !matches!(self.list_error(), Some(ClusterError::Busy(_)));
         self.jobs.retain(|name, job| {
@@ -300,8 +311,8 @@ impl Pool {
                     requests.push(Request::Stop { job, has_failed });
                 }
                 AllocationPhase::Gone => {
-                    // The failures may have been refusals for lack of the room that this job
-                    // leaves.
+                    // The failures may have been refusals for lack of capacity, and this job frees
+                    // capacity.
                     self.failures.paused_until.take_if(|_| job.has_joined);
                     requests.push(Request::Forget { job: name.clone() });
                 }
@@ -318,17 +329,19 @@ impl Pool {
         requests
     }
 
-    /// Cancels the jobs that have waited least, once there have been too many for a while.
+    /// Cancels the most recently queued jobs, once there have been too many jobs for a while.
     fn cancel_surplus(&mut self, now: Now, surplus: usize) {
         let since = self.surplus_since.unwrap_or(now);
         self.surplus_since = (surplus > 0).then_some(since);
         if surplus == 0 || now.since(since) < SURPLUS_MS_MAX.min(self.settings.idle_ms) {
             return;
         }
+
         let jobs = self.jobs.values_mut();
         let mut queued: Vec<&mut Allocation> = jobs
             .filter(|job| job.phase == AllocationPhase::Queued && !job.has_joined)
             .collect();
+
         queued.sort_by_key(|job| job.since);
         queued
             .into_iter()
@@ -338,8 +351,8 @@ impl Pool {
         self.surplus_since = None;
     }
 
-    /// Clusters are shared, so they are only asked about what no worker shows, and more often only
-    /// while a change is expected.
+    /// Whether it is time to list the jobs. Clusters are shared, so a pool polls only for what no
+    /// worker shows, and polls more often only while a change is expected.
     fn must_list(&self, now: Now) -> bool {
         if !self.settings.can_list || self.is_listing {
             return false;
@@ -347,6 +360,7 @@ impl Pool {
         let Some((at, result)) = &self.listed else {
             return true;
         };
+
         let pause_ms = |job: &Allocation| match now.since(job.since) {
             ms if self.is_released => Some((ms / 2).clamp(LIST_RELEASED_MS, LIST_SOON_MS)),
             _ if job.has_worker && job.is_active() => None,
@@ -354,6 +368,7 @@ impl Pool {
             ms if ms <= CHANGING_MS => Some(LIST_SOON_MS),
             _ => Some(LIST_MS),
         };
+
         let mut pauses = self
             .jobs
             .values()
@@ -431,6 +446,7 @@ fn lack(demand: &SweepDemand, worker: &Machine) -> Option<String> {
     if let Err(skip) = worker.capabilities.check(&demand.spec) {
         return Some(skip.to_string());
     }
+
     let time = worker.time.filter(|time| time.total_ms < demand.save_ms)?;
     Some(format!(
         "a trial saves no checkpoint and needs more than the {} s that a job has for it; give the jobs more time, or save checkpoints",

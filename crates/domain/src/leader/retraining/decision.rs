@@ -1,9 +1,9 @@
 //! Decides the next step of a retraining.
 //!
-//! Each step may be repeated by a leader that does not know whether it has happened. Sweeps are
-//! submitted with a request that follows from the record, so the log creates each once. A version
-//! is registered in the same write that stores the record, and that write is refused if the record
-//! has changed since it was read.
+//! A leader may repeat any step when it does not know whether the step has happened. A sweep is
+//! submitted with a request ID derived from the retraining's record, so the log creates the sweep
+//! only once. A model version is registered in the same write that stores the record, and that
+//! write is refused if the record has changed since it was read.
 
 use serde_json::json;
 
@@ -14,8 +14,8 @@ use crate::messages::command::{Command, SweepAction};
 use crate::model::origin::Origin;
 use crate::spec::{DeploymentSpec, Notify, RETRAINING_TAG, Spec, check};
 
-/// The share of different predictions at which a rollout is rolled back, unless labels have shown
-/// that the new version is better.
+/// The percentage of differing predictions at which a rollout is rolled back, unless labels have
+/// shown that the new version is better.
 const DIFFER_PERCENT: u8 = 10;
 
 /// What the leader knows about a deployment.
@@ -27,8 +27,7 @@ pub struct DeploymentSituation<'a> {
     pub spec: Option<&'a str>,
     /// The version that the deployment serves now.
     pub served: Option<i64>,
-    /// Whether this or another deployment serves the newest version of the model, whichever that
-    /// is.
+    /// Whether this or another deployment always serves the newest version of the model.
     pub is_newest_served: bool,
     /// The newest rollout of the model.
     pub rollout: Option<&'a Rollout>,
@@ -40,7 +39,7 @@ pub struct DeploymentSituation<'a> {
 pub struct Rollout {
     pub version: i64,
     pub is_promoted: bool,
-    /// How it has ended; `None` while it has not.
+    /// How the rollout ended; `None` while it is in progress.
     pub end: Option<String>,
 }
 
@@ -48,28 +47,29 @@ pub struct Rollout {
 pub struct RolloutSettings {
     pub alias: String,
     pub version: i64,
-    /// Shares in percent.
+    /// The canary's shares of traffic, in percent.
     pub steps: Vec<u8>,
     pub differ: u8,
     pub shadow: bool,
     pub step_time_ms: Option<u64>,
 }
 
-/// If a step is refused for another reason than a name that is taken, the retraining ends with that
-/// reason.
+/// One step of a retraining. If a step is refused for any reason but a name conflict, the
+/// retraining ends with that reason.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RetrainingStep {
     Submit(Command),
     /// The only step that may be refused without consequences.
     Resume(Command),
     Store(Retraining),
-    /// Stores the record, with the number of the version that the same write registers.
+    /// Registers a model version and, in the same write, stores the record with that version's
+    /// number.
     Register(Retraining, Package),
     /// Stores the record, and starts a rollout in the same write.
     RollOut(Retraining, RolloutSettings),
 }
 
-/// The next step; `None` if there is nothing to do now.
+/// Returns the retraining's next step, or `None` if there is nothing to do now.
 pub fn decide(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<RetrainingStep> {
     let step = match retraining.state {
         State::Wanted | State::Judging => run_job(retraining, now),
@@ -86,8 +86,8 @@ pub fn decide(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<
     step.unwrap_or_else(|reason| Some(RetrainingStep::Store(retraining.end(reason, now.time()))))
 }
 
-/// The command that stops or deletes the sweep of a job that is no longer needed. One that has
-/// failed stays, for its log.
+/// The command that stops or deletes the sweep of a job that is no longer needed. A failed sweep is
+/// kept for its log.
 pub fn remove_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<Command> {
     let jobs = [
         RetrainingTask::Choose,
@@ -107,7 +107,7 @@ pub fn remove_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Opt
     })
 }
 
-/// A step, nothing, or the reason why the retraining ends.
+/// The next step, nothing to do, or the reason why the retraining ends.
 type RetrainingDecision = Result<Option<RetrainingStep>, String>;
 
 impl RetrainingTask {
@@ -125,7 +125,7 @@ impl DeploymentSituation<'_> {
         i64::try_from(self.at.0).unwrap_or(i64::MAX)
     }
 
-    /// - `purpose`: differs between the sweeps of a retraining.
+    /// Derives the request ID of a sweep. `purpose` distinguishes the sweeps of a retraining.
     fn request(&self, retraining: &Retraining, purpose: &str) -> u64 {
         let name = self.name;
         let number = retraining.number;
@@ -142,7 +142,7 @@ impl DeploymentSituation<'_> {
     fn submit(&self, request: u64, spec: &Spec, dataset: Option<Digest>) -> RetrainingStep {
         RetrainingStep::Submit(Command::SubmitSweep {
             request,
-            // With the log index in it, a name that is taken only delays the start.
+            // The name contains the log index, so a name conflict only delays the start.
             name: format!("{}-{}", spec.name, self.cluster.applied().0),
             spec: spec.canonical(),
             dataset,
@@ -164,8 +164,8 @@ impl DeploymentSituation<'_> {
         })
     }
 
-    /// A new version was only compared with the one that was served, and must not replace a user's
-    /// later choice.
+    /// Fails if the served version has changed. The new version was only compared with the version
+    /// served earlier, and must not replace a user's later choice.
     fn check_served(&self, retraining: &Retraining) -> Result<(), String> {
         match self.served {
             served if served == retraining.served => Ok(()),
@@ -184,6 +184,7 @@ fn run_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retraining
         let request = now.request(retraining, job.name());
         return Ok(Some(now.submit(request, &spec, None)));
     };
+
     match sweep.state {
         // A command such as `run` pauses the sweeps that it finds in its data directory.
         SweepState::Paused => Ok(Some(RetrainingStep::Resume(
@@ -209,6 +210,7 @@ fn job_spec(
         "retry": { "attempts": 3, "lost": 1_000 },
         "tracking": { "tags": { RETRAINING_TAG: name } },
     });
+
     let mut spec = check(spec.to_string().as_bytes(), &[]).map_err(|problems| {
         problems
             .iter()
@@ -216,7 +218,8 @@ fn job_spec(
             .collect::<Vec<_>>()
             .join("; ")
     })?;
-    // The workers that may train the model also have the binary of a custom one.
+
+    // The workers that may train the model also have the binary that a custom model needs.
     spec.resources.labels = now.stored_spec()?.resources.labels;
     Ok(spec)
 }
@@ -288,6 +291,7 @@ fn await_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
         .sweep_named(name)
         .and_then(|id| now.cluster.sweep(id))
         .ok_or_else(|| format!("{name} is deleted"))?;
+
     let needs_refit = |data: &Data| data.held_out.is_some() || data.served_is_refitted;
     let is_refitted = retraining.data.iter().any(needs_refit);
     let next = match sweep.state {
@@ -301,7 +305,8 @@ fn await_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
     Ok(Some(RetrainingStep::Store(retraining.in_state(next))))
 }
 
-/// The servers of a deployment without an alias switch to each version that is registered.
+/// Refuses a doubtful model if registering would serve it: the servers of a deployment without an
+/// alias switch to every newly registered version.
 fn check_may_register(
     retraining: &Retraining,
     now: &DeploymentSituation<'_>,
@@ -319,10 +324,12 @@ fn check_may_register(
 fn register(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     now.check_served(retraining)?;
     check_may_register(retraining, now)?;
+
     let package = retraining
         .package
         .clone()
         .ok_or("the files of the new version are unknown")?;
+
     let registered = match now.deployment.selector() {
         Some(_) => retraining.in_state(State::Registered),
         None => Retraining {
@@ -340,12 +347,12 @@ fn roll_out(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrainin
         .zip(retraining.version)
         .ok_or("the deployment no longer has an alias and monitor.on_drift")?;
 
-    // In the shadow, a version answers no client until a user promotes it.
+    // In shadow mode, a version answers no client until a user promotes the version.
     let shadow = on_drift.shadow.unwrap_or(false);
     if let Some(doubt) = retraining.doubt().filter(|_| !shadow) {
         let model = now.deployment.model.split('@').next().unwrap_or_default();
         let command = match retraining.other_classes {
-            // A canary release would roll it back for its different predictions.
+            // A canary release would roll the version back because its predictions differ.
             Some(_) => format!("model alias {model}@{version} {alias}"),
             None => format!("deploy {model}@{version} --alias {alias}"),
         };

@@ -1,7 +1,7 @@
-//! Reservations and backfill: keeps slots for a trial that does not fit yet, so that smaller trials
-//! do not take the slots again and again.
+//! Reservations and backfill. The scheduler reserves slots for a trial that does not fit yet, so
+//! that smaller trials cannot starve it.
 //!
-//! Kept slots run other trials meanwhile, if these end before the slots are needed.
+//! In the meantime, reserved slots run other trials that will end before the slots are needed.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::leader::{Leader, Pending};
 use crate::model::place::Place;
 use crate::placement::{CPU, Load, holds_slots_alone, takes_several};
 
-/// An attempt without `limits.time` is expected to last this many lengths of a short job: by
-/// default three weeks.
+/// The assumed duration of an attempt without `limits.time`, as a multiple of the length of a short
+/// job. By default that is three weeks.
 const NO_LIMIT: u64 = 1_008;
 
 /// An attempt that has slots, or is about to get them.
 pub(in crate::leader) struct SlotHolder<'a> {
     pub(in crate::leader) sweep: &'a Sweep,
     pub(in crate::leader) places: Vec<Place>,
-    /// `None` unless it runs and was not told to stop.
+    /// The trial and its position; `None` unless the attempt runs and has not been told to stop.
     pub(in crate::leader) running: Option<(&'a Trial, Position)>,
-    /// It ends soon, or has been chosen to.
+    /// Whether the attempt ends soon, or has been chosen for preemption.
     pub(in crate::leader) is_leaving: bool,
 }
 
@@ -32,24 +32,25 @@ pub(in crate::leader) struct SlotHolder<'a> {
 pub(in crate::leader) struct ReservedSlots<'a> {
     pub(in crate::leader) sweep: &'a Sweep,
     pub(in crate::leader) places: Vec<Place>,
-    /// `None` if the attempts on them are leaving.
+    /// `None` if the attempts on these slots are already leaving.
     pub(in crate::leader) wait: Option<Wait>,
 }
 
-/// How long a reservation waits for the attempts on its slots. Once it is overdue, only `until`
-/// lets others use them.
+/// How long a reservation waits for the attempts on its slots. Once the reservation is overdue,
+/// other trials may only backfill the slots if they end by `until`.
 #[derive(Clone, Copy)]
 pub(in crate::leader) struct Wait {
-    /// When the last one reaches its time limit.
+    /// When the last of these attempts reaches its time limit.
     until: WallMs,
-    /// One of them is a long job, and its limit is not near.
+    /// One of these attempts is a long job that is not near its time limit.
     seems_long: bool,
-    /// All have only just got their slots, because they were ahead in the order.
+    /// All these attempts have only just got their slots, because they were ahead in the fair-share
+    /// order.
     is_overtaken: bool,
 }
 
 impl Leader {
-    /// The attempts that have slots, including proposed ones, and the lines in which they stand.
+    /// The attempts that have slots, including proposed attempts, and their users' queues.
     pub(in crate::leader) fn holders<'a>(
         &self,
         cluster: &'a Cluster,
@@ -89,7 +90,8 @@ impl Leader {
         for (id, (sweep, places)) in attempts {
             let ends = |p: &Pending| p.ends.iter().any(|(trial, _)| *trial == id.trial);
             let has_ended = self.pending.values().any(ends);
-            // The load no longer has an attempt behind which the next one may be put.
+            // An ended attempt no longer counts in the load if the next attempt may be queued
+            // behind it.
             if !has_ended || holds_slots_alone(&sweep.spec) {
                 let trial = cluster
                     .current(id)
@@ -100,7 +102,7 @@ impl Leader {
 
         for (id, places) in starts {
             if let Some(sweep) = cluster.sweep(id.sweep) {
-                // A start that was just applied may still be among the proposed ones. It must not
+                // A start that was just applied may still be among the proposed starts. It must not
                 // count twice.
                 add(sweep, places, None, !sweep.running().contains(&id.number));
             }
@@ -114,13 +116,14 @@ impl Leader {
         (holders, lines)
     }
 
-    /// Whether a trial of this sweep could start if all others ended. Servers do not end, and
-    /// waiting for a full disk is useless.
+    /// Whether a trial of this sweep could start if all other trials ended. Servers keep their
+    /// slots because they do not end. Workers with a full disk are left out, because waiting for
+    /// them is useless.
     pub(in crate::leader) fn can_ever_start(&self, cluster: &Cluster, sweep: &Sweep) -> bool {
         self.can_start_without(cluster, sweep, &self.unusable_slots(cluster))
     }
 
-    /// Like [`Leader::can_ever_start`], if just these slots are set aside.
+    /// Like [`Leader::can_ever_start`], but only the slots in `barred` count as unusable.
     pub(in crate::leader) fn can_start_without(
         &self,
         cluster: &Cluster,
@@ -134,6 +137,7 @@ impl Leader {
                 servers.add(&other.spec, &place);
             }
         }
+
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
         let spec = &sweep.spec;
         decide_starts(cluster, self.capabilities(), spec, &servers, false, usable).is_ok()
@@ -141,7 +145,8 @@ impl Leader {
 }
 
 impl<'a> SchedulingPass<'a> {
-    /// The load with the kept slots for which `counts` is true; `None` if there are none.
+    /// The load plus the reservations for which `counts` is true; `None` if there are no such
+    /// reservations.
     pub(in crate::leader) fn load_with(
         &self,
         counts: impl Fn(&ReservedSlots<'a>) -> bool,
@@ -156,33 +161,38 @@ impl<'a> SchedulingPass<'a> {
         load
     }
 
-    /// Whether a trial of this sweep would delay the one for which slots are kept.
+    /// Whether a trial of this sweep would delay the trial that holds the reservation `kept`.
     pub(in crate::leader) fn would_delay(&self, sweep: &Sweep, kept: &ReservedSlots<'_>) -> bool {
         let Some(wait) = kept.wait else {
             return true;
         };
+
         let usage = &self.leader.sweep_queues.usage;
         let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
-        // Users with less recent use then get all the slots. With one at a time, the others would
-        // idle, and they would never catch up.
+        // If the reservation was just overtaken, users with less recent usage get all its slots. If
+        // they got one slot at a time, the other slots would idle, and these users would never
+        // catch up.
         if wait.is_overtaken
             && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
             && recent_use(sweep) < recent_use(kept.sweep)
         {
             return false;
         }
+
         let now = self.time.wall.0;
         let limit = sweep.spec.limits.time;
         let ends_in_time = limit.is_some_and(|limit| now.saturating_add(limit.0) <= wait.until.0);
-        // Most jobs have no useful limit. The guess is only trusted beside a long job, so short
-        // ones alone cannot keep the slots busy.
+        // Most jobs have no useful time limit, so guess whether the sweep is short. The guess is
+        // only trusted while the reservation waits for a long job, so that short jobs alone cannot
+        // keep the slots busy.
         let seems_to = wait.seems_long && usage.seems_short(sweep);
         sweep.spec.is_server() || !(ends_in_time || seems_to)
     }
 
-    /// Keeps the slots for a trial that time limits promise first. Only the first trial in the
-    /// order gets that: each further reservation would leave more slots idle. Trials that need
-    /// other workers than that one have a reservation of their own.
+    /// Reserves for a trial the slots that will be free first, going by time limits. Only the first
+    /// trial in the order gets a reservation, because each further reservation would leave more
+    /// slots idle. A trial that needs different workers than the first trial gets its own
+    /// reservation.
     pub(in crate::leader) fn reserve(
         &mut self,
         sweep: &'a Sweep,
@@ -210,6 +220,7 @@ impl<'a> SchedulingPass<'a> {
             .filter_map(|(index, holder)| Some((self.end_of(holder, position)?, index)))
             .collect();
         ends.sort_unstable();
+
         let candidates = ends.iter().map(|(_, index)| *index).collect();
         let (chosen, mut groups) = self.decide_room(sweep, load, candidates, 1);
         let places = groups.pop()?;
@@ -221,6 +232,7 @@ impl<'a> SchedulingPass<'a> {
             let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
             ran_ms >= short_ms && end.0.saturating_sub(now) >= short_ms
         };
+
         let staying = chosen.iter().map(|index| &self.holders[*index]);
         let starts = staying
             .filter(|h| !h.is_leaving)
@@ -266,7 +278,8 @@ impl<'a> SchedulingPass<'a> {
         start.unwrap_or(self.time.wall)
     }
 
-    /// When a waiting trial can have the slots of an attempt at the latest; `None` for a server.
+    /// The latest time at which a waiting trial can have the slots of an attempt; `None` if the
+    /// attempt is a server.
     fn end_of(&self, holder: &SlotHolder<'_>, waiting: &Position) -> Option<WallMs> {
         let running = holder.running.as_ref();
         if holder.is_leaving || running.is_some_and(|(_, position)| position.yields_to(waiting)) {
@@ -278,7 +291,7 @@ impl<'a> SchedulingPass<'a> {
         (!spec.is_server()).then(|| WallMs(self.start_of(holder).0.saturating_add(limit_ms)))
     }
 
-    /// Where trials of a sweep could start if these holders were gone.
+    /// Where trials of a sweep could start if the holders in `gone` released their slots.
     pub(in crate::leader) fn places_without(
         &self,
         sweep: &Sweep,
@@ -295,9 +308,10 @@ impl<'a> SchedulingPass<'a> {
         free.unwrap_or_default()
     }
 
-    /// Takes holders from the start of the list until `count` trials fit, and then leaves out those
-    /// that are not needed for that. Returns the rest, and the places of the trials. There are none
-    /// if all holders are not enough.
+    /// Chooses the holders that must leave so that `count` trials fit. Takes holders from the start
+    /// of `gone` until the trials fit, and then drops the holders that are not needed. Returns the
+    /// chosen holders and the places of the trials. Both lists are empty if even all of `gone` is
+    /// not enough.
     pub(in crate::leader) fn decide_room(
         &self,
         sweep: &Sweep,
@@ -326,10 +340,11 @@ impl<'a> SchedulingPass<'a> {
             }
         }
 
-        // Most are on other workers, and need not be tried one by one.
+        // Most holders are on workers that the trials do not use, and need not be tried one by one.
         let is_used = |on: &Place| groups.iter().flatten().any(|to| to.worker == on.worker);
         gone.retain(|index| self.holders[*index].places.iter().any(is_used));
-        // The last one is needed, or fewer would have been enough.
+
+        // The last holder is needed, or a shorter list would have been enough.
         for at in (0..gone.len().saturating_sub(1)).rev() {
             if !self.holders[gone[at]].is_leaving {
                 let index = gone.remove(at);

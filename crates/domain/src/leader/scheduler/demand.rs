@@ -12,15 +12,16 @@ use crate::messages::command::Admission;
 use crate::model::allocation::JOB_LABEL;
 use crate::placement::Load;
 
-/// Of sweeps that wait with the same needs, only this many are looked at.
+/// Only this many sweeps at the front of each queue count towards the demand.
 const QUEUE_FRONT: usize = 1_024;
 
 impl Leader {
-    /// What pools decide from.
+    /// The demand and the machines from which pools make their decisions.
     pub fn situation(&self, cluster: &Cluster) -> PoolSituation {
         let waiting = self.sweep_queues.fronts(QUEUE_FRONT);
         let ranks: BTreeSet<Rank> = waiting.chain(self.sweep_queues.active()).collect();
         let sweeps = ranks.iter().filter_map(|rank| cluster.sweep(rank.sweep));
+
         let mut queued: BTreeMap<SweepId, usize> = BTreeMap::new();
         for queue in cluster.workers().flat_map(|worker| worker.slots.values()) {
             for id in queue.iter().skip(1) {
@@ -34,7 +35,7 @@ impl Leader {
             let queued = queued.get(&sweep.id).copied().unwrap_or(0);
             let promised: &mut u64 = promised.entry(Account::of(sweep)).or_default();
             for mut demand in self.demands(cluster, sweep, queued) {
-                // More workers do not help beyond the owner's limit of GPUs.
+                // More workers do not help beyond the owner's GPU limit.
                 let allowed = self.members_allowed(cluster, sweep, *promised);
                 if allowed >= demand.group.0 {
                     demand.members = demand.members.min(allowed);
@@ -62,10 +63,11 @@ impl Leader {
         }
     }
 
-    /// The members that running trials of a sweep could add, and those of the trials that could
-    /// start.
+    /// A sweep's demand for members: the members that its running trials could add, and the members
+    /// of the trials that could start.
     ///
-    /// - `queued`: its attempts that wait behind others on a slot. They would move to a free one.
+    /// - `queued`: the number of the sweep's attempts that are queued behind another attempt on a
+    ///   slot. These attempts would move to a free slot.
     fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<SweepDemand> {
         let resources = &sweep.spec.resources;
         let min = usize::from(resources.min_workers());
@@ -107,8 +109,8 @@ impl Leader {
         demands
     }
 
-    /// `None` for a worker that has no free slot and is no job. One that reconnects counts, because
-    /// it is either back or removed soon.
+    /// Describes a worker for pools; `None` if the worker has no free slot and does not run as a
+    /// job. A reconnecting worker counts, because it will soon be either back or removed.
     fn machine(&self, worker: &WorkerState, load: &Load) -> Option<Machine> {
         let status = self
             .contacts
@@ -116,11 +118,13 @@ impl Leader {
             .map(|contact| &contact.status);
         let is_open = worker.admission == Admission::Open
             && status.is_none_or(|status| !status.leaving && !status.disk_full);
+
         let mut load = load.of_worker(worker.id());
         for &slot in worker.slots.keys().filter(|_| !is_open) {
             let worker = worker.id();
             load.block(SlotId { worker, slot });
         }
+
         let matters =
             load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
         matters.then(|| Machine {
@@ -132,14 +136,14 @@ impl Leader {
     }
 }
 
-/// The number of trials that would start if there were enough slots. Not those that only train
-/// ahead of their promotion.
+/// The number of trials that would start if there were enough slots, not counting speculative
+/// trials.
 fn startable_trials(sweep: &Sweep) -> usize {
     let waiting = sweep.waiting().difference(sweep.promoted_early()).count();
     let moves = match (sweep.next_move(), sweep.scheduler().kind().population()) {
         (None, _) => 0,
         (Some(_), Some(_)) => sweep.count(TrialState::Paused),
-        // The promotion after it depends on this one.
+        // The following promotion depends on this promotion, so count only one.
         (Some(_), None) => 1,
     };
     (waiting + moves as usize + sweep.trials_left() as usize).min(sweep.parallel_left())

@@ -13,14 +13,14 @@ use crate::messages::order::Order;
 use crate::model::fault::AttemptEnd;
 use crate::placement::{Load, reuses_slots, takes_several};
 
-/// Time after which a trial that waits behind another one may move to an idle slot.
+/// Time after which a trial that is queued behind another trial may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
-/// Time after which the order to give back a slot is repeated, in case it was lost.
+/// Time after which the order to give back a slot is repeated, in case the order was lost.
 const REPEAT_ORDER_MS: u64 = 5_000;
 
 impl Leader {
-    /// Does everything that is possible now: ends sweeps, starts and promotes trials, and asks for
-    /// new ones.
+    /// Does everything that is possible now: ends sweeps, starts and promotes trials, and asks
+    /// samplers for new trials.
     pub(in crate::leader) fn schedule(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = self.answer_without_trial(cluster);
         self.update_agenda(time, cluster);
@@ -29,6 +29,7 @@ impl Leader {
             .retain(|id, _| cluster.current(*id).is_some());
         self.moving.retain(|id| cluster.current(*id).is_some());
         self.reserved.clear();
+
         let asked = self
             .asks
             .iter()
@@ -60,6 +61,7 @@ impl Leader {
         } else {
             (vec![], load)
         };
+
         actions.extend(starts);
         actions.extend(self.move_from_full_disk(time, cluster, &load));
         actions.extend(self.use_idle_slots(time, cluster, &open, &load));
@@ -79,6 +81,7 @@ impl Leader {
         self.reservation_holders
             .retain(|_, keeper| keeper.sweep != sweep);
         self.made_way.remove(&id.trial);
+
         let before = cluster
             .current(id)
             .and_then(|t| t.history.iter().nth_back(1));
@@ -88,24 +91,25 @@ impl Leader {
         }
     }
 
-    /// The sweeps that always get a turn: the active ones, and the first one of each queue. A sweep
-    /// may appear twice.
+    /// The sweeps that always get a turn: the active sweeps, and the first sweep of each queue. A
+    /// sweep may appear twice.
     pub(in crate::leader) fn first_turns(&self) -> impl Iterator<Item = Rank> + '_ {
         self.sweep_queues.active().chain(self.sweep_queues.heads())
     }
 
-    /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not
-    /// use results, and no scheduler pauses or stops trials. Not while several sweeps need slots,
-    /// because slots with a queue never become free for others.
+    /// Whether trials of this sweep may be queued on a slot behind running trials. That requires
+    /// that the sweep's sampler does not use results, and that no scheduler pauses or stops trials.
+    /// Queueing is off while several sweeps need slots, because a slot with a queue never becomes
+    /// free for another sweep.
     pub(in crate::leader) fn may_queue(&self, sweep: &Sweep) -> bool {
         match &sweep.spec.search {
             None => false,
             Some(_) if self.sweep_queues.is_contended() || takes_several(&sweep.spec) => false,
-            // A job may end before the turn of a queued trial has come.
+            // A worker that runs as a job may end before a queued trial gets to run.
             Some(_) if self.contacts.values().any(|contact| contact.is_job) => false,
             Some(_) if sweep.spec.is_server() || reuses_slots(&sweep.spec) => false,
-            // After the loss of the worker, nobody would know whether a queued trial had begun in
-            // its folder.
+            // If the worker were lost, nobody would know whether a queued trial had already started
+            // in its folder.
             Some(_) if sweep.spec.runs_in_place() => false,
             Some(search) => {
                 search.scheduler == SchedulerKind::None && !self.sampler_uses_results(sweep)
@@ -128,7 +132,7 @@ impl Leader {
         ordered.is_some_and(|at| time.now.since(*at) < REPEAT_ORDER_MS)
     }
 
-    /// Moves trials that wait behind a long one to idle slots.
+    /// Moves trials that are queued behind a long trial to idle slots.
     fn take_back(
         &mut self,
         time: Time,
@@ -151,9 +155,11 @@ impl Leader {
                 .collect::<Vec<_>>()
         };
 
-        // Those that are already moving will take idle slots, also if they belong to other sweeps.
+        // Attempts that are already moving will take idle slots, even if they belong to other
+        // sweeps.
         let all = cluster.workers().flat_map(queued);
         let moving = all.filter(|(_, id)| self.is_taken_back(time, *id)).count();
+
         let mut orders = Vec::new();
         for (worker, id) in cluster.workers().flat_map(queued) {
             if moving + orders.len() >= idle {
@@ -173,11 +179,11 @@ impl Leader {
         orders
     }
 
-    /// Asks the sampler for trials, but for no more than the sweep may create. There is one request
-    /// at a time.
+    /// Asks the sampler for trials, but for no more than the sweep may create. A sweep has at most
+    /// one request in flight.
     pub(in crate::leader) fn request_trials(&mut self, sweep: &Sweep, wanted: u32) -> Vec<Action> {
         let count = wanted.min(sweep.trials_left()).min(self.config.suggest_max);
-        // A sampler that uses results waits for those that are proposed but not applied yet.
+        // A sampler that uses results waits for the results that are proposed but not applied yet.
         let uses_results = self.sampler_uses_results(sweep);
         let must_wait = |p: &Pending| {
             let has_end = || p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
@@ -187,6 +193,7 @@ impl Leader {
         {
             return vec![];
         }
+
         self.suggesting.insert(sweep.id);
         vec![Action::Suggest {
             sweep: sweep.id,
@@ -202,14 +209,14 @@ impl Leader {
     }
 }
 
-/// Whether trials of a sweep wait for a slot, or further ones can be created or promoted.
+/// Whether trials of a sweep wait for a slot, or more trials can be created or promoted.
 pub(in crate::leader) fn needs_slots(sweep: &Sweep) -> bool {
     sweep.runs_on_workers()
         && sweep.parallel_left() > 0
         && (!sweep.waiting().is_empty() || sweep.trials_left() > 0 || sweep.next_move().is_some())
 }
 
-/// The sweeps with an attempt that waits behind another one on its slot.
+/// The sweeps with an attempt that is queued behind another attempt on its slot.
 fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
     let queues = cluster.workers().flat_map(|worker| worker.slots.values());
     let queued = queues.flat_map(|queue| queue.iter().skip(1));

@@ -1,11 +1,11 @@
 //! Fair share: the order in which trials get slots.
 //!
-//! Each user's trials form a line, the running ones too. Of the waiting trials with the highest
-//! priority, that with the fewest GPUs ahead of it in its own line goes next; among equals, that of
-//! the user with less recent use. Within a line, sweeps take turns in the same way, and short ones
-//! come first.
+//! Each user has a queue (a `Line`) of all their trials, including the running trials. Among the
+//! waiting trials with the highest priority, the trial with the fewest GPUs ahead of it in its
+//! user's queue goes next. A tie goes to the user with less recent usage. Within a user's queue,
+//! sweeps take turns by the same rule, and short sweeps come first.
 //!
-//! Cores have lines of their own. This module knows nothing of workers or the time.
+//! Trials on CPU cores have separate queues. This module knows nothing about workers or the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,42 +15,44 @@ use crate::id::{LogIndex, SweepId};
 use crate::placement::gpu_share;
 use crate::spec::Spec;
 
-/// Names a line.
+/// Identifies a user's queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Account {
     owner: Option<Arc<str>>,
     pub(in crate::leader) on_gpus: bool,
-    /// Servers take nothing from the share of trials.
+    /// Servers have a separate queue, so they do not reduce the share of the user's trials.
     for_servers: bool,
 }
 
-/// Shares only decide within a class. The smaller one comes first.
+/// A priority class. Fair share only orders trials within a class. The class that compares as
+/// smaller comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Class {
     negated_priority: i32,
     is_no_server: bool,
 }
 
-/// What the order uses of a sweep. Sweeps without slots stand in their line in this order.
+/// The properties of a sweep that the order depends on. Sweeps without slots are sorted by `Rank`
+/// in their user's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Rank {
     pub(in crate::leader) class: Class,
     pub(in crate::leader) has_slots: bool,
-    /// It has run for longer than a short job does.
+    /// Whether the sweep has run for longer than a short job does.
     pub(in crate::leader) is_long: bool,
-    /// The log entry in which it was submitted, or last started a trial that it had not been forced
-    /// to interrupt.
+    /// The log entry in which the sweep was submitted or last started a trial. Restarting a trial
+    /// that was forcibly interrupted does not count.
     pub(in crate::leader) turn: LogIndex,
     pub(in crate::leader) sweep: SweepId,
 }
 
-/// The order within a line.
+/// The sort key of a trial within its user's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Spot {
     class: Class,
-    /// False for running trials that cannot make way.
+    /// False for running trials that cannot be preempted.
     is_movable: bool,
-    /// The size of the trials of its own sweep that are ahead of it.
+    /// The total size of the trials of the same sweep that are ahead of this trial.
     in_sweep: u64,
     is_long: bool,
     is_waiting: bool,
@@ -58,12 +60,12 @@ struct Spot {
     sweep: SweepId,
 }
 
-/// Where a trial stands.
+/// A trial's position in the fair-share order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::leader) struct Position {
     account: Account,
     spot: Spot,
-    /// The size of the trials that are ahead of it in its line.
+    /// The total size of the trials that are ahead of this trial in its user's queue.
     pub(in crate::leader) ahead: u64,
 }
 
@@ -77,16 +79,16 @@ pub(in crate::leader) struct Running {
 
 #[derive(Debug, Default)]
 struct Line {
-    /// In their order, each with its size and that of those before it.
+    /// The running trials in order, each with the cumulative size up to and including that trial.
     running: Vec<(Spot, u64)>,
-    /// The size of the trials that were given slots since the line was formed.
+    /// The total size of the trials that got slots since this queue was built.
     served: u64,
     recent_use: u64,
     /// The next trial of each sweep that was added.
     waiting: BTreeSet<Spot>,
 }
 
-/// The lines of all users, during one decision.
+/// The queues of all users, during one scheduling pass.
 #[derive(Debug, Default)]
 pub(in crate::leader) struct Lines {
     lines: BTreeMap<Account, Line>,
@@ -113,7 +115,8 @@ impl Class {
     }
 }
 
-/// What a trial with this many members counts in its line: hundredths of GPUs, or else slots.
+/// How much a trial with this many members counts in its user's queue: hundredths of GPUs, or slots
+/// if the trial uses no GPUs.
 pub(in crate::leader) fn size(spec: &Spec, members: usize) -> u64 {
     let each = match gpu_share(spec) {
         0 => u64::from(spec.resources.slots.max(1)),
@@ -145,16 +148,17 @@ impl Position {
         self.spot.class
     }
 
-    /// Whether this running trial should make way for a waiting one. Ties never count, or the two
-    /// would interrupt each other in turn.
+    /// Whether this running trial should be preempted for a waiting trial. A tie never preempts, or
+    /// the two trials would keep preempting each other.
     pub(in crate::leader) fn yields_to(&self, waiting: &Position) -> bool {
         let own = self.spot;
         let other = waiting.spot;
         if !own.is_movable || own.class != other.class {
             return own.is_movable && own.class > other.class;
         }
+
         if self.account == waiting.account {
-            // A sweep's waiting trials are behind all its running ones, so it never interrupts
+            // A sweep's waiting trials are behind all its running trials, so a sweep never preempts
             // itself.
             (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long)
         } else {
@@ -171,8 +175,8 @@ impl Line {
 }
 
 impl Lines {
-    /// Forms the lines, and returns the position of each running trial. Those of a sweep must be in
-    /// the order of their numbers.
+    /// Builds the users' queues, and returns the position of each running trial. The trials of each
+    /// sweep must be sorted by trial number.
     pub(in crate::leader) fn new(running: &[Running]) -> (Lines, Vec<Position>) {
         let mut all = Lines::default();
         let mut spots = Vec::with_capacity(running.len());
@@ -184,6 +188,7 @@ impl Lines {
                 *held += trial.size;
             }
         }
+
         spots.sort_unstable();
         let mut positions = Vec::with_capacity(running.len());
         for (spot, index) in spots {
@@ -198,11 +203,12 @@ impl Lines {
             };
             positions.push((index, position));
         }
+
         positions.sort_unstable_by_key(|(index, _)| *index);
         (all, positions.into_iter().map(|(_, one)| one).collect())
     }
 
-    /// Where the next trial of a sweep stands.
+    /// The position of a sweep's next trial.
     pub(in crate::leader) fn position(&self, account: &Account, rank: Rank) -> Position {
         let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
         let line = self.lines.get(account);
@@ -217,7 +223,7 @@ impl Lines {
         self.held.get(&sweep).copied().unwrap_or(0)
     }
 
-    /// Lets the next trial of a sweep wait.
+    /// Adds a sweep's next trial to the waiting trials of its user's queue.
     pub(in crate::leader) fn add(&mut self, account: &Account, rank: Rank, recent_use: u64) {
         let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
         let line = self.lines.entry(account.clone()).or_default();
@@ -231,8 +237,8 @@ impl Lines {
             let spot = *line.waiting.first()?;
             let ahead = line.ahead_of(&spot);
             let recent_use = line.recent_use;
-            // The key must grow along a line. Otherwise a trial that gets nothing would hold back
-            // one behind it that wins the tie.
+            // The key must increase along a user's queue. Otherwise a trial that gets no slots
+            // would block a later trial that wins the tie.
             Some(((spot.class, ahead, recent_use, spot), account))
         });
         let ((_, ahead, _, spot), account) = firsts.min_by_key(|(key, _)| *key)?;
@@ -243,7 +249,8 @@ impl Lines {
         })
     }
 
-    /// Takes a waiting trial out of its line. `size`: what its sweep has got in this turn.
+    /// Removes a waiting trial from its user's queue. `size` is what the trial's sweep has got in
+    /// this turn.
     pub(in crate::leader) fn serve(&mut self, position: &Position, size: u64) {
         let line = self.lines.entry(position.account.clone()).or_default();
         line.waiting.remove(&position.spot);

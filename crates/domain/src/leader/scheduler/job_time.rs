@@ -1,4 +1,4 @@
-//! Compares the time that the jobs of workers have left with the time that trials need.
+//! Compares the time that is left to workers that run as jobs with the time that trials need.
 
 use crate::cluster::{AttemptRecord, Sweep};
 use crate::id::WorkerId;
@@ -10,20 +10,23 @@ use crate::model::fault::AttemptEnd;
 const RECENT: usize = 9;
 
 impl Leader {
-    /// From the last heartbeat of a worker; `None` if it has no time limit.
+    /// The time of a worker's job, as of its last heartbeat; `None` if the worker has no time
+    /// limit.
     pub(in crate::leader) fn job_time(&self, worker: WorkerId) -> Option<JobTime> {
         self.contacts.get(&worker)?.status.job_time
     }
 }
 
 /// Milliseconds that a trial of this sweep needs until its work is safe. For a program that saves
-/// no checkpoints, that is the median time of the latest attempts. 0 if trials can save, or if
-/// nothing is known yet.
+/// no checkpoints, that is the median duration of the latest attempts. The result is 0 if trials
+/// can save, or if nothing is known yet.
 pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
     if sweep.spec.program.is_none() || sweep.spec.is_server() {
         return 0;
     }
-    // Trials that run tell nothing yet, and in a large fleet these are all of the newest ones.
+
+    // Skip running trials: their duration is not known yet, and in a large fleet all of the newest
+    // trials are running.
     let is_known =
         |number: &u32| !sweep.running().contains(number) && !sweep.waiting().contains(number);
     let ended = (0..sweep.next).rev().filter(is_known).take(RECENT);
@@ -35,6 +38,7 @@ pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
         }
         attempts.extend(trial.history.iter().filter_map(end_and_time));
     }
+
     attempts.sort_unstable();
     let mut times: Vec<u64> = attempts
         .iter()
@@ -46,13 +50,13 @@ pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
     times.get(times.len() / 2).copied().unwrap_or(0)
 }
 
-/// When an attempt has ended, and the time that it shows to be necessary.
+/// When an attempt has ended, and how much time a trial needs, judging by that attempt.
 fn end_and_time(attempt: &AttemptRecord) -> Option<(u64, u64)> {
     let (at, end) = attempt.ended.as_ref()?;
     let ms = at.0.saturating_sub(attempt.started.0);
     match end {
         AttemptEnd::Reached => Some((at.0, ms)),
-        // It needs more than it had.
+        // The attempt was interrupted, so it needs more time than it had.
         AttemptEnd::Yielded => Some((at.0, ms.saturating_add(ms / 10))),
         _ => None,
     }

@@ -1,7 +1,7 @@
-//! One decision about slots: the waiting trials take turns in the order of [`super::fair_share`].
+//! One scheduling pass: the waiting trials take turns in the order of [`super::fair_share`].
 //!
-//! A trial takes free slots, or else those of trials that make way for it, or else reserves some.
-//! If it gets none, the others in its queue are not looked at.
+//! A trial takes free slots if it can. Otherwise it preempts other trials or, failing that,
+//! reserves slots. If a trial gets no slots, the pass skips the rest of that trial's queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::model::place::Place;
 use crate::model::unschedulable::Unschedulable;
 use crate::placement::Load;
 
-/// For so many waiting trials at a time, others make way. Each takes a search, in each decision
-/// until they have saved.
+/// The most waiting trials for which running trials are preempted at a time. Each waiting trial
+/// costs a search in every pass, until its victims have saved a checkpoint.
 const PREEMPTIONS_MAX: usize = 32;
 
-/// The sweep with the first reservation of GPUs, or of cores.
+/// The sweep that holds the first reservation of GPUs, or the first reservation of CPU cores.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::leader) struct ReservationHolder {
     pub(in crate::leader) sweep: SweepId,
@@ -35,38 +35,39 @@ pub(in crate::leader) struct ReservationHolder {
 
 /// How the turn of a sweep has ended.
 enum TurnOutcome {
-    /// Its trials of this size have slots, or will get them.
+    /// The sweep's trials have got slots, or will get them. The value is their total [`size`].
     Served(u64),
-    /// It has taken nothing, but the next sweep in its queue might.
+    /// The sweep has taken no slots, but the next sweep in its queue might.
     Passed,
     Blocked,
 }
 
-/// Each with whether the job waits for the end of a repair.
+/// The sites that a job must avoid, each with whether the job waits for that site's repair.
 type ExcludedSites = Vec<(Site, bool)>;
 
 pub(in crate::leader) struct SchedulingPass<'a> {
     pub(in crate::leader) leader: &'a mut Leader,
     pub(in crate::leader) time: Time,
     pub(in crate::leader) cluster: &'a Cluster,
-    /// Without kept slots.
+    /// The load on the slots, not counting reservations.
     pub(in crate::leader) load: Load,
     pub(in crate::leader) holders: Vec<SlotHolder<'a>>,
     pub(in crate::leader) kept: Vec<ReservedSlots<'a>>,
     pub(in crate::leader) proposed: BTreeSet<TrialId>,
     pub(in crate::leader) preemptions_left: usize,
-    /// The commands that interrupt trials.
+    /// The commands that preempt trials.
     pub(in crate::leader) stops: Vec<Command>,
-    /// A single sweep needs no order, and nobody is in its way.
+    /// Whether at most one sweep uses workers. A single sweep needs no fair-share order and has no
+    /// competitors.
     is_alone: bool,
     lines: Lines,
-    /// The sweeps that were put into the lines.
+    /// The sweeps that this pass has added to their users' queues (`lines`).
     offered: BTreeSet<SweepId>,
     blocked: BTreeSet<Arc<Queue>>,
-    /// The same for the jobs of a queue that stay away from the same sites. A bad machine may leave
-    /// hundreds of them.
+    /// Like `blocked`, but only for those jobs of a queue that exclude the same sites. One bad
+    /// machine may leave hundreds of such jobs.
     blocked_jobs: BTreeSet<(Arc<Queue>, ExcludedSites)>,
-    /// What each user has got. It counts towards their limit.
+    /// What this pass has granted to each user. The grant counts towards the user's GPU limit.
     promised: BTreeMap<Account, u64>,
     fills: BTreeMap<Rank, Fill<'a>>,
     actions: Vec<Action>,
@@ -106,15 +107,17 @@ impl<'a> SchedulingPass<'a> {
         }
     }
 
-    /// Gives turns to these sweeps, and to those behind them in their queues. Returns the actions,
-    /// and the load with all kept slots.
+    /// Gives turns to the sweeps in `first`, and to the sweeps behind them in their queues. Returns
+    /// the actions, and the load including all reserved slots.
     pub(in crate::leader) fn run(mut self, first: &BTreeSet<Rank>) -> (Vec<Action>, Load) {
         let mut overdue = self.overdue_reservations();
         for rank in first.iter().chain(overdue.iter().map(|(rank, _)| rank)) {
             self.offer(*rank);
         }
+
         while let Some(next) = self.lines.next() {
-            // A keeper that has waited long enough goes before all others of its class.
+            // A reservation holder that has waited long enough goes before all other sweeps of its
+            // class.
             let due = overdue
                 .iter()
                 .position(|(rank, _)| rank.class <= next.class());
@@ -124,16 +127,18 @@ impl<'a> SchedulingPass<'a> {
             };
             self.take_turn(&position);
         }
+
         self.update_reservation_holders();
         self.finish()
     }
 
-    /// Puts a sweep into its line, if it needs slots.
+    /// Adds a sweep to its user's queue, if the sweep needs slots.
     fn offer(&mut self, rank: Rank) {
         let mut next = Some(rank).filter(|rank| self.leader.sweep_queues.is_queued(rank.sweep));
         while let Some(rank) = next.filter(|rank| self.offered.insert(rank.sweep)) {
             self.add_to_line(rank);
-            // Proposed starts have moved it back in its line, but not yet in its queue.
+            // Proposed starts have moved the sweep back in its user's queue, but not yet in
+            // `sweep_queues`. So the sweep behind it there must be offered, too.
             let has_moved = !rank.has_slots && self.lines.held_by(rank.sweep) > 0;
             next = self.leader.sweep_queues.behind(rank).filter(|_| has_moved);
         }
@@ -149,8 +154,9 @@ impl<'a> SchedulingPass<'a> {
     }
 
     fn take_turn(&mut self, position: &Position) -> Option<()> {
-        // The position leaves its line, whatever follows.
+        // Remove the position from its user's queue, whatever the outcome of the turn.
         self.lines.serve(position, 0);
+
         let id = position.sweep();
         let sweep_queues = &self.leader.sweep_queues;
         let rank = sweep_queues.rank(id)?;
@@ -177,7 +183,7 @@ impl<'a> SchedulingPass<'a> {
         let size = match turn {
             TurnOutcome::Served(size) => size,
             TurnOutcome::Passed => 0,
-            // The next sweep may use the slots that this one stays away from.
+            // The next sweep may be able to use the slots that this sweep excludes.
             TurnOutcome::Blocked if self.leader.has_own_holds(id) => {
                 self.blocked_jobs.extend((!job.1.is_empty()).then_some(job));
                 0
@@ -204,6 +210,7 @@ impl<'a> SchedulingPass<'a> {
         if self.peek(fill).is_none() {
             return TurnOutcome::Passed;
         }
+
         let Some(allowed) = self.members_allowed(sweep) else {
             return TurnOutcome::Blocked;
         };
@@ -246,7 +253,8 @@ impl<'a> SchedulingPass<'a> {
         fill.peek(self.leader, self.time, self.cluster, &self.proposed)
     }
 
-    /// What the owner's limit of GPUs leaves for a sweep; `None` if that is too little for a trial.
+    /// How many members the owner's GPU limit still allows a sweep; `None` if that is too few for
+    /// one trial.
     fn members_allowed(&mut self, sweep: &Sweep) -> Option<usize> {
         let leader = &*self.leader;
         let account = Account::of(sweep);
@@ -255,16 +263,18 @@ impl<'a> SchedulingPass<'a> {
         if allowed >= usize::from(sweep.spec.resources.min_workers()) {
             return Some(allowed);
         }
-        // The owner's smaller trials wait, too, or they would use up the limit again and again.
+
+        // Block the owner's smaller trials, too. Otherwise they would keep using up the limit and
+        // starve this sweep.
         if leader.is_within_limit(sweep) && leader.can_ever_start(self.cluster, sweep) {
             self.promised.insert(account, u64::from(u32::MAX));
         }
         None
     }
 
-    /// How many of the trials for which there is room a sweep gets in one turn. No more than an
-    /// equal part, so that the others can catch up. One trial a turn would give the same, but take
-    /// long in a large fleet.
+    /// How many trials a sweep may start in one turn, if `room` trials fit. A sweep gets at most an
+    /// equal share, so that the other sweeps can catch up. One trial per turn would give the same
+    /// result, but be slow in a large fleet.
     pub(in crate::leader) fn turn_length(&self, position: &Position, room: usize) -> usize {
         let sweeps = self.leader.sweep_queues.queued_in(position.class());
         (room / sweeps.max(1)).max(1)
@@ -279,7 +289,7 @@ impl<'a> SchedulingPass<'a> {
         mut allowed: usize,
     ) -> TurnOutcome {
         if self.leader.may_queue(sweep) {
-            // An empty slot takes two at once: one to run, and one to queue.
+            // An empty slot takes two trials at once: one runs, and the other is queued behind it.
             let empty: Vec<Vec<Place>> = free
                 .iter()
                 .filter(|places| self.load.is_idle(places))
@@ -304,6 +314,7 @@ impl<'a> SchedulingPass<'a> {
             let take = |free: &mut IntoIter<_>| {
                 take_slots(cluster, spec, &self.load, free, history, &crowding)
             };
+
             let exclusions = match self.peek(fill) {
                 Some(Need::Start(trial)) => self.leader.exclusions(cluster, sweep, trial.number),
                 _ => None,
@@ -312,11 +323,13 @@ impl<'a> SchedulingPass<'a> {
                 Some(exclusions) => exclusions.choose(&mut free, take),
                 None => take(&mut free),
             };
-            // What is left is not for this trial, but the next one may use it.
+
+            // This trial cannot use the remaining slots, but the next trial may.
             if places.is_none() && free.len() > 0 {
                 fill.skip();
                 continue;
             }
+
             let Some((mut places, need)) = places.and_then(|on| Some((on, fill.take()?))) else {
                 break;
             };
@@ -325,6 +338,7 @@ impl<'a> SchedulingPass<'a> {
             for place in &places {
                 self.load.add(spec, place);
             }
+
             left -= 1;
             allowed -= places.len();
             got += size(spec, places.len());
@@ -339,11 +353,13 @@ impl<'a> SchedulingPass<'a> {
         TurnOutcome::Served(got)
     }
 
-    /// Returns the keepers that others may no longer overtake.
+    /// Returns the reservation holders that have waited so long that other sweeps may no longer
+    /// overtake them.
     fn overdue_reservations(&mut self) -> Vec<(Rank, Account)> {
         let sweep_queues = &self.leader.sweep_queues;
         let reservation_holders = &mut self.leader.reservation_holders;
         reservation_holders.retain(|_, keeper| sweep_queues.is_queued(keeper.sweep));
+
         let ids = self
             .leader
             .reservation_holders
@@ -371,6 +387,7 @@ impl<'a> SchedulingPass<'a> {
                 .reservation_holders
                 .get(&on_gpus)
                 .map(|keeper| keeper.sweep);
+
             if let Some(sweep) = first.map(|sweep| sweep.id).filter(|id| Some(*id) != before) {
                 let keeper = ReservationHolder {
                     sweep,
@@ -388,10 +405,12 @@ impl<'a> SchedulingPass<'a> {
             let idle = idle.map(|slot| (slot, kept.sweep.id));
             self.leader.reserved.extend(idle);
         }
+
         let load = self.load_with(|_| true).unwrap_or(self.load);
         for fill in self.fills.into_values() {
             self.actions.extend(fill.finish(self.leader));
         }
+
         if !self.stops.is_empty() {
             let pending = Pending {
                 preempts: true,
@@ -399,6 +418,7 @@ impl<'a> SchedulingPass<'a> {
             };
             self.actions.push(self.leader.propose(self.stops, pending));
         }
+
         (self.actions, load)
     }
 }

@@ -51,12 +51,14 @@ impl Leader {
             {
                 return Some((id, reason));
             }
+
             if !self.sweep_queues.is_queued(id)
                 || !sweep.running().is_empty()
                 || starting.contains(&id)
             {
                 return None;
             }
+
             let reason = by_needs.entry((
                 self.sweep_queues.queue(id),
                 self.if_special(&reservation_holders, id),
@@ -71,8 +73,8 @@ impl Leader {
         running.filter_map(reason).collect()
     }
 
-    /// All sweeps that want more slots, each with the reason why it waits, in the order of their
-    /// next trials.
+    /// All sweeps that want more slots, each with the reason why it waits, in the fair-share order
+    /// of their next trials.
     pub fn queue(&self, cluster: &Cluster) -> Vec<(SweepId, String)> {
         let (_, mut lines) = self.holders(cluster);
         for rank in self.sweep_queues.fronts(usize::MAX) {
@@ -80,10 +82,12 @@ impl Leader {
                 lines.add(&account, rank, self.sweep_queues.usage.recent_use(&account));
             }
         }
+
         let reservation_holders: BTreeSet<SweepId> = self.reserved.values().copied().collect();
         let load = self.load(cluster);
         let mut queue = Vec::new();
         let mut by_needs = BTreeMap::new();
+
         while let Some(next) = lines.next()
             && let Some(sweep) = cluster.sweep(next.sweep())
         {
@@ -95,26 +99,27 @@ impl Leader {
             let reason = reason.as_deref().unwrap_or(STARTS_SOON);
             queue.push((sweep.id, reason.to_owned()));
         }
+
         queue
     }
 
-    /// The sweep, if its reason to wait may differ from that of the others in its queue.
+    /// Returns `id` if the sweep may wait for a different reason than the other sweeps in its
+    /// queue.
     fn if_special(&self, reservation_holders: &BTreeSet<SweepId>, id: SweepId) -> Option<SweepId> {
         (reservation_holders.contains(&id) || self.has_own_holds(id)).then_some(id)
     }
 
-    /// The idle slots that are kept, each with the sweep that waits for it.
+    /// The idle slots that are reserved, each with the sweep that holds the reservation.
     pub fn reserved(&self) -> impl Iterator<Item = (SlotId, SweepId)> + '_ {
         self.reserved.iter().map(|(slot, sweep)| (*slot, *sweep))
     }
 
-    /// The sweeps that have running trials, and of those that wait with the same needs, the first
-    /// one.
+    /// The sweeps that have running trials, and the first waiting sweep of each queue.
     pub fn foremost_sweeps(&self) -> BTreeSet<SweepId> {
         self.first_turns().map(|rank| rank.sweep).collect()
     }
 
-    /// Why no trial of a sweep can start now, and what to do; `None` if one can.
+    /// Why no trial of a sweep can start now, and what to do about it; `None` if a trial can start.
     pub(in crate::leader) fn why_no_slot(
         &self,
         cluster: &Cluster,
@@ -166,7 +171,7 @@ impl Leader {
             }) if slots > 1 => {
                 format!("it needs {slots} slots of one worker, and some are busy; {WHEN_BUSY}")
             }
-            // Those that it stays away from may be idle.
+            // The slots that the sweep excludes may be idle.
             Err(Unschedulable::AllBusy { .. }) if exclusions.is_some() => {
                 "the others are busy".to_owned()
             }
@@ -176,14 +181,17 @@ impl Leader {
                 set_aside = None;
                 skip.to_string()
             }
-            // These say that no worker fits, which is not true of one with a full disk.
+            // These errors say that no worker fits, which is wrong if a worker fits but has a full
+            // disk.
             Err(skip) => return Some(full_disk().unwrap_or_else(|| skip.to_string())),
         };
+
         let parts = [exclusions, Some(reason), set_aside, full_disk()];
         Some(parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
-    /// Names the sweep for which the free slots are kept, unless enough are left.
+    /// Names the sweep for which the free slots are reserved; `None` if enough unreserved slots are
+    /// left.
     fn why_kept(
         &self,
         cluster: &Cluster,
@@ -204,7 +212,7 @@ impl Leader {
         })
     }
 
-    /// Names the sweep for which the latest attempt of a trial was interrupted.
+    /// Names the sweep for which the latest attempt of a trial was preempted.
     fn why_interrupted(&self, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Option<String> {
         let other = self
             .made_way
@@ -214,19 +222,22 @@ impl Leader {
         other.map(made_way).or_else(|| sweep.why_preempted(trial))
     }
 
-    /// Trials that a problem of their workers holds up, each with the cause and the remedy.
+    /// The trials that are stalled by a problem of their workers, each with the cause and the
+    /// remedy.
     fn worker_problems(&self, cluster: &Cluster) -> Vec<(TrialId, String)> {
         let mut problems = Vec::new();
         for worker in cluster.workers() {
             if let Some(reason) = self.why_silent(cluster, worker.id()) {
                 problems.extend(worker.attempts().map(|(_, id)| (id.trial, reason.clone())));
             }
+
             let Some(contact) = self.contact(worker.id()).filter(|c| c.answers()) else {
                 continue;
             };
             if let Some(reason) = self.why_disk_full(cluster, worker.id()) {
                 problems.extend(worker.attempts().map(|(_, id)| (id.trial, reason.clone())));
             }
+
             let name = &worker.info.name;
             for Unreachable { id, address, error } in &contact.status.unreachable {
                 let reason = format!(
@@ -254,7 +265,7 @@ impl Leader {
         ))
     }
 
-    /// What a trial does or waits for, or why it has ended, one reason a line.
+    /// What a trial does or waits for, or why it has ended, with one reason per line.
     pub fn why_trial(&self, time: Time, cluster: &Cluster, id: TrialId) -> Vec<String> {
         let Some(sweep) = cluster.sweep(id.sweep) else {
             return vec!["no such sweep".to_owned()];
@@ -357,8 +368,8 @@ impl Leader {
     }
 }
 
-/// The trials of sweeps that have slots, but only behind the trials of other sweeps, each with the
-/// reason.
+/// The queued trials of sweeps that only have slots behind the trials of other sweeps, each with
+/// the reason why it waits.
 fn behind_other_sweeps(cluster: &Cluster) -> Vec<(TrialId, String)> {
     let queues = || cluster.workers().flat_map(|worker| worker.slots.values());
     let firsts = queues().filter_map(|queue| queue.first());

@@ -1,9 +1,10 @@
-//! Interrupts trials: at once for a sweep with `resources.preempt` and a higher priority, and, if
-//! the operator allows it, right after a save for any trial that is ahead of them in the order.
+//! Preempts running trials. A sweep with `resources.preempt` preempts trials of lower priority at
+//! once. If the operator allows it, any waiting trial also preempts trials that are behind it in
+//! the fair-share order, right after they have saved a checkpoint.
 //!
-//! Trials are only interrupted for trials that exist and can start, and no more of them than
-//! necessary. A trial that was interrupted before must first get further, so that it ends even if
-//! others keep coming.
+//! Trials are only preempted for trials that exist and can start, and no more trials are preempted
+//! than necessary. A trial that was preempted before must first make progress, so that it finishes
+//! even if other trials keep arriving.
 
 use std::cmp::Reverse;
 
@@ -17,8 +18,8 @@ use crate::leader::{Leader, Pending, Time};
 use crate::messages::command::Command;
 use crate::model::checkpoint::Checkpoint;
 
-/// After an interruption, a built-in model trains until its next checkpoint or for this long,
-/// before it can be interrupted again.
+/// After a preemption, a built-in model trains until its next checkpoint or for this long, before
+/// it can be preempted again.
 const PROTECTED_MS: u64 = 60_000;
 
 /// A new checkpoint that a worker has reported.
@@ -29,8 +30,8 @@ pub(in crate::leader) struct Save {
 }
 
 impl<'a> SchedulingPass<'a> {
-    /// Keeps the slots of attempts that end or may be interrupted for the next trials of a sweep.
-    /// Returns the size of these trials.
+    /// Reserves slots for the next trials of a sweep, from attempts that are ending or may be
+    /// preempted. Returns the total size of the trials that get a reservation.
     ///
     /// - `allowed`: the number of members that the sweep may get.
     pub(in crate::leader) fn make_room(
@@ -56,6 +57,7 @@ impl<'a> SchedulingPass<'a> {
             vec![]
         };
         candidates.extend(&victims);
+
         let fitting = |gone: &[usize]| match gone {
             [] => 0,
             _ => self.places_without(sweep, load, gone).len(),
@@ -65,7 +67,8 @@ impl<'a> SchedulingPass<'a> {
         if must_ask {
             let behind = self.behind(position).into_iter();
             candidates.extend(behind.filter(|index| !victims.contains(index)));
-            // The next trial of the sweep stands further back, so fewer make way for it.
+            // The sweep's following trial is further back in the order and may preempt fewer
+            // trials, so serve only one trial now.
             possible = fitting(&candidates).min(1);
         }
 
@@ -80,7 +83,8 @@ impl<'a> SchedulingPass<'a> {
         while count < count_max
             && let Some(need) = fill.peek(self.leader, self.time, self.cluster, &self.proposed)
         {
-            // A turn is either for trials that exist, or for those that the sampler is asked for.
+            // A turn serves either trials that exist or trials that the sampler is asked for, never
+            // both.
             let exists = matches!(need, Need::Start(_) | Need::Move(_));
             if matches!(need, Need::Soon(_)) || *is_ready.get_or_insert(exists) != exists {
                 break;
@@ -99,6 +103,7 @@ impl<'a> SchedulingPass<'a> {
             places,
             wait,
         });
+
         self.preemptions_left -= usize::from(must_ask);
         let may_stop =
             is_ready == Some(true) && !self.leader.may_get_slots(self.time, self.cluster, sweep);
@@ -122,7 +127,7 @@ impl<'a> SchedulingPass<'a> {
         Some(got)
     }
 
-    /// The holders that a sweep with `resources.preempt` may interrupt, in the order of preference.
+    /// The holders that a sweep with `resources.preempt` may preempt, in order of preference.
     fn victims(&self, urgent: &Sweep) -> Vec<usize> {
         let mut victims = Vec::new();
         for (index, holder) in self.holders.iter().enumerate() {
@@ -141,7 +146,7 @@ impl<'a> SchedulingPass<'a> {
         victims.into_iter().map(|(.., index)| index.0).collect()
     }
 
-    /// The holders that make way for a waiting trial, the last in the order first.
+    /// The holders that may be preempted for a waiting trial, in reverse fair-share order.
     fn behind(&self, waiting: &Position) -> Vec<usize> {
         let mut behind = Vec::new();
         for (index, holder) in self.holders.iter().enumerate() {
@@ -157,10 +162,10 @@ impl<'a> SchedulingPass<'a> {
 }
 
 impl Leader {
-    /// Whether a running trial may be told to make way after a save. It shows that it saves by its
-    /// first checkpoint.
+    /// Whether a running trial may be preempted after it saves a checkpoint. The trial's first
+    /// checkpoint is the proof that it saves at all.
     pub(in crate::leader) fn is_preemptible(&self, sweep: &Sweep, trial: &Trial) -> bool {
-        // One that has saved its last epoch is about to end.
+        // A trial that has saved its last epoch is about to end.
         let has_more = |saved: &Checkpoint| saved.epoch < trial.target_epoch;
         self.config.interrupts
             && sweep.spec.resources.preemptible != Some(false)
@@ -168,7 +173,8 @@ impl Leader {
             && trial.last_checkpoint().is_some_and(has_more)
     }
 
-    /// The checkpoint must be in the log, too: it may have been refused, or still be on its way.
+    /// Whether the attempt has just saved a checkpoint. The worker's report is not enough: the
+    /// checkpoint must be in the log, because it may have been refused or still be in flight.
     fn has_just_saved(&self, id: AttemptId, trial: &Trial) -> bool {
         let both = self.saves.get(&id).zip(trial.last_checkpoint());
         both.is_some_and(|(save, last)| save.step == last.step)
@@ -186,7 +192,7 @@ impl Leader {
         self.saves.retain(|_, save| time.now.since(save.at) < ms);
     }
 
-    /// Whether something is under way that changes how many slots the sweep lacks.
+    /// Whether a change is in flight that affects how many slots the sweep lacks.
     fn may_get_slots(&self, time: Time, cluster: &Cluster, sweep: &Sweep) -> bool {
         let changes = |pending: &Pending| {
             let starts = pending.starts.iter().map(|(trial, _)| trial);
@@ -200,8 +206,8 @@ impl Leader {
     }
 }
 
-/// The milliseconds of work that a trial may lose if it is interrupted now; `None` if it must not
-/// be interrupted.
+/// The milliseconds of work that a trial may lose if it is preempted now; `None` if the trial must
+/// not be preempted.
 fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Option<u64> {
     let preemptible = sweep.spec.resources.preemptible;
     if preemptible == Some(false) || sweep.spec.is_server() {
@@ -210,18 +216,21 @@ fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Op
     if is_queued {
         return Some(0);
     }
+
     let started = trial.limit_start()?;
     let from_step = trial.history.last()?.from_step;
     let saved = trial
         .last_checkpoint()
         .filter(|saved| saved.step > from_step);
     let since = |then: WallMs| now.0.saturating_sub(then.0);
+
     let is_built_in = sweep.spec.program.is_none();
     let has_got_further = saved.is_some() || (is_built_in && since(started) >= PROTECTED_MS);
     let is_protected = sweep.was_preempted(trial.number) && !has_got_further;
     if is_protected || !(sweep.can_continue(trial) || preemptible == Some(true)) {
         return None;
     }
+
     // Built-in models save when they are told to. Programs may go back to their last checkpoint.
     Some(if is_built_in {
         0

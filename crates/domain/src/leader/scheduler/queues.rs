@@ -1,8 +1,9 @@
-//! Which sweeps the leader has to look at. It is updated only for sweeps that have changed.
+//! An index of the sweeps that the leader has to consider. Only the entries of changed sweeps are
+//! updated.
 //!
 //! Sweeps that need slots wait in one queue for each user and kind of [`ResourceRequirements`]. The
-//! leader goes through a queue only until a sweep gets nothing. So its work depends on the numbers
-//! of slots and queues, and not on the number of sweeps.
+//! leader stops going through a queue at the first sweep that gets no slots. So the leader's work
+//! depends on the numbers of slots and queues, and not on the number of sweeps.
 
 #[cfg(test)]
 mod tests;
@@ -22,13 +23,13 @@ use crate::leader::{LeaderConfig, Time};
 use crate::placement::ResourceRequirements;
 use crate::spec::DEPLOYMENT_TAG;
 
-/// If a sweep gets no slot, those behind it in its queue get none either.
+/// The key of a queue. If a sweep gets no slot, the sweeps behind it in its queue get none either.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Queue {
     account: Account,
     needs: ResourceRequirements,
-    /// The logarithm of `limits.time`. Short trials may use slots that long ones may not, and the
-    /// queues must stay few.
+    /// The logarithm of `limits.time`. The limit matters because short trials may backfill slots
+    /// that long trials may not. The logarithm keeps the number of queues small.
     time_class: Option<u32>,
 }
 
@@ -37,14 +38,14 @@ pub(in crate::leader) struct Queue {
 struct Entry {
     rank: Rank,
     account: Account,
-    /// `None` unless it needs slots.
+    /// `None` unless the sweep needs slots.
     queue: Option<Arc<Queue>>,
-    /// There may be something to decide, even if no slot is free.
+    /// Whether the sweep may need a decision even if no slot is free.
     is_active: bool,
     runs_on_workers: bool,
-    /// The size of its running trials.
+    /// The total size of the sweep's running trials.
     held: u64,
-    /// For how long it has had slots, up to `seen`.
+    /// For how long the sweep has had slots, up to `seen`.
     ran_ms: u64,
     seen: Now,
     time_limit_end: Option<WallMs>,
@@ -52,7 +53,7 @@ struct Entry {
 
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct SweepQueues {
-    /// Changes up to this one are taken into account.
+    /// The last revision of the cluster that this index reflects.
     seen: Option<Revision>,
     config: LeaderConfig,
     entries: BTreeMap<SweepId, Entry>,
@@ -61,7 +62,7 @@ pub(in crate::leader) struct SweepQueues {
     queues: BTreeMap<Arc<Queue>, BTreeSet<Rank>>,
     queued: usize,
     queued_by_class: BTreeMap<Class, usize>,
-    /// The long sweeps that need slots and have none, and since when.
+    /// The long sweeps that need slots and have none, each with the time since when it waits.
     long_waiting: BTreeSet<(Now, SweepId)>,
     on_workers: usize,
     time_limits: BTreeSet<(WallMs, SweepId)>,
@@ -88,8 +89,8 @@ impl SweepQueues {
         }
     }
 
-    /// Takes in what has changed since the last call. Returns the changed sweeps that have ended or
-    /// were deleted.
+    /// Applies the changes since the last call. Returns the changed sweeps that have ended or were
+    /// deleted.
     pub(in crate::leader) fn update(&mut self, time: Time, cluster: &Cluster) -> Vec<SweepId> {
         self.usage.set_time(time.now);
         let mut closed = Vec::new();
@@ -112,8 +113,8 @@ impl SweepQueues {
                 continue;
             };
 
-            // A step gets its place in the queue when its predecessors have succeeded. A cancelled
-            // step must still be ended.
+            // A pipeline step joins its queue only when its upstream steps have succeeded. A
+            // cancelled step needs an entry anyway, so that the leader ends it.
             if sweep.awaits_steps() && decide_ending(sweep).is_none() {
                 continue;
             }
@@ -122,7 +123,7 @@ impl SweepQueues {
                 Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
                 Some(was) => (was.rank.turn, was.ran_ms),
                 None if sweep.next == 0 => (cluster.applied(), 0),
-                // It has begun under another leader, or continues after its end.
+                // The sweep has started under another leader, or continues after it had ended.
                 None => (cluster.applied(), sweep.running_ms(time.wall)),
             };
 
@@ -134,8 +135,8 @@ impl SweepQueues {
             self.insert(entry);
         }
 
-        // A long sweep counts as short again after a while, or its user's new ones could keep it
-        // waiting for ever.
+        // A long sweep counts as short again after waiting for a while. Otherwise its user's new
+        // sweeps could starve it.
         while let Some(&(since, id)) = self.long_waiting.first()
             && time.now.since(since) >= self.config.patience_ms()
             && let Some(mut entry) = self.remove(id)
@@ -148,7 +149,7 @@ impl SweepQueues {
         closed
     }
 
-    /// A sweep has had its turn, so its user's other sweeps now come first.
+    /// Records that a sweep has had its turn, so that its user's other sweeps now come first.
     pub(in crate::leader) fn record_turn(&mut self, id: SweepId, turn: LogIndex) {
         if let Some(mut entry) = self.remove(id) {
             entry.rank.turn = turn;
@@ -180,13 +181,13 @@ impl SweepQueues {
         self.fronts(1)
     }
 
-    /// The first sweeps of each queue, up to `count` of each.
+    /// The first `count` sweeps of each queue.
     pub(in crate::leader) fn fronts(&self, count: usize) -> impl Iterator<Item = Rank> + '_ {
         let queues = self.queues.values();
         queues.flat_map(move |queue| queue.iter().take(count).copied())
     }
 
-    /// The next sweep in the queue of this one.
+    /// The sweep that follows `rank` in its queue.
     pub(in crate::leader) fn behind(&self, rank: Rank) -> Option<Rank> {
         let queue = self.queues.get(self.queue(rank.sweep)?)?;
         queue.range((Excluded(rank), Unbounded)).next().copied()
@@ -207,7 +208,7 @@ impl SweepQueues {
         self.on_workers
     }
 
-    /// The sweeps whose `search.limit.time` is over, oldest first.
+    /// The sweeps whose `search.limit.time` has expired, oldest first.
     pub(in crate::leader) fn overdue(&self, wall: WallMs) -> BTreeSet<SweepId> {
         let overdue = self.time_limits.iter().take_while(|(end, _)| *end <= wall);
         overdue.map(|(_, id)| *id).collect()
@@ -218,6 +219,7 @@ impl SweepQueues {
         if entry.is_active {
             self.active.insert(rank);
         }
+
         if let Some(queue) = &entry.queue {
             let ranks = self.queues.entry(Arc::clone(queue)).or_default();
             ranks.insert(rank);
@@ -227,6 +229,7 @@ impl SweepQueues {
             }
             *self.queued_by_class.entry(rank.class).or_default() += 1;
         }
+
         self.on_workers += usize::from(entry.runs_on_workers);
         if let Some(end) = entry.time_limit_end {
             self.time_limits.insert((end, rank.sweep));
@@ -238,6 +241,7 @@ impl SweepQueues {
         let entry = self.entries.remove(&id)?;
         let rank = entry.rank;
         self.active.remove(&rank);
+
         if let Some(queue) = &entry.queue
             && let Some(ranks) = self.queues.get_mut(queue)
         {
@@ -249,6 +253,7 @@ impl SweepQueues {
                 self.queues.remove(queue);
             }
         }
+
         self.on_workers -= usize::from(entry.runs_on_workers);
         if let Some(end) = entry.time_limit_end {
             self.time_limits.remove(&(end, id));
@@ -264,6 +269,7 @@ impl SweepQueues {
             needs: ResourceRequirements::of(spec),
             time_class: spec.limits.time.and_then(|limit| limit.0.checked_ilog2()),
         });
+
         let has_slots = !spec.is_external() && !sweep.running().is_empty();
         let is_active = has_slots
             || (sweep.runs_on_workers() && !sweep.promoted_early().is_empty())

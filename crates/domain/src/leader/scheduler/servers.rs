@@ -1,5 +1,5 @@
-//! Slots for the servers of a deployed model: they are spread over workers, and one is kept free
-//! for a server that restarts.
+//! Slots for the servers of a deployed model. The servers are spread over workers, and a slot is
+//! reserved for a server that restarts.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,14 @@ use crate::cluster::{Cluster, Sweep, TrialState};
 use crate::id::{Now, SlotId, WorkerId};
 use crate::leader::{Pending, Time};
 
-/// A slot is kept free for a server that starts again within this time.
+/// A slot is reserved for a server that restarts within this time.
 const RESTART_MS_MAX: u64 = 5_000;
 
 /// The number of servers of a sweep on each worker.
 pub(in crate::leader) type Crowding = BTreeMap<WorkerId, usize>;
 
-/// Where the servers of a sweep run or are about to start. Empty if the trials are no servers.
+/// Where the servers of a sweep run or are about to start. Empty if the sweep's trials are not
+/// servers.
 pub(in crate::leader) fn crowding<'a>(
     cluster: &Cluster,
     sweep: &Sweep,
@@ -23,19 +24,21 @@ pub(in crate::leader) fn crowding<'a>(
     if !sweep.spec.is_server() {
         return crowding;
     }
+
     let staying = sweep.open_trials().filter(|trial| !trial.is_ending());
     let running = staying.filter_map(|trial| Some((trial.number, trial.slot?)));
     let starts = proposed.flat_map(|pending| &pending.starts);
     let starting = starts
         .filter(|(id, _)| id.sweep == sweep.id)
         .map(|(id, place)| (id.number, place.first()));
-    // A start that was just applied may still be among the proposed ones.
+    // A start that was just applied may still be among the proposed starts.
     let slots: BTreeMap<u32, SlotId> = running.chain(starting).collect();
     for slot in slots.values() {
         *crowding.entry(slot.worker).or_default() += 1;
     }
-    // The worker on which the previous server has failed for good is the emptiest, and would get
-    // each of its successors.
+
+    // Avoid the worker on which the previous server has failed permanently. That worker is the
+    // emptiest, and would otherwise get every replacement server.
     let previous = sweep.next.checked_sub(2).and_then(|n| sweep.trial(n));
     if let Some(failed) = previous.filter(|trial| trial.state == TrialState::Failed)
         && let Some(last) = failed.history.last()
@@ -43,6 +46,7 @@ pub(in crate::leader) fn crowding<'a>(
     {
         crowding.insert(worker.id(), usize::MAX);
     }
+
     crowding
 }
 

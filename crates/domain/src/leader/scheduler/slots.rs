@@ -20,7 +20,7 @@ use crate::placement::{
 use crate::spec::Spec;
 
 impl Leader {
-    /// What the attempts take, including proposed ones.
+    /// The load on the slots from all attempts, including proposed attempts.
     pub(in crate::leader) fn load(&self, cluster: &Cluster) -> Load {
         let mut load = Load::new();
         for (_, sweep, place) in cluster
@@ -29,14 +29,15 @@ impl Leader {
         {
             load.add(&sweep.spec, &place);
         }
+
         for pending in self.pending.values() {
             for (trial, place) in &pending.starts {
                 if let Some(sweep) = cluster.sweep(trial.sweep) {
                     load.add(&sweep.spec, place);
                 }
             }
-            // The next attempt can already be put behind one that ends, if that is allowed on its
-            // slot.
+            // The next attempt can already be queued behind an ending attempt, unless the ending
+            // attempt needs its slots for itself.
             for (trial, slot) in &pending.ends {
                 if let Some(sweep) = cluster
                     .sweep(trial.sweep)
@@ -48,6 +49,7 @@ impl Leader {
                 }
             }
         }
+
         load
     }
 
@@ -57,7 +59,7 @@ impl Leader {
         contact.is_some_and(|c| c.answers() && !c.status.leaving && !c.status.disk_full)
     }
 
-    /// How many members of a sweep's attempts a worker can run at a time, or what it lacks.
+    /// How many members of a sweep's attempts a worker can run at a time, or what the worker lacks.
     pub(in crate::leader) fn check_fit(
         &self,
         sweep: &Sweep,
@@ -82,7 +84,8 @@ impl Leader {
         }
 
         let load = &*self.load_with_holds(cluster, sweep, load);
-        // The time of a sweep would count while its first trial waits behind that of another sweep.
+        // A sweep's time limit would already run while its first trial is queued behind a trial of
+        // another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
         let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
         let save_ms = OnceCell::new();
@@ -117,14 +120,15 @@ impl Leader {
         })
     }
 
-    /// The name of a worker that is away, if the others cannot run a spec, or only on GPUs of
-    /// several models.
+    /// The name of an unreachable worker that a spec should wait for, because the other workers
+    /// cannot run the spec, or only on a mix of GPU models.
     fn awaited_worker(&self, cluster: &Cluster, spec: &Spec) -> Option<String> {
         let fits =
             |info: &&WorkerInfo| check_fit(spec, &info.labels, info.memory, &info.slots).is_ok();
         let away = self.unreachable_workers(cluster).find(fits)?;
         let here = || cluster.workers().map(|worker| &worker.info);
-        // Without any worker, there is a plainer reason.
+
+        // If there is no worker at all, that is the simpler reason to report.
         let is_needed = here().next().is_some() && !here().any(|info| fits(&info));
         let avoids_mix = || {
             has_several_gpus(spec)
@@ -138,8 +142,8 @@ impl Leader {
     }
 }
 
-/// Earlier coordinators of a group can read the command, unless the slots of a member are not
-/// adjacent.
+/// The command that starts an attempt. Coordinators of earlier versions in the same group can read
+/// the command, unless the slots of a member are not adjacent.
 pub(in crate::leader) fn start_command(id: AttemptId, places: Vec<Place>, time: Time) -> Command {
     let at = time.wall;
     if !places.iter().all(Place::is_adjacent) {
@@ -174,6 +178,7 @@ pub(in crate::leader) fn take_slots(
     if history.is_empty() && crowding.is_empty() {
         return free.next();
     }
+
     let failed = history.iter().rev().take_while(|a| a.failed_or_lost());
     let failed_on: Vec<&str> = failed.map(|a| a.worker.as_str()).collect();
     let mut rest: Vec<Vec<Place>> = free.collect();
@@ -194,6 +199,7 @@ pub(in crate::leader) fn take_slots(
             failures,
         ))
     };
+
     let index = (0..rest.len()).min_by_key(|index| rank(&rest[*index]))?;
     let taken = rest.remove(index);
     *free = rest.into_iter();

@@ -1,7 +1,8 @@
-//! Uses idle slots to train trials ahead of their promotion, while other trials of the sweep run.
+//! Speculation: uses idle slots to train trials before they are promoted, while other trials of the
+//! sweep run.
 //!
-//! This delays no other trial: when their slot is needed, these trials save a checkpoint and wait
-//! again. They end with the sweep.
+//! Speculation delays no other trial: when their slot is needed, speculative trials save a
+//! checkpoint and wait again. They end with the sweep.
 
 use super::servers::Crowding;
 use super::slots::{start_command, take_slots};
@@ -14,9 +15,9 @@ use crate::placement::Load;
 /// What to do with idle slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::leader) enum Idle {
-    /// Train one more trial ahead of its promotion.
+    /// Train one more trial speculatively.
     Train,
-    /// Stop the trials that train ahead, because their slots are needed or no promotion is left.
+    /// Stop the speculative trials, because their slots are needed or no promotion is left.
     Recall,
     Nothing,
 }
@@ -24,7 +25,7 @@ pub(in crate::leader) enum Idle {
 /// Decides what a sweep does with idle slots.
 ///
 /// - `is_alone`: no other sweep needs slots.
-/// - `is_suggesting`: its sampler is computing suggestions.
+/// - `is_suggesting`: the sweep's sampler is computing suggestions.
 pub(in crate::leader) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggesting: bool) -> Idle {
     let early = sweep.promoted_early();
     let is_active = |number: &u32| {
@@ -34,11 +35,13 @@ pub(in crate::leader) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggestin
             state => state == TrialState::Pending,
         })
     };
+
     let is_regular = |number: &u32| !early.contains(number);
     let has_waiting = sweep.waiting().iter().any(is_regular);
     let needs_slots = has_waiting || sweep.trials_left() > 0 || sweep.next_move().is_some();
     let others_run = sweep.running().iter().any(is_regular) && !sweep.is_confirming();
     let has_idle_slots = is_alone && !needs_slots && others_run;
+
     if !has_idle_slots && early.iter().any(is_active) {
         Idle::Recall
     } else if has_idle_slots && !is_suggesting && !sweep.early_candidates().is_empty() {
@@ -49,8 +52,8 @@ pub(in crate::leader) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggestin
 }
 
 impl Leader {
-    /// Uses the slots that are left when every sweep has what it needs. `open`: the sweeps that
-    /// have had a turn.
+    /// Uses the slots that are left when every sweep has what it needs. `open` lists the sweeps
+    /// that have had a turn.
     pub(in crate::leader) fn use_idle_slots(
         &mut self,
         time: Time,
@@ -61,6 +64,7 @@ impl Leader {
         if !self.pending.is_empty() {
             return vec![]; // the proposed commands may change the decision
         }
+
         let running = open.iter().copied().filter(|s| s.runs_on_workers());
         let is_alone = self.sweep_queues.on_workers() == 1;
         let mut actions = Vec::new();
@@ -93,6 +97,7 @@ impl Leader {
             .next()
             .filter(|_| sweep.parallel_left() > 0)?;
         let trial = sweep.live_trial(next.number)?;
+
         let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
         let slots = take_slots(
             cluster,
@@ -103,6 +108,7 @@ impl Leader {
             &Crowding::new(),
         )
         .filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
+
         let attempt = trial.attempt.next();
         let at = time.wall;
         let trial = sweep.id_of(next.number);

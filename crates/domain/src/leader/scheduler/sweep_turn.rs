@@ -1,5 +1,5 @@
-//! What one sweep does with the slots that it gets: waiting trials first, then a promotion or fork,
-//! then new trials.
+//! How one sweep uses the slots that it gets: waiting trials first, then a promotion or fork, then
+//! new trials.
 
 use std::collections::{BTreeSet, btree_set};
 use std::iter::Peekable;
@@ -13,43 +13,47 @@ use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::command::Command;
 use crate::model::place::Place;
 
-/// What a sweep wants the slots of one trial for.
+/// A sweep's reason to ask for one trial's worth of slots.
 pub(in crate::leader) enum Need<'a> {
     Start(&'a Trial),
     Move(Move),
     /// A trial that the sampler has to suggest first.
     New,
-    /// A trial that can start soon. Free slots stay free for it, but nothing is done to get some.
+    /// A trial that can start soon. Free slots are left free for this trial, but the scheduler does
+    /// not preempt or reserve for it.
     Soon(&'a [AttemptRecord]),
 }
 
-/// The needs of a sweep during one decision, and the commands for those that were met.
+/// The needs of a sweep during one scheduling pass, and the commands for the needs that were met.
 pub(in crate::leader) struct Fill<'a> {
     sweep: &'a Sweep,
-    /// The need that was looked at and not met yet.
+    /// The need that [`Fill::peek`] has returned and that is not met yet.
     next: Option<Need<'a>>,
     /// How many more needs `search.limit.parallel` allows.
     left: usize,
     waiting: Peekable<btree_set::Iter<'a, u32>>,
     has_regular: bool,
-    /// Trials that are being interrupted, and will wait again.
+    /// The number of trials that are being interrupted and will then wait again.
     returning: usize,
-    /// Further promotions or forks that may follow; `None` until the first one is looked at.
+    /// How many more promotions or forks may follow; `None` until the first move has been
+    /// considered.
     moves: Option<usize>,
     is_promoting: bool,
-    /// The waiting trials that were looked at, and those of them that must pause after a failure.
+    /// How many waiting trials were considered (`seen`), and how many of these are backing off
+    /// after a failure (`delayed`).
     seen: usize,
     delayed: usize,
-    /// The new trials for which slots are held.
+    /// The number of new trials for which slots are held.
     new: usize,
-    /// The most trials for which there were slots.
+    /// The largest number of trials for which there were free slots.
     pub(in crate::leader) capacity: usize,
     commands: Vec<Command>,
     pub(in crate::leader) pending: Pending,
 }
 
 impl<'a> Need<'a> {
-    /// The earlier attempts of the trial, or of that from whose checkpoint it continues.
+    /// The earlier attempts of the trial or, for a fork, of the parent whose checkpoint it
+    /// continues from.
     pub(in crate::leader) fn history(&self, sweep: &'a Sweep) -> &'a [AttemptRecord] {
         let number = match self {
             Need::Start(trial) => trial.number,
@@ -118,7 +122,7 @@ impl<'a> Fill<'a> {
         Some(need)
     }
 
-    /// Forgets that need, so that the next one is looked at.
+    /// Drops the need that [`Fill::peek`] has returned, so that the next need is considered.
     pub(in crate::leader) fn skip(&mut self) {
         self.next = None;
     }
@@ -133,17 +137,20 @@ impl<'a> Fill<'a> {
         let sweep = self.sweep;
         loop {
             let trial = self.waiting.peek().and_then(|n| sweep.live_trial(**n));
-            // New trials never overtake interrupted ones, not even those that are still saving.
+            // New trials never overtake interrupted trials, even if these are still saving a
+            // checkpoint.
             if self.returning > 0 && trial.is_none_or(|trial| trial.attempt == Attempt::NONE) {
                 self.returning -= 1;
                 return Some(Need::Soon(&[]));
             }
+
             let number = *self.waiting.next()?;
             let id = sweep.id_of(number);
             let is_ahead = self.has_regular && sweep.promoted_early().contains(&number);
             let Some(trial) = trial.filter(|_| !is_ahead && !proposed.contains(&id)) else {
                 continue;
             };
+
             self.seen += 1;
             match leader.not_before.get(&id).filter(|at| **at > time.now) {
                 Some(at) if !keeps_slot(sweep, time, *at) => self.delayed += 1,
@@ -155,12 +162,14 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// Only one trial is promoted or forked at a time, because the next move depends on it.
+    /// Only one trial is promoted or forked at a time, because each move depends on the previous
+    /// move.
     fn next_move(&mut self, leader: &Leader, proposed: &BTreeSet<TrialId>) -> Option<Need<'a>> {
         if let Some(moves) = &mut self.moves {
             *moves = moves.checked_sub(1)?;
             return Some(Need::Soon(&[]));
         }
+
         let sweep = self.sweep;
         let pending = || leader.pending.values();
         self.is_promoting = proposed.iter().any(|trial| trial.sweep == sweep.id)
@@ -168,6 +177,7 @@ impl<'a> Fill<'a> {
         self.moves = Some(0);
         let next = sweep.next_move()?;
         self.moves = Some((sweep.count(TrialState::Paused) as usize).saturating_sub(1));
+
         // A population also compares results that are proposed but not applied yet.
         let has_population = sweep.scheduler().kind().population().is_some();
         let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
@@ -179,7 +189,7 @@ impl<'a> Fill<'a> {
         })
     }
 
-    /// Starts the trial of a need on these slots, if it is ready.
+    /// Starts the trial of a need on these slots, if the trial is ready.
     pub(in crate::leader) fn start(&mut self, time: Time, need: Need<'a>, on: &[Place]) {
         let id = match need {
             Need::Start(trial) => AttemptId {
@@ -195,25 +205,28 @@ impl<'a> Fill<'a> {
             }
             Need::New | Need::Soon(_) => return,
         };
+
         let starts = on.iter().map(|place| (id.trial, place.clone()));
         self.pending.starts.extend(starts);
         let command = start_command(id, on.to_vec(), time);
         self.commands.push(command);
     }
 
-    /// Proposes the starts, and asks the sampler for the trials that have slots. If trials may
-    /// queue, it is asked for more in advance.
+    /// Proposes the starts, and asks the sampler for the new trials that have slots. If trials may
+    /// queue behind running trials, asks for more trials in advance.
     pub(in crate::leader) fn finish(self, leader: &mut Leader) -> Vec<Action> {
         let mut actions = Vec::new();
         if !self.commands.is_empty() {
             actions.push(leader.propose(self.commands, self.pending));
         }
+
         let advance = if leader.may_queue(self.sweep) {
             (2 * self.capacity).saturating_sub(self.seen - self.delayed)
         } else {
             0
         };
-        // Trials that fail at once must not be replaced by ever more new ones.
+
+        // Trials that fail at once must not cause an endless stream of new trials.
         let wanted = (self.new + advance).saturating_sub(self.delayed);
         if !self.is_promoting {
             let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
@@ -224,7 +237,8 @@ impl<'a> Fill<'a> {
 }
 
 impl Leader {
-    /// How many attempts of a sweep may start within `search.limit.parallel`. Counts proposed ones.
+    /// How many more attempts of a sweep may start within `search.limit.parallel`, counting
+    /// proposed starts.
     pub(in crate::leader) fn starts_max(&self, sweep: &Sweep) -> usize {
         if sweep.spec.parallel_max().is_none() {
             return usize::MAX;

@@ -1,5 +1,5 @@
-//! What users have and had: their recent use, whether their trials are short, and their limit of
-//! GPUs. A new leader knows no past.
+//! Tracks each user's recent usage, whether their trials are short, and their GPU limit. A new
+//! leader starts without any usage history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::id::{Now, TrialId};
 use crate::leader::Leader;
 use crate::placement::gpu_share;
 
-/// The half-life of recent use, in lengths of a short job: by default a week.
+/// The half-life of recent usage, as a multiple of the length of a short job. By default that is a
+/// week.
 const HALF_LIFE: f64 = 336.0;
 /// A whole GPU in the unit of [`gpu_share`].
 const GPU: u64 = 100;
@@ -17,7 +18,7 @@ const GPU: u64 = 100;
 #[derive(Clone, Copy, Debug, Default)]
 struct Use {
     held: u64,
-    /// Of `held`, up to the time `at`.
+    /// The exponentially decaying average of `held`, up to the time `at`.
     average: f64,
     at: Now,
 }
@@ -27,7 +28,7 @@ pub(in crate::leader) struct FairShareUsage {
     short_ms: u64,
     now: Now,
     uses: BTreeMap<Account, Use>,
-    /// The users and sizes whose last trial was short.
+    /// The pairs of user and trial size whose last trial was short.
     short: BTreeSet<(Account, u64)>,
 }
 
@@ -57,7 +58,8 @@ impl FairShareUsage {
         self.uses.insert(account.clone(), current);
     }
 
-    /// Only for comparisons. The bits of positive floats have their order.
+    /// A user's recent usage, only for comparisons. The bit patterns of positive floats sort like
+    /// the floats themselves.
     pub(in crate::leader) fn recent_use(&self, account: &Account) -> u64 {
         self.current(account).average.to_bits()
     }
@@ -73,7 +75,7 @@ impl FairShareUsage {
         }
     }
 
-    /// Notes for how long a trial has run that has just ended.
+    /// Records whether a trial that has just ended was short.
     pub(in crate::leader) fn record_end(&mut self, cluster: &Cluster, id: TrialId) -> Option<()> {
         let sweep = cluster.sweep(id.sweep).filter(|s| !s.spec.is_external())?;
         let lasted = |record: &AttemptRecord| {
@@ -88,7 +90,7 @@ impl FairShareUsage {
         Some(())
     }
 
-    /// Whether the last trial of this sweep's user with the same size was short.
+    /// Whether the last trial with the same user and size as this sweep was short.
     pub(in crate::leader) fn seems_short(&self, sweep: &Sweep) -> bool {
         self.short.contains(&kind_of(sweep))
     }
@@ -100,8 +102,8 @@ fn kind_of(sweep: &Sweep) -> (Account, u64) {
 }
 
 impl Leader {
-    /// Whether the limit of GPUs of a sweep's owner is enough for one of its trials. It may have
-    /// been lowered since the submission.
+    /// Whether the GPU limit of a sweep's owner is enough for one trial of the sweep. The limit may
+    /// have been lowered since the sweep was submitted.
     pub(in crate::leader) fn is_within_limit(&self, sweep: &Sweep) -> bool {
         let members = u64::from(sweep.spec.resources.min_workers());
         let needed = u64::from(gpu_share(&sweep.spec)) * members;
@@ -109,11 +111,11 @@ impl Leader {
         limit.is_none_or(|limit| needed <= u64::from(limit) * GPU)
     }
 
-    /// How many more members of this sweep's trials the limit of GPUs of its owner allows;
-    /// `usize::MAX` if there is none.
+    /// How many more members of this sweep's trials the owner's GPU limit allows; `usize::MAX` if
+    /// there is no limit.
     ///
-    /// - `promised`: hundredths of GPUs that the owner gets besides those of running and proposed
-    ///   attempts.
+    /// - `promised`: hundredths of GPUs that the owner gets in addition to the GPUs of running and
+    ///   proposed attempts.
     pub(in crate::leader) fn members_allowed(
         &self,
         cluster: &Cluster,
@@ -124,6 +126,7 @@ impl Leader {
         let Some(limit) = self.gpu_limit(sweep.owner()).filter(|_| each > 0) else {
             return usize::MAX;
         };
+
         let running = cluster.workers().flat_map(|worker| worker.holders());
         let starting = self.pending.values().flat_map(|pending| &pending.starts);
         let trials = running
@@ -132,6 +135,7 @@ impl Leader {
         let sweeps = trials.filter_map(|trial| cluster.sweep(trial.sweep));
         let own = sweeps.filter(|other| other.owner == sweep.owner);
         let held: u64 = own.map(|other| u64::from(gpu_share(&other.spec))).sum();
+
         let left = (u64::from(limit) * GPU).saturating_sub(held.saturating_add(promised));
         usize::try_from(left / each).unwrap_or(usize::MAX)
     }

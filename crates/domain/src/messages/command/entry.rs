@@ -1,8 +1,8 @@
 //! How commands are stored. An entry is a `u16` format number (little-endian) followed by a list of
 //! commands in postcard.
 //!
-//! All formats have the same encoding. A higher one only stops the versions that would ignore a
-//! [setting](crate::model::settings) of the entry.
+//! All formats have the same encoding. A higher format number only keeps older versions from
+//! reading an entry with a [setting](crate::model::settings) that they would ignore.
 
 use super::{Command, SweepAction};
 use crate::id::{Attempt, AttemptId, SweepId, TrialId, WallMs, WorkerId};
@@ -15,8 +15,8 @@ const SINCE_0_3: u16 = 2;
 const SINCE_0_5: u16 = 3;
 const SINCE_0_6: u16 = 4;
 
-/// Version 0.4.0 has no format of its own. This command changes nothing, and is one that version
-/// 0.3.0 cannot decode.
+/// Version 0.4.0 has no format number of its own, so its entries include this command instead. The
+/// command changes nothing, but version 0.3.0 cannot decode it.
 const STOPS_0_3: Command = Command::ReleaseSlot {
     worker: WorkerId(0),
     id: AttemptId {
@@ -49,6 +49,7 @@ pub fn encode(commands: &[Command]) -> Vec<u8> {
         Some(Release::V0_5) => (SINCE_0_5, None),
         Some(Release::V0_6) => (SINCE_0_6, None),
     };
+
     let commands: Vec<&Command> = commands.iter().chain(&marker).collect();
     let mut bytes = format.to_le_bytes().to_vec();
     // Writing plain data to a vector cannot fail.
@@ -80,9 +81,11 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
     let Some((format, body)) = bytes.split_first_chunk::<2>() else {
         return Err(DecodeError::Short { found: bytes.len() });
     };
+
     let found = u16::from_le_bytes(*format);
     if !(COMMAND_FORMAT..=SINCE_0_6).contains(&found) {
         return Err(DecodeError::Format { found });
     }
+
     postcard::from_bytes(body).map_err(|e| DecodeError::Postcard(e.to_string()))
 }

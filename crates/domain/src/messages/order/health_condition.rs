@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// It lasts for as long as the heartbeats have it.
+/// A problem with a machine or a GPU. The condition lasts as long as the worker's heartbeats report
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCondition {
     /// A GPU, as in [`SlotInfo`](crate::model::worker::SlotInfo). `None`: the whole machine.
@@ -16,13 +17,14 @@ pub struct HealthCondition {
 pub enum HealthConditionKind {
     /// The driver reports the GPU as lost or broken, or the operator's check of the machine fails.
     Broken,
-    /// No trial runs on the GPU, but its memory is in use. Or trials have left too much in the
-    /// `/dev/shm` of a pod.
+    /// No trial runs on the GPU, but its memory is in use. Also reported if trials have left too
+    /// much data in the `/dev/shm` of a pod.
     Occupied,
-    /// The result of a check is still to come. Nothing starts there, but nobody is notified.
+    /// The result of a health check is pending. No trial starts on the machine or GPU, but nobody
+    /// is notified.
     Checking,
     /// A GPU driver does not start, so its GPUs have no slots. The other slots get trials.
     NoDriver,
-    /// Its container engine does not answer. It only gets trials without an image.
+    /// The worker's container engine does not answer. The worker only gets trials without an image.
     NoEngine,
 }

@@ -1,4 +1,4 @@
-//! How far an attempt is with what it needs before it begins.
+//! The progress of the downloads and preparations that an attempt needs before it begins.
 
 use std::fmt;
 
@@ -10,9 +10,9 @@ use crate::id::AttemptId;
 pub struct Loading {
     pub id: AttemptId,
     pub activity: Activity,
-    /// In the unit of the activity.
+    /// The amount done, in the unit of the activity.
     pub done: u64,
-    /// 0 if it is not known.
+    /// The total amount, or 0 if it is not known.
     pub total: u64,
 }
 
@@ -20,14 +20,14 @@ pub struct Loading {
 pub enum Activity {
     /// Rows that are read several times are counted each time.
     PreparingRows,
-    /// Another worker prepares them.
+    /// Another worker prepares the rows.
     WaitingForRows,
     DownloadingData,
     DownloadingCheckpoint,
     /// A program, its container image, or a pretrained network.
     DownloadingFiles,
     UnpackingFiles,
-    /// Several workers do this and the next two together.
+    /// Several workers share this activity and the next two activities.
     DecodingImages,
     WritingImages,
     ComputingFeatures,
@@ -48,7 +48,7 @@ const ACTIVITIES: [(Activity, &str, &str, &str); 9] = [
 ];
 
 impl Activity {
-    /// As in messages and JSON.
+    /// The name used in messages and JSON.
     pub fn name(self) -> &'static str {
         ACTIVITIES[self as usize].1
     }
@@ -74,6 +74,7 @@ impl fmt::Display for Loading {
         if unit != "bytes" {
             return write!(f, "{text}: {done} of {total} {unit} ({percent} %)");
         }
+
         let (size, unit) = if total < 1 << 30 {
             (f64::from(1 << 20), "MiB")
         } else {

@@ -21,8 +21,8 @@ fn cargo_run(spec: &Spec) -> Option<Problem> {
     matches!(subcommand, "run" | "r").then(|| Problem::at_path("command", message))
 }
 
-/// An argument that names an absent parameter is left out. If it is the value of the option before
-/// it, that option stays, and takes the next argument for its value.
+/// An argument that names an absent parameter is left out. If that argument is the value of the
+/// preceding option, the option stays, and takes the next argument as its value.
 fn options_without_value(spec: &Spec) -> Vec<Problem> {
     let (Some(program), Some(search)) = (&spec.program, &spec.search) else {
         return Vec::new();
@@ -41,6 +41,7 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
             Piece::Parameter(name) | Piece::Python(name) if may_be_absent(parameters, name) => Some(name),
             _ => None,
         })?;
+
         let is_option = option.starts_with('-')
             && option.contains(char::is_alphabetic)
             && !option.contains(['=', '{', ' ']);
@@ -48,10 +49,11 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
             _ if !is_option || value.starts_with('-') => return None,
             // The text of `sh -c`.
             text if text.contains(' ') => "pass the parameter in an argument of its own".to_owned(),
-            // A setting as Hydra takes it, after a switch.
+            // A Hydra-style setting that follows a switch.
             text if text.contains('=') => return None,
             _ => format!("write [{option}, \"{value}\"], so that both are left out"),
         };
+
         let message = format!(
             "in trials without the conditional parameter {absent}, this argument is left out, and {option} stays without its value: {remedy}"
         );
@@ -60,7 +62,8 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
     warnings.collect()
 }
 
-/// - `parameters`: with parents before their children.
+/// Whether some trials may lack the parameter `name`. `parameters` lists parents before their
+/// children.
 fn may_be_absent(parameters: &[Parameter], name: &str) -> bool {
     let mut absent: Vec<&str> = Vec::new();
     for parameter in parameters {

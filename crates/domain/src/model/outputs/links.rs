@@ -16,7 +16,7 @@ pub fn link_target(name: &str, target: &str) -> Option<String> {
     let mut has_descended = false;
     for part in target.split('/').filter(|part| !matches!(*part, "" | ".")) {
         match part {
-            // The name before may be another link, whose parent is elsewhere.
+            // The previous component may be another link, whose parent is elsewhere.
             ".." if has_descended => return None,
             ".." => _ = path.pop()?,
             _ => {
@@ -28,7 +28,7 @@ pub fn link_target(name: &str, target: &str) -> Option<String> {
     (!target.starts_with('/')).then(|| path.join("/"))
 }
 
-/// A path without the links in it. `None` for a cycle, or a link out of the outputs.
+/// Resolves all links in a path. `None` for a cycle, or for a link that leads out of the outputs.
 pub fn follow_links(links: &Links, path: &str) -> Option<String> {
     let mut path = path.to_owned();
     for _ in 0..CHAIN_MAX {

@@ -1,5 +1,5 @@
-//! A list of files whose bytes lie one after the other in chunks. So many small files need few
-//! blobs, and a file may be larger than a blob.
+//! A list of files whose contents are concatenated and split into chunks. As a result, many small
+//! files need few blobs, and a file may be larger than a blob.
 
 use std::ops::Range;
 
@@ -16,7 +16,8 @@ const FORMAT: u16 = 1;
 pub struct FileManifest {
     pub chunks: Vec<BlobRef>,
     pub files: Vec<ManifestFile>,
-    /// Stored after the other fields if there are any, where earlier releases do not read.
+    /// If there are links, they are stored after the other fields, where earlier releases do not
+    /// read.
     #[serde(skip)]
     pub links: Links,
 }
@@ -30,7 +31,7 @@ pub struct ManifestFile {
     pub offset: u64,
 }
 
-/// Some bytes of a chunk.
+/// A byte range of a chunk.
 pub type Span = (Digest, Range<u64>);
 
 impl FileManifest {
@@ -44,7 +45,7 @@ impl FileManifest {
         }
     }
 
-    /// `None` for another format or other bytes.
+    /// Returns `None` if the bytes have another format or are not a manifest.
     pub fn decode(bytes: &[u8]) -> Option<FileManifest> {
         let (mut manifest, rest) =
             postcard::take_from_bytes::<FileManifest>(bytes.strip_prefix(&FORMAT.to_le_bytes())?)
@@ -55,7 +56,7 @@ impl FileManifest {
         Some(manifest)
     }
 
-    /// Where the `bytes` bytes are that begin at `offset`.
+    /// The byte ranges of the chunks that hold the `bytes` bytes from `offset` on.
     pub fn spans(&self, offset: u64, bytes: u64) -> Vec<Span> {
         let mut start = 0_u64;
         let mut spans = Vec::new();

@@ -1,11 +1,11 @@
 //! Makes the compiler ask, for each new field or variant of a spec, what older versions do with it.
 //!
-//! The tables name every field, so a new one does not compile until it is here. Never add it within
-//! the brackets: those fields are as old as their type, or as version 0.2.0. Add a line with `+`
-//! and two answers:
+//! The tables name every field, so a new field does not compile until it is listed here. Never add
+//! a new field within the brackets: the fields there are as old as their type, or as version 0.2.0.
+//! Add a line with `+` and two answers:
 //!
 //! 1. the row of `settings.rs` that keeps the field from older coordinators,
-//! 2. the ability that keeps the field from older workers, or why they may ignore the field.
+//! 2. the capability that keeps the field from older workers, or why they may ignore the field.
 #![cfg_attr(
     not(test),
     expect(dead_code, reason = "the compiler and a test read the tables")
@@ -19,15 +19,15 @@ use super::{
 use crate::{search, spec};
 
 enum OlderWorkers {
-    /// The name of an ability in `ability.rs`.
+    /// The name of a capability in `capability.rs`.
     Need(&'static str),
-    /// Why that does no harm.
+    /// Why it does no harm that older workers ignore the field.
     Ignore(&'static str),
 }
 
 const ONLY_FOR_THE_LEADER: OlderWorkers = Ignore("only the leader acts on it");
 
-/// Takes each struct apart without `..`, and gives the list of answers.
+/// Destructures each struct without `..`, and returns the list of answers.
 macro_rules! structs {
     ($($module:ident::$name:ident [$($old:ident),*] $(+ $new:ident => $answers:tt)*;)*) => {{
         $(let _ = |$module::$name { $($old: _,)* $($new: _,)* }| ();)*
@@ -35,7 +35,7 @@ macro_rules! structs {
     }};
 }
 
-/// Matches each enum without a wildcard, and gives the list of answers.
+/// Matches each enum without a wildcard, and returns the list of answers.
 macro_rules! enums {
     ($($module:ident::$name:ident [$($old:ident $(($any:tt))? $({ $($field:ident),* })?),*] $(+ $new:ident => $answers:tt)*;)*) => {{
         $(let _ = |value| match value {

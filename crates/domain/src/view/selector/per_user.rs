@@ -3,12 +3,12 @@
 use super::{SelectError, in_sweep, is_users_work};
 use crate::cluster::{Cluster, Sweep};
 
-/// Who uses a selector, and for what.
+/// The user who gives a selector, and whether the request only reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asker {
-    /// Compared with [`Sweep::owner`].
+    /// The user's name, which is compared with [`Sweep::owner`].
     pub user: Option<String>,
-    /// Whether the fleet's newest sweep will do if the user has none.
+    /// Whether the request only reads. If so, a user without a sweep gets the fleet's newest sweep.
     pub only_reads: bool,
 }
 
@@ -24,7 +24,8 @@ impl Asker {
         }
     }
 
-    /// The same for the selector of a trial or checkpoint, such as `best`, `last/3` or `last@1200`.
+    /// Resolves `last` and `best` in the selector of a trial or checkpoint, such as `best`,
+    /// `last/3` or `last@1200`.
     ///
     /// # Errors
     /// There is no such sweep or trial.

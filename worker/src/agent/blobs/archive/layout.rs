@@ -1,7 +1,7 @@
 //! Decides which bytes of a folder go into which chunk of its archive.
 //!
-//! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536. The
-//! limits here keep 2 TiB below that.
+//! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536
+//! chunks. The limits here keep a checkpoint of 2 TiB below that number.
 
 use std::fs;
 use std::io;
@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::model::checkpoint::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 
-/// Smaller files share their chunks with the headers of the archive.
+/// Files below this size share their chunks with the headers of the archive.
 pub(super) const OWN_BYTES_MIN: u64 = 1 << 20;
 const OWN_FILES_MAX: u64 = 1_024;
 const CHUNKS_PER_FILE: u64 = 16;
 const SHARED_CHUNKS_MAX: u64 = 8_192;
-/// An archive consists of such blocks, and ends with two empty ones.
+/// A tar archive consists of blocks of this size, and ends with two empty blocks.
 const BLOCK_BYTES: u64 = 512;
 
 #[derive(Clone)]
@@ -31,13 +31,13 @@ pub(super) struct Layout {
     pub chunks: Vec<Chunk>,
     /// The name, the path and the size of each file.
     pub files: Vec<(PathBuf, PathBuf, u64)>,
-    /// The size of a shared chunk, and how many bytes the last chunk can still take.
+    /// The size of a shared chunk. `room` is how many more bytes the last chunk can take.
     shared_bytes: u64,
     room: u64,
 }
 
-/// The chunks of a file that has its own. They depend only on its size. None is smaller than
-/// [`CHUNK_BYTES`], unless the file is.
+/// The chunk ranges of a file that has chunks of its own. The ranges depend only on the file's
+/// size. No chunk is smaller than [`CHUNK_BYTES`], unless the whole file is smaller.
 pub(super) fn ranges_of(bytes: u64) -> impl Iterator<Item = Range<u64>> {
     let least = CHUNK_BYTES as u64;
     let size = (bytes / CHUNKS_PER_FILE)
@@ -76,7 +76,9 @@ impl Layout {
             .map_or(0, |bytes| bytes + 1);
         let own_bytes_min = too_small.max(OWN_BYTES_MIN);
         let total: u64 = sizes.iter().filter(|bytes| **bytes < own_bytes_min).sum();
-        // A restore knows the chunks with headers by their small size, and fetches them first.
+
+        // A restore recognizes the chunks with headers by their small size, and fetches those
+        // chunks first.
         let shared_bytes = (OWN_BYTES_MIN - BLOCK_BYTES).max(total / SHARED_CHUNKS_MAX);
         let mut layout = Layout {
             shared_bytes,
@@ -93,6 +95,7 @@ impl Layout {
             if entry.is_dir() {
                 continue;
             }
+
             let bytes = entry.len();
             let piece = |range| Piece::File(path.clone(), range);
             if bytes >= own_bytes_min {

@@ -1,5 +1,5 @@
-//! Unpacks a checkpoint while it is downloaded. This also reads archives whose chunks ignore the
-//! borders of their files.
+//! Unpacks a checkpoint while it is downloaded. Also reads archives whose chunks are not aligned
+//! with file boundaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -17,15 +17,17 @@ use super::super::fetcher::{BlobFetcher, FetchError};
 use super::layout::OWN_BYTES_MIN;
 use super::{on_disk, read};
 
-/// For each blob, gives a function that takes the positions which its download reaches.
+/// Creates a progress callback for each blob. The callback takes the offset that the blob's
+/// download has reached.
 pub type Counter<'a> = &'a (dyn Fn() -> Arc<dyn Fn(u64) + Send + Sync> + Sync);
 
 /// What is left to do after the headers are read.
 #[derive(Default)]
 struct Plan {
-    /// The chunks that lie within one file: its name, and the offset in it.
+    /// The chunks that lie within one file, each with the file's name and the offset in that file.
     chunks: Vec<(BlobRef, PathBuf, u64)>,
-    /// The mode and the time of each such file. Writing would change the time.
+    /// The mode and the modification time of each large file. Both are set last, because writing
+    /// would change the time.
     files: BTreeMap<PathBuf, (u32, u64)>,
 }
 
@@ -84,7 +86,7 @@ pub async fn unpack(
         for (blob, name, offset) in plan.chunks {
             let to = (into.join(&name), offset);
             // Files often have equal content, as `last.pt` and `best.pt` do. A repeated chunk is
-            // copied from its first place.
+            // copied from where it was first written.
             let first = places.entry(blob).or_insert_with(|| to.clone()).clone();
             let sources = [
                 (kept.join(&part.name).join(name), offset),
@@ -97,6 +99,7 @@ pub async fn unpack(
             }
         }
     }
+
     for round in rounds {
         fetcher
             .transfer_all(round, |fetcher, (blob, from, (to, offset))| {
@@ -104,6 +107,7 @@ pub async fn unpack(
             })
             .await?;
     }
+
     on_disk(move || {
         files.into_iter().try_for_each(|(path, (mode, seconds))| {
             let file = File::open(path)?;
@@ -120,8 +124,8 @@ fn is_large(chunk: &BlobRef) -> bool {
     chunk.bytes >= OWN_BYTES_MIN
 }
 
-/// Writes a chunk to its place. Only its digest shows whether one of the `sources` on this machine
-/// has it.
+/// Writes a chunk into the file `to` at `offset`. Tries the local `sources` before downloading.
+/// Only the digest of the copied bytes shows whether a source has the chunk.
 async fn place(
     fetcher: BlobFetcher,
     blob: BlobRef,
@@ -156,8 +160,8 @@ async fn place(
 
 type ChunkRequests = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
 
-/// Unpacks all but the large chunks that lie within one file. `chunks`: by their offsets in the
-/// archive.
+/// Unpacks everything except the large chunks that lie within one file. `chunks` is keyed by offset
+/// in the archive.
 fn read_headers(
     chunks: &BTreeMap<u64, BlobRef>,
     wanted: &ChunkRequests,
@@ -178,7 +182,7 @@ fn read_headers(
         let mut entry = entry?;
         let name = entry.path()?.into_owned();
         let kind = entry.header().entry_type();
-        // Workers store no links, so nothing leads out of the folder.
+        // Workers store no links, so no entry may lead out of the folder.
         if kind.is_symlink()
             || kind.is_hard_link()
             || !name
@@ -204,7 +208,8 @@ fn read_headers(
             )
             .is_none()
         {
-            // Otherwise several ranks have saved the same file.
+            // This is the first entry with this name. A name repeats if several ranks have saved
+            // the same file.
             path.parent().map(fs::create_dir_all).transpose()?;
             let mut file = File::create(path)?;
             let start = entry.raw_file_position();
@@ -234,7 +239,7 @@ fn read_headers(
     Ok(plan)
 }
 
-/// Reads an archive from the cache, and asks for each chunk that it needs there.
+/// Reads an archive from the cache, and requests the download of each chunk that it needs.
 struct Reader<'a> {
     chunks: &'a BTreeMap<u64, BlobRef>,
     wanted: &'a ChunkRequests,
@@ -243,7 +248,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The chunk at the position, and its offset.
+    /// The offset and the chunk that contains the current position.
     fn chunk(&self) -> Option<(u64, BlobRef)> {
         let (start, chunk) = self.chunks.range(..=self.position).next_back()?;
         (self.position < start + chunk.bytes).then_some((*start, *chunk))
@@ -258,7 +263,7 @@ impl Read for Reader<'_> {
         let file = match self.open.take().filter(|open| open.0 == chunk) {
             Some((_, file)) => file,
             None => {
-                // Both fail if the attempt has ended.
+                // Sending and receiving both fail if the attempt has ended.
                 let (answer, path) = oneshot::channel();
                 self.wanted
                     .blocking_send((chunk, answer))
@@ -269,6 +274,7 @@ impl Read for Reader<'_> {
                 )?
             }
         };
+
         let count = buffer
             .len()
             .min((start + chunk.bytes - self.position) as usize);

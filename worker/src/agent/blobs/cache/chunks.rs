@@ -1,5 +1,6 @@
-//! Files with some chunks of a blob, which executors fill: see [`CHUNKS_EXTENSION`]. They count
-//! with their full size, and are pinned and deleted by the digest of their blob.
+//! Sparse files that hold some chunks of a blob. Executors fill these files: see
+//! [`CHUNKS_EXTENSION`]. Each file counts toward the cache limit with its full size, and is pinned
+//! and deleted by the digest of its blob.
 
 use std::fs::{self, File};
 use std::time::SystemTime;
@@ -11,8 +12,8 @@ use bonfire_domain::dataset::BlobRef;
 use super::Cache;
 
 impl Cache {
-    /// Creates the files for the claimed blobs that the cache lacks, or marks them as used. If that
-    /// fails, chunks are not kept.
+    /// Creates a chunk file for each claimed blob that the cache lacks, or marks the existing chunk
+    /// file as used. If that fails, the blob's chunks are not cached.
     pub fn expect_chunks(&self, blobs: &[BlobRef]) {
         for blob in blobs.iter().filter(|blob| !self.has_intact(**blob, false)) {
             let path = self.path(blob.digest).with_extension(CHUNKS_EXTENSION);
@@ -29,7 +30,7 @@ impl Cache {
     }
 
     pub(super) fn delete_chunks(&self, digest: Digest) {
-        // Most blobs have none.
+        // Most blobs have no chunk file.
         let _ = fs::remove_file(self.path(digest).with_extension(CHUNKS_EXTENSION));
     }
 }

@@ -1,8 +1,8 @@
-//! Entries of the cache that are made from blobs: files with pieces of them, and folders with
+//! Cache entries that are derived from blobs: files with byte ranges of blobs, and folders with
 //! unpacked files.
 //!
-//! Such an entry is named `OWN.SOURCE`. It is pinned by the first digest, and deleted when the
-//! fleet no longer uses the blob with the second.
+//! A derived entry is named `OWN.SOURCE`. The entry is pinned by the digest `OWN`, and deleted when
+//! the fleet no longer uses the blob `SOURCE`.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -14,18 +14,18 @@ use bonfire_runtime::machine;
 
 use super::{Cache, digest_of};
 
-/// The file in a folder that says how many bytes the folder counts for, so that nobody has to add
-/// them up.
+/// The file in a cached folder that records the folder's size in bytes, so that the sizes of its
+/// files need not be added up.
 const SIZE_FILE: &str = "bytes";
 
 impl Cache {
-    /// The path of such an entry, whether or not it exists.
+    /// The path of a derived entry, whether or not the entry exists.
     pub fn derived_path(&self, own: Digest, source: Digest) -> PathBuf {
         self.path(own).with_extension(source.hex())
     }
 
-    /// Creates an empty folder that counts for `bytes`, instead of an earlier one. The caller must
-    /// have pinned it.
+    /// Creates an empty folder that counts as `bytes` toward the cache limit, replacing any folder
+    /// at `path`. The caller must have pinned the entry.
     ///
     /// # Errors
     /// Errors of the disk.
@@ -39,7 +39,8 @@ impl Cache {
         fs::write(path.join(SIZE_FILE), bytes.to_string())
     }
 
-    /// Moves a folder to the path of an entry. The next cleanup deletes it if it does not fit.
+    /// Moves a folder to the path of a derived entry. The next cleanup deletes the folder if it
+    /// does not fit into the cache.
     ///
     /// # Errors
     /// Errors of the disk.
@@ -58,7 +59,7 @@ impl Cache {
         }
     }
 
-    /// Deletes an entry unless it is pinned. Returns whether it is gone.
+    /// Deletes an entry unless it is pinned. Returns whether the entry was deleted.
     pub(super) fn evict(&self, path: &Path) -> bool {
         let digest = digest_of(path);
         let mut state = self.lock();
@@ -69,8 +70,9 @@ impl Cache {
         if !path.is_dir() {
             return fs::remove_file(path).is_ok();
         }
-        // Deleting many files takes too long to hold the lock. Without its name, no attempt can
-        // begin to use the folder.
+
+        // Deleting many files takes too long to do under the lock, so rename the folder first.
+        // After the rename, no attempt can begin to use the folder.
         let moved = match digest {
             Some(_) => set_aside(path),
             None => Ok(path.to_owned()),
@@ -85,7 +87,7 @@ pub(super) fn source_of(path: &Path) -> Option<Digest> {
     Digest::parse(path.extension()?.to_str()?)
 }
 
-/// The bytes of any entry of the cache.
+/// The size in bytes of a cache entry, which may be a file or a folder.
 pub(super) fn size_of_entry(path: &Path, metadata: &Metadata) -> u64 {
     if !metadata.is_dir() {
         return metadata.len();

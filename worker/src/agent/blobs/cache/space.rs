@@ -11,7 +11,7 @@ use bonfire_store::free_bytes;
 
 use super::{Cache, CacheState, Pin, size_of_entry};
 
-/// The bytes that rows may use of those that are available on a disk. The rest is left for
+/// How many of the `available` bytes of a disk may be used for rows. The rest is left for
 /// checkpoints.
 pub fn share_for_rows(available: u64) -> u64 {
     available / 4 * 3
@@ -29,7 +29,7 @@ impl Cache {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
         let size = |entry: fs::DirEntry| {
             let file = entry.metadata().ok()?;
-            // Files with chunks have holes.
+            // Chunk files are sparse, so count only their allocated blocks.
             let limit = if file.is_dir() {
                 u64::MAX
             } else {
@@ -46,12 +46,14 @@ impl Cache {
         share_for_rows(self.available()).min(self.inner.bytes_max)
     }
 
-    /// Pins blobs and makes room for them, if they fit beside those of other attempts.
+    /// Pins blobs and frees space for them. Returns `None` if they do not fit beside the blobs of
+    /// other attempts.
     pub fn claim(&self, blobs: &[BlobRef]) -> Option<Pin> {
         let sizes: BTreeMap<Digest, u64> = blobs.iter().map(|b| (b.digest, b.bytes)).collect();
         let pin = self.pin(sizes.keys().copied());
         let is_missing = |(digest, _): &(&Digest, &u64)| !self.path(**digest).exists();
         let missing: u64 = sizes.iter().filter(is_missing).map(|(_, size)| size).sum();
+
         // Usually there is plenty of space, and the folder need not be read.
         let for_rows = share_for_rows(free_bytes(&self.inner.dir));
         let is_tight = missing > 0 && for_rows < self.lock().used().saturating_add(missing);
@@ -60,6 +62,7 @@ impl Cache {
         } else {
             self.inner.bytes_max
         };
+
         let mut state = self.lock();
         let is_new = |(digest, _): &(&Digest, &u64)| !state.claimed.contains_key(digest);
         let new: u64 = sizes.iter().filter(is_new).map(|(_, size)| size).sum();
@@ -70,21 +73,22 @@ impl Cache {
         state.claimed.extend(sizes);
         let left = capacity.saturating_sub(state.reserved + missing);
         drop(state);
+
         if is_tight {
             let _ = self.shrink_to(left); // if this fails, a full disk causes another attempt
         }
         Some(pin)
     }
 
-    /// Deletes the least recently used entries until a new one of this size fits.
+    /// Deletes the least recently used entries until a new entry of this size fits.
     pub fn make_room_for(&self, bytes: u64) {
         let capacity = self.capacity();
         let left = capacity.saturating_sub(self.lock().reserved.saturating_add(bytes));
         let _ = self.shrink_to(left); // if this fails, the next cleanup tries again
     }
 
-    /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no
-    /// attempt uses. Returns their number.
+    /// Reserves space for temporary files: `wanted` bytes, but at most half of the space that no
+    /// attempt uses. Returns the number of reserved bytes, and the pin that holds the reservation.
     pub fn reserve(&self, wanted: u64) -> (u64, Pin) {
         let capacity = self.capacity();
         let mut pin = self.pin([]);

@@ -1,8 +1,10 @@
-//! Knows which ranges of blobs are on this machine or on their way, and keeps them on the disk.
+//! Tracks which ranges of blobs are on this machine or being downloaded, and keeps the ranges on
+//! disk.
 //!
-//! Ranges are appended to segments, which are files in the cache. The cache deletes the oldest ones
-//! when it needs room, without telling anybody: a segment that cannot be read is forgotten. Ranges
-//! that were downloaded together are used together, so that order is a good one.
+//! Ranges are appended to segments, which are files in the cache. When the cache needs space, it
+//! deletes the oldest segments without notifying the store, so the store forgets any segment that
+//! it cannot read. Oldest first is a good eviction order, because ranges that were downloaded
+//! together are used together.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,27 +20,28 @@ use tokio::sync::watch;
 
 use crate::agent::blobs::cache::{Cache, Pin};
 
-/// A segment has this share of the cache, but at most [`SEGMENT_BYTES_MAX`].
+/// A segment's size is the cache's capacity divided by this number, but at most
+/// [`SEGMENT_BYTES_MAX`].
 const SEGMENTS_MIN: u64 = 16;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
-/// While programs read, the newest segments are pinned, up to this size and half of the cache. A
-/// large checkpoint, which is pinned too, would otherwise leave no room for the windows in which
-/// rows are shuffled.
+/// While programs read, the newest segments are pinned, up to this size and at most half of the
+/// cache. A large checkpoint, which is pinned too, would otherwise leave no space for the windows
+/// in which rows are shuffled.
 const PINNED_BYTES_MAX: u64 = 2 << 30;
 
 pub(super) struct Store {
     cache: Cache,
     map: Mutex<Map>,
-    /// The segment that is being filled. If both are needed, this is locked first.
+    /// The segment that is being filled. Code that needs both locks takes `writer` before `map`.
     writer: Mutex<Option<Writer>>,
     pin: Mutex<Weak<Mutex<Pin>>>,
 }
 
 #[derive(Default)]
 struct Map {
-    /// By blob and start. They do not overlap.
+    /// The known ranges, by blob and start offset. The ranges do not overlap.
     extents: BTreeMap<(Digest, u64), Extent>,
-    /// By their number, which only grows.
+    /// The segments, by their number. Numbers only grow.
     segments: BTreeMap<u64, Segment>,
     next_segment: u64,
 }
@@ -53,7 +56,7 @@ enum PieceLocation {
         segment: u64,
         offset: u64,
     },
-    /// The sender is dropped when the download has ended, however that happens.
+    /// The sender is dropped when the download ends for any reason.
     Downloading(watch::Receiver<()>),
 }
 
@@ -71,14 +74,15 @@ struct Writer {
 
 /// How to get the first bytes of a range.
 pub(super) enum Next {
-    /// Read this part of it.
+    /// Read this part of the range from the store.
     Read(Range<u64>),
-    /// Wait until this closes, and ask again.
+    /// Wait until this channel closes, and ask again.
     Wait(watch::Receiver<()>),
     Download(Claim),
 }
 
-/// A range that only the owner of this value downloads. If it is dropped, somebody else may.
+/// The exclusive right to download a range. Once the claim is dropped, another task may download
+/// the range.
 pub(super) struct Claim {
     store: Arc<Store>,
     blob: Digest,
@@ -91,7 +95,7 @@ pub(super) struct Claim {
 struct SegmentRange {
     segment: u64,
     offset: u64,
-    /// The number of the range, and the place in the result.
+    /// The index of the requested range. `target` is where this part goes in the result.
     number: usize,
     target: Range<usize>,
 }
@@ -106,7 +110,7 @@ impl Store {
         }
     }
 
-    /// Keeps the newest segments in the cache as long as anybody has the result.
+    /// Keeps the newest segments in the cache as long as any caller holds the returned pin.
     pub(super) fn pin_newest(&self) -> Arc<Mutex<Pin>> {
         let mut shared = lock(&self.pin);
         let pin = shared
@@ -116,8 +120,8 @@ impl Store {
         pin
     }
 
-    /// Reads ranges into one buffer, one after the other. Also returns the numbers of those that
-    /// are missing in whole or in part, ascending.
+    /// Reads ranges into one buffer, concatenated. Also returns, in ascending order, the indices of
+    /// the ranges that are wholly or partly missing.
     pub(super) fn read(
         &self,
         ranges: impl Iterator<Item = (Digest, Range<u64>)>,
@@ -168,7 +172,7 @@ impl Store {
         (bytes, missing)
     }
 
-    /// - `parts`: of the same segment.
+    /// - `parts`: must all lie in the same segment.
     fn read_parts(&self, parts: &[SegmentRange], into: &mut [u8]) -> io::Result<()> {
         let path_of = |segment: &Segment| segment.path.clone();
         let path = lock(&self.map).segments.get(&parts[0].segment).map(path_of);
@@ -189,7 +193,7 @@ impl Store {
         let _ = fs::remove_file(forgotten.path); // usually the cache has done that
     }
 
-    /// - `range`: not empty.
+    /// - `range`: must not be empty.
     pub(super) fn next(self: &Arc<Store>, blob: Digest, range: Range<u64>) -> Next {
         let mut map = lock(&self.map);
         if let Some((_, extent)) = map.find(blob, range.start) {
@@ -198,6 +202,7 @@ impl Store {
                 PieceLocation::Downloading(ended) => Next::Wait(ended.clone()),
             };
         }
+
         let mut later = map.extents.range((blob, range.start)..(blob, range.end));
         let end = later.next().map_or(range.end, |((_, start), _)| *start);
         let (sender, ended) = watch::channel(());
@@ -227,6 +232,7 @@ impl Store {
                 self.add_segment(blob, length)?
             }
         };
+
         let segment = writer.segment;
         let offset = writer.free.start;
         writer.file.write_all_at(bytes, offset)?;
@@ -241,10 +247,12 @@ impl Store {
         if bytes_min > capacity {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let bytes = (capacity / SEGMENTS_MIN)
             .min(SEGMENT_BYTES_MAX)
             .max(bytes_min);
         let name = Digest::of(&machine::random()?.to_le_bytes());
+
         let pinned =
             lock(&self.map).newest((capacity / 2).min(PINNED_BYTES_MAX).saturating_sub(bytes));
         if let Some(pin) = lock(&self.pin).upgrade() {
@@ -252,10 +260,12 @@ impl Store {
         }
         self.cache.make_room_for(bytes);
         self.forget_oldest();
+
         let path = self.cache.derived_path(name, source);
         let file = File::create_new(&path)?;
-        // So the cache counts all of it from now on.
+        // Set the full size now, so that the cache counts the whole segment from the start.
         file.set_len(bytes)?;
+
         let mut map = lock(&self.map);
         let segment = map.next_segment;
         map.next_segment += 1;
@@ -267,8 +277,8 @@ impl Store {
         })
     }
 
-    /// Forgets segments that the cache has deleted. Nobody may ask for their ranges again, and the
-    /// map would grow with the dataset.
+    /// Forgets segments that the cache has deleted. Their ranges might never be read again, so
+    /// without this cleanup the map would grow with the dataset.
     fn forget_oldest(&self) {
         loop {
             let map = lock(&self.map);
@@ -283,13 +293,13 @@ impl Store {
 }
 
 impl Map {
-    /// The extent that has a position of a blob, after its start.
+    /// The start offset and the extent that contains offset `at` of a blob.
     fn find(&self, blob: Digest, at: u64) -> Option<(u64, &Extent)> {
         let ((of, start), extent) = self.extents.range(..=(blob, at)).next_back()?;
         (*of == blob && at < extent.end).then_some((*start, extent))
     }
 
-    /// The names of the newest segments that have at most `bytes_max` together.
+    /// The names of the newest segments whose total size is at most `bytes_max`.
     fn newest(&self, bytes_max: u64) -> Vec<Digest> {
         let segments = self.segments.values().rev();
         let fitting = segments.scan(bytes_max, |left, segment| {
@@ -301,10 +311,10 @@ impl Map {
 }
 
 impl Claim {
-    /// Stores the bytes of the range. If the disk fails or is full, they are downloaded again when
-    /// they are needed again.
+    /// Stores the bytes of the range. If the disk fails or is full, the bytes are downloaded again
+    /// when they are next needed.
     ///
-    /// - `source`: a stored blob of their dataset.
+    /// - `source`: a stored blob of the dataset to which the bytes belong.
     pub(super) fn store(mut self, source: Digest, bytes: &[u8]) {
         self.place = self.store.append(source, bytes).ok();
     }

@@ -1,9 +1,9 @@
-//! Unpacks `data.files` or `inputs` into a folder in the cache, which trials use one after the
-//! other or together.
+//! Unpacks `data.files` or `inputs` into a folder in the cache, which trials share, in sequence or
+//! concurrently.
 //!
-//! The folder is read-only, and a trial that finds it unused checks it first. But permissions do
-//! not stop root. So if the worker runs as root, each trial that runs at the same time gets a copy
-//! of its own, as far as the cache has room.
+//! The folder is read-only, and a trial that finds the folder unused first verifies it. But
+//! permissions do not stop root. So if the worker runs as root, each concurrent trial gets its own
+//! copy, as long as the cache has space.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,14 +27,15 @@ use crate::agent::proxy::files::Source;
 
 /// What a file needs on the disk in addition to its bytes, at most: the rest of its last block.
 pub(super) const FILE_BYTES: u64 = 4_096;
-/// Packs that are downloaded before they are unpacked and can be deleted.
+/// The number of packs that are downloaded in one batch, before they are unpacked and can be
+/// deleted.
 pub(super) const PACKS_AT_A_TIME: usize = 8;
 
-/// The copies that attempts use, by the key of their sources and their number.
+/// The folder copies that attempts use, by the key of their sources and the number of the copy.
 pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
 
-/// The right to create and check the copies of some sources. Threads keep it, because they go on if
-/// the attempt ends.
+/// The lock for creating and verifying the copies of one set of sources. Blocking threads hold a
+/// clone of the lock, because they keep running if the attempt ends.
 pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
 
 /// Keeps a folder in the cache.
@@ -42,14 +43,14 @@ pub struct FolderUse(Arc<Unpacked>);
 
 pub(super) struct Unpacked {
     entry: PathBuf,
-    /// The first trial that uses it.
+    /// The first trial that uses this copy.
     trial: TrialId,
     _pins: Vec<Pin>,
 }
 
 /// What a folder is made of.
 pub(super) struct FolderPlan<'a> {
-    /// The key in the spec.
+    /// The name of the setting in the spec.
     pub setting: &'static str,
     /// What to do if the folder is too large for a worker.
     pub remedy: &'static str,
@@ -82,6 +83,7 @@ impl Loader {
                 .sum(),
             blobs: &sources.blobs,
         };
+
         let turn = &turn;
         self.use_folder(order, plan, turn, |entry, keeps_packs| async move {
             self.unpack(sources, &entry, keeps_packs, turn).await
@@ -89,7 +91,8 @@ impl Loader {
         .await
     }
 
-    /// `fill` gets the new entry of the cache, and whether the downloaded blobs may stay.
+    /// Reuses or builds a folder in the cache. To build the folder, calls `fill` with the new cache
+    /// entry and with whether the downloaded blobs may stay cached.
     pub(super) async fn use_folder<F: Future<Output = Result<(), AttemptEnd>>>(
         &self,
         order: &StartOrder,
@@ -116,7 +119,7 @@ impl Loader {
             .range((key, 0)..=(key, u32::MAX))
             .filter_map(|((_, number), copy)| Some((*number, copy.upgrade()?)))
             .collect();
-        // The worker has created this folder.
+        // The worker has created the spool folder, so the folder's owner is the worker's user.
         let is_root = self.host.spool.metadata().is_ok_and(|own| own.uid() == 0);
         if let Some(copy) = used.values().find(|copy| copy.trial == trial || !is_root) {
             return Ok(FolderUse(Arc::clone(copy)));
@@ -128,7 +131,7 @@ impl Loader {
             bytes,
         };
         let mut pins = vec![self.fetcher.cache.pin([own.digest])];
-        // If the packs fit too, they stay, so that another copy needs no download.
+        // If the packs fit too, they stay cached, so that another copy needs no download.
         let folder = DatasetFile { blob: own, rows: 0 };
         let keeps_packs = self.claim(&[blobs, &[folder]].concat(), &mut pins).await?;
         if let Some(copy) = used.into_values().next().filter(|_| !keeps_packs) {
@@ -139,6 +142,7 @@ impl Loader {
             self.warner(order)("data-files-shared", text);
             return Ok(FolderUse(copy));
         }
+
         let fits = keeps_packs || self.claim(&[folder], &mut pins).await?;
         let source = blobs.first().map_or(key, |file| file.blob.digest);
         let entry = self.fetcher.cache.derived_path(own.digest, source);
@@ -155,6 +159,7 @@ impl Loader {
                 );
                 self.warner(order)("data-files-large", text);
             }
+
             self.in_turn(turn, &entry, move |cache, entry| {
                 cache.create_folder(entry, own.bytes)
             })
@@ -163,6 +168,7 @@ impl Loader {
             self.in_turn(turn, &entry, |_, entry| seal::seal(entry))
                 .await?;
         }
+
         let copy = Arc::new(Unpacked {
             entry,
             trial,
@@ -174,7 +180,7 @@ impl Loader {
         Ok(FolderUse(copy))
     }
 
-    /// Works on an entry of the cache on another thread.
+    /// Runs `work` on a cache entry on a blocking thread, which holds `turn` until `work` returns.
     pub(super) async fn in_turn<T: Send + 'static>(
         &self,
         turn: &Turn,
@@ -190,8 +196,8 @@ impl Loader {
         done.await?.map_err(not_written)
     }
 
-    /// Downloads blobs into the cache at the same time. `verifies`: the content of a cached blob is
-    /// checked too.
+    /// Downloads blobs into the cache concurrently. `verifies`: whether to also check the content
+    /// of blobs that are already cached.
     pub(super) async fn fetch_counted(
         &self,
         blobs: Vec<BlobRef>,
@@ -211,7 +217,8 @@ impl Loader {
         self.fetcher.transfer_all(blobs, fetch).await.map(drop)
     }
 
-    /// Downloads the next packs while the last ones are unpacked.
+    /// Downloads and unpacks the sources. The next packs are downloaded while the previous packs
+    /// are unpacked.
     async fn unpack(
         &self,
         sources: &Sources,
@@ -236,6 +243,7 @@ impl Loader {
             .collect();
         let total = packs.iter().map(|pack| pack.bytes).sum();
         let stage = Arc::new(self.progress.begin(Activity::DownloadingData, total));
+
         let (sender, mut fetched) = tokio::sync::mpsc::channel(1);
         let unpacking = self.in_turn(turn, entry, move |cache, entry| {
             let packs = std::iter::from_fn(|| fetched.blocking_recv());
@@ -251,7 +259,8 @@ impl Loader {
                 let fetched = self.fetch_counted(packs.to_vec(), &stage, false).await;
                 fetched.map_err(from_data_error)?;
                 for pin in pins {
-                    // If this fails, unpacking has, and its error counts.
+                    // Sending only fails if unpacking has failed, and that error is the one to
+                    // report.
                     if sender.send(pin).await.is_err() {
                         return Ok(());
                     }
@@ -259,12 +268,13 @@ impl Loader {
             }
             Ok::<_, AttemptEnd>(())
         };
+
         let (downloaded, unpacked) = tokio::join!(downloading, unpacking);
         downloaded.and(unpacked)
     }
 }
 
-/// - `fetched`: a pin for each pack of the indexes, as soon as it is in the cache.
+/// - `fetched`: yields a pin for each pack of the indexes, as soon as the pack is in the cache.
 fn unpack_all(
     cache: &Cache,
     indexes: &[Source],

@@ -1,4 +1,4 @@
-//! Copies a dataset in place into the folder of a program that does not stream. The program cannot
+//! Copies an in-place dataset into the folder of a program that does not stream. The program cannot
 //! change the originals through that folder.
 
 use std::fs::{self, File};
@@ -37,11 +37,12 @@ impl Loader {
         let folder = seal::files_in(entry).join(folder);
         let made = self.in_turn(turn, &folder, |_, folder| {
             fs::create_dir_all(folder)?;
-            // This makes the subfolders and the empty files.
+            // This call creates the subfolders and the empty files.
             Unpacker::new(&index, folder).map_err(io::Error::other)?;
             Ok(index)
         });
         let index = made.await?;
+
         let stage = Arc::new(self.progress.begin(
             Activity::DownloadingData,
             index.files().map(|file| file.bytes).sum(),

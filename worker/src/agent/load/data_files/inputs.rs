@@ -1,5 +1,5 @@
-//! Builds the folder with the `inputs` of a step from the outputs and checkpoints that its
-//! predecessors have stored.
+//! Builds the folder with the `inputs` of a step from the outputs and checkpoints that its upstream
+//! steps have stored.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ use crate::agent::blobs::archive::restore::unpack;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::load::{Loader, Stage};
 
-/// Bytes of a blob, and where they belong.
+/// A byte range of a blob, with the file and the offset to which the range is copied.
 #[derive(Clone)]
 struct Piece {
     range: Range<u64>,
@@ -32,7 +32,8 @@ struct Piece {
 }
 
 impl Loader {
-    /// Tells `local` where the inputs are. `None` if the program has none.
+    /// Builds the inputs folder, and records its path in `local`. Returns `None` if the program has
+    /// no inputs.
     pub(in crate::agent::load) async fn load_inputs(
         &self,
         order: &StartOrder,
@@ -94,6 +95,7 @@ impl Loader {
         let listed = Arc::clone(folder);
         self.in_turn(turn, into, move |_, into| create_files(&listed, into))
             .await?;
+
         let all: Vec<_> = pieces(folder).into_iter().collect();
         for batch in all.chunks(PACKS_AT_A_TIME) {
             let batch = batch.to_vec();
@@ -115,8 +117,8 @@ impl Loader {
             .await?;
         }
 
-        // Checkpoints come after the outputs, and so replace those with the same paths, which may
-        // be of a later epoch.
+        // Checkpoints are written after the outputs, and so replace outputs with the same paths.
+        // Those outputs may be from a later epoch.
         for (path, content) in &folder.0 {
             if let Content::Checkpoint(checkpoint) = content
                 && let Some(manifest) = checkpoint.manifest
@@ -149,10 +151,12 @@ impl Loader {
                 format!("inputs: a checkpoint is damaged: {problem}"),
             )
         })?;
+
         let parts: Vec<_> = manifest.parts.iter().map(|part| (part, into)).collect();
         unpack(&self.fetcher, &parts, into, &|| Arc::new(stage.counter()))
             .await
             .map_err(not_fetched)?;
+
         // Only the checkpoints of `checkpoint.files` have this file.
         self.in_turn(turn, into, |_, into| {
             fs::remove_file(into.join(ORIGIN_FILE)).or(Ok(()))
@@ -182,7 +186,7 @@ fn pieces(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<Piece>> {
 
 fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
     for (name, content) in &folder.0 {
-        // A client may have sent a spec that nobody has checked.
+        // A client may have sent a spec that was never validated.
         if name.split('/').any(|part| matches!(part, "" | "..")) {
             return Err(io::Error::other(format!("{name} is outside the folder")));
         }
@@ -202,7 +206,8 @@ fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
 fn create_links(folder: &InputFolder, into: &Path) -> io::Result<()> {
     for (name, content) in &folder.0 {
         let path = into.join(name);
-        // A checkpoint may have brought a file with this name, or a link above it.
+        // A checkpoint may have created a file with this name, or one of the parent folders may be
+        // a link.
         if let Content::Link(target) = content
             && !path.exists()
             && !path

@@ -1,5 +1,5 @@
-//! Makes unpacked files read-only, and finds out later whether they are still the same, without
-//! reading them.
+//! Makes unpacked files read-only, and later detects whether they have changed, without reading
+//! their content.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -8,9 +8,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The file in an entry of the cache that has the [`Seal`]. It is written last.
+/// The file in a cache entry that holds the [`Seal`]. This file is written last.
 const SEAL_FILE: &str = "seal";
-/// Unpacked files are not synced, so they may be incomplete after the machine has started again.
+/// Unpacked files are not synced, so they may be incomplete after a reboot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -44,15 +44,15 @@ pub(super) fn is_intact(entry: &Path) -> bool {
     let Ok(seal) = postcard::from_bytes::<Seal>(&bytes) else {
         return false;
     };
-    // Only affects the order in which entries are deleted.
+    // The modification time only affects the eviction order, so an error does not matter.
     let _ = File::open(entry).and_then(|folder| folder.set_modified(SystemTime::now()));
     walk(entry, Some(seal.newest)).is_ok_and(|found| found == seal)
 }
 
 /// Makes all files and folders read-only.
 ///
-/// - `newest`: later files and links are deleted. Empty folders and special files are always
-///   deleted.
+/// - `newest`: files and links that were modified after this time are deleted. Empty folders and
+///   special files are always deleted.
 fn walk(entry: &Path, newest: Option<(i64, i64)>) -> io::Result<Seal> {
     let mut seal = Seal {
         boot: fs::read_to_string(BOOT_ID).unwrap_or_default(),
@@ -105,7 +105,7 @@ fn add_folder(
 }
 
 fn protect(path: &Path, metadata: &Metadata, mode: u32) {
-    // For a link, this would change the permissions of the target.
+    // For a link, setting permissions would change the link's target.
     if !metadata.is_symlink() && metadata.mode() & 0o777 != mode {
         // Some file systems have no permissions.
         let _ = fs::set_permissions(path, Permissions::from_mode(mode));

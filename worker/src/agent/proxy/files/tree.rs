@@ -1,7 +1,7 @@
 //! The files of `data.files` as a program sees them. No I/O.
 //!
-//! All files, in the order of their paths and without gaps, form one sequence of bytes. A position
-//! is an offset in it.
+//! All files, concatenated in the order of their paths, form one sequence of bytes. A position is
+//! an offset in that sequence.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::agent::blobs::pieces::{Packs, WantedRange};
 
 /// An entry of `data.files`.
 pub struct Source {
-    /// Its subfolder, which is empty if it has none. Within a [`Tree`], a subfolder ends with a
+    /// The entry's subfolder; empty if it has none. Within a [`Tree`], a subfolder ends with a
     /// slash.
     pub folder: String,
     pub index: Index,
@@ -23,14 +23,15 @@ pub struct Source {
 
 pub struct Tree {
     sources: Vec<Source>,
-    /// Each with the numbers of its first source and file.
+    /// The packs, each with the numbers of the first source and file that use it.
     packs: Vec<(Pack, usize, usize)>,
-    /// In order. Each one ends where the next begins. Usually there is one for each pack.
+    /// The runs, ordered by position. Each run ends where the next begins. Usually there is one run
+    /// for each pack.
     runs: Vec<Run>,
     bytes: u64,
 }
 
-/// Positions whose bytes follow each other in a pack.
+/// A range of positions whose bytes are contiguous in one pack.
 struct Run {
     position: u64,
     pack: usize,
@@ -103,12 +104,12 @@ impl Tree {
         }
     }
 
-    /// The size of all files.
+    /// The total size of all files.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The files in order, each after the beginning of its path.
+    /// The files in order, each with the subfolder that precedes its path.
     pub(super) fn files(&self) -> impl Iterator<Item = (&str, File<'_>)> {
         let sources = self.sources.iter();
         sources.flat_map(|Source { folder, index, .. }| {
@@ -126,7 +127,7 @@ impl Tree {
         None
     }
 
-    /// Adds where the bytes at some positions are stored.
+    /// Appends to `into` the places in the packs where the bytes of `range` are stored.
     ///
     /// - `piece`: contains `range`, and ends within the tree.
     pub(super) fn locate(

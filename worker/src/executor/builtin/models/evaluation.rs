@@ -13,12 +13,12 @@ use crate::executor::builtin::train::from_train_error;
 use crate::executor::builtin::training_group::TrainingGroup;
 
 impl Models {
-    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some
-    /// of the rows ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated
-    /// here.
+    /// Computes the metrics on a split of the data, as the mean over all models. Other workers
+    /// evaluate some of the rows ([`Models::help_evaluate`]). If another worker fails, this worker
+    /// evaluates the failed worker's rows.
     ///
     /// # Errors
-    /// How the attempt ends, because of an error or because it was told to.
+    /// How the attempt ends, after an error or an order to end.
     pub fn evaluate(
         &mut self,
         trial: &Trial<'_>,
@@ -36,6 +36,7 @@ impl Models {
             let workers = training_group.as_ref().map_or(1, |group| group.size());
             let shares = data.divide(split, workers);
             let others = Predictions::new(trial, data, trainer.predictions_per_row());
+
             // This worker evaluates the first share. The other workers send their predictions for
             // the rest.
             let rest = Some(shares[0].end..data.rows(split))
@@ -77,6 +78,7 @@ impl Models {
                 }
             }
         }
+
         let mean = |(name, sum, count)| (name, sum / count);
         Ok(sums.into_iter().map(mean).collect())
     }

@@ -15,12 +15,12 @@ use crate::executor::builtin::model_data::from_data_error;
 use crate::executor::builtin::train::from_train_error;
 use crate::gpus::check::relative_difference;
 
-/// Maximum relative difference between the features of a GPU and of the CPU. It is far above the
-/// rounding of TF32.
+/// The maximum relative difference between features computed on a GPU and on the CPU. The limit is
+/// far above the rounding error of TF32.
 const DIFFERENCE_MAX: f64 = 0.1;
 
-/// Reports each piece as soon as it is uploaded, and returns the manifest of all rows, or of the
-/// order's part.
+/// Computes the features, and reports each chunk as soon as it is uploaded. Returns the manifest of
+/// all rows, or of the part that the order names.
 ///
 /// # Errors
 /// How the attempt that needs the features ends.
@@ -70,7 +70,8 @@ pub(super) fn compute(
 
 struct Network {
     body: Frozen,
-    /// The same on the CPU, until the first results of a GPU have been compared with it.
+    /// A copy of the network on the CPU, kept until the GPU's first results have been checked
+    /// against the copy.
     reference: Option<Frozen>,
 }
 
@@ -83,6 +84,7 @@ impl Network {
         let path = (job.blob)(&network.weights.digest);
         let weights = std::fs::read(&path)
             .map_err(|source| from_data_error(DataError::Read { path, source }))?;
+
         let open = |device: &DeviceSpec| {
             let body = Frozen::open(
                 &network.architecture,
@@ -102,13 +104,14 @@ impl Network {
         })
     }
 
-    /// All later sweeps use the stored features, so those of a GPU that computes wrongly must not
-    /// be stored.
+    /// Computes the features of a batch, and checks a GPU's first batch against the CPU. All later
+    /// sweeps reuse the stored features, so the results of a faulty GPU must never be stored.
     fn features(&mut self, input: &BatchInput, rows: usize) -> Result<Vec<f32>, AttemptEnd> {
         let features = self.body.features(input, rows).map_err(from_train_error)?;
         let Some(reference) = self.reference.take() else {
             return Ok(features);
         };
+
         let ends = match input {
             BatchInput::Values(values) => BatchInput::Values(first_and_last(values, rows)),
             BatchInput::Tokens(tokens) => BatchInput::Tokens(first_and_last(tokens, rows)),
@@ -118,6 +121,7 @@ impl Network {
         if difference <= DIFFERENCE_MAX {
             return Ok(features);
         }
+
         let text = format!(
             "the features that the GPU computes differ from those of the CPU by {:.1} %; run bonfire worker check on this machine, \
              and train without a GPU meanwhile",
@@ -127,7 +131,7 @@ impl Network {
     }
 }
 
-/// The first and the last of that many rows.
+/// The first and the last row of `values`, which holds `rows` rows.
 fn first_and_last<T: Clone>(values: &[T], rows: usize) -> Vec<T> {
     let width = values.len() / rows.max(1);
     [&values[..width], &values[values.len() - width..]].concat()

@@ -1,11 +1,12 @@
 //! Finds the number of threads with which steps are fastest, by timing them.
 //!
-//! Steps are timed in windows. Now and then, a window probes twice or half as many threads, and is
-//! compared with the window before it. A probe that loses is repeated after a growing pause.
+//! Steps are timed in windows. Occasionally a window is a probe: it uses twice or half as many
+//! threads, and is compared with the previous window. A probe that brings no gain is retried with
+//! backoff.
 
 /// A window ends when its steps have computed this long.
 const WINDOW_SECONDS: f64 = 0.03;
-/// More threads must be faster by this factor.
+/// The speedup that a probe with more threads must reach to be adopted.
 const GAIN_MIN: f64 = 1.05;
 /// Pauses between probes, in windows. A probe of fewer threads may take twice as long, so it is
 /// rare.
@@ -13,7 +14,7 @@ const FEWER_PAUSE: u32 = 64;
 const PAUSE_MAX: u32 = 256;
 
 pub(super) struct Tuner {
-    /// The fastest number so far, which may be above the present limit.
+    /// The fastest thread count so far, which may be above the current limit.
     best: usize,
     /// The threads of the current window, and the seconds of its steps.
     current: usize,

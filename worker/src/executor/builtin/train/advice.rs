@@ -2,7 +2,7 @@
 
 use crate::executor::builtin::stopwatch::Lap;
 
-/// A smaller gain is not worth a warning, and may be an error of the estimate.
+/// The smallest speedup that is worth a warning. A smaller speedup may be an error of the estimate.
 const GAIN_MIN: f64 = 1.3;
 
 /// How a batch is divided.
@@ -11,7 +11,8 @@ pub(super) struct Sharding {
     pub shards: usize,
     /// The fewest shards that the spec's workers allow.
     pub shards_min: usize,
-    /// The shards of this worker, and the passes in which it computes them.
+    /// The number of this worker's shards, and the number of passes in which the worker computes
+    /// them.
     pub own_shards: usize,
     pub passes: usize,
     pub shard_rows: usize,

@@ -12,7 +12,7 @@ use crate::executor::builtin::epoch_totals::EpochTotals;
 use crate::executor::builtin::stopwatch::Activity;
 use crate::executor::checkpoint_files::ChunkReader;
 
-/// What a worker that is behind gets from another one, besides the models.
+/// The state, besides the models, that a lagging worker receives from an up-to-date worker.
 #[derive(Serialize, Deserialize)]
 struct SharedState {
     step: u64,
@@ -58,7 +58,7 @@ impl Training<'_> {
         }
     }
 
-    /// From time to time, compares the speed of the workers and gives the slow ones fewer shards.
+    /// Periodically compares the speed of the workers, and gives slow workers fewer shards.
     pub(super) fn balance(&mut self, until: u64) -> Result<(), AttemptEnd> {
         let saves_memory = self.models.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
         let training_group = self.training_group.as_mut();
@@ -106,12 +106,14 @@ impl Training<'_> {
             if let Some(error) = &error {
                 eprintln!("{error}");
             }
+
             let Some(training_group) = &mut self.training_group else {
                 return Ok(None);
             };
             let Some(connected) = training_group.connect(&self.trial, error.as_ref())? else {
                 return Ok(None);
             };
+
             let missed_step = match connected {
                 Ok(()) => self.catch_up()?,
                 Err(error) => Err(error),
@@ -131,8 +133,8 @@ impl Training<'_> {
         }
     }
 
-    /// Catches up with the most advanced worker. If that worker was one step ahead, returns the
-    /// report of this step.
+    /// Catches up with the worker that is furthest ahead. If that worker was exactly one step
+    /// ahead, returns the report of the missed step.
     fn catch_up(&mut self) -> Result<Result<Option<StepReport>, GroupError>, AttemptEnd> {
         let Some(training_group) = &mut self.training_group else {
             return Ok(Ok(None));
@@ -143,6 +145,7 @@ impl Training<'_> {
             Ok(steps) => steps,
             Err(error) => return Ok(Err(error)),
         };
+
         if training_group.is_source(&steps) {
             let state = SharedState {
                 step: self.step,
@@ -161,8 +164,8 @@ impl Training<'_> {
             return Ok(training_group.send_state(&state, snapshots)?.map(|()| None));
         }
 
-        // Nothing is loaded before all has arrived, since this worker needs its own state if the
-        // other one is lost meanwhile.
+        // Load nothing until the whole state has arrived: this worker still needs its own state if
+        // the sender is lost during the transfer.
         let is_behind = self.step < steps.highest;
         let mut parts = match training_group.receive_state(&steps, is_behind) {
             Ok(parts) if is_behind => parts.into_iter(),

@@ -1,4 +1,4 @@
-//! Decides who is to blame for an error of the trainer.
+//! Maps an error of the trainer to the kind of failure with which the attempt ends.
 
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_engine::{DeviceError, TrainError};

@@ -1,12 +1,12 @@
-//! The best value of the objective, objectives that are training metrics, and evaluations without a
-//! value of the objective.
+//! Tracks the best value of the objective, computes objectives that are training metrics, and
+//! explains why an evaluation lacks the objective.
 
 use bonfire_domain::scoring::Metric;
 
 use super::{TRAIN_LOSS, Training};
 
 impl Training<'_> {
-    /// Records a value of the objective. Returns whether it may be the best one of the trial.
+    /// Records a value of the objective. Returns whether the value may be the trial's best.
     pub(super) fn record_value(&mut self, value: f64) -> bool {
         let goal = self.trial.spec.objective.goal;
         let improve = |best: &mut Option<f64>| {

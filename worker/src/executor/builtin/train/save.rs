@@ -15,8 +15,8 @@ use crate::executor::checkpoint_files;
 const WRITER_NICE: i32 = 9;
 
 impl Training<'_> {
-    /// Takes a snapshot and writes it in the background, after the previous checkpoint. Training
-    /// continues meanwhile, unless that would need too much memory.
+    /// Takes a snapshot and writes it in the background, once the previous checkpoint is written.
+    /// Training continues during the write, unless that would need too much memory.
     pub(super) fn write_checkpoint(&mut self, evaluation: Evaluation) -> Result<(), AttemptEnd> {
         if !self.trial.is_reporter() {
             self.saved_step = self.step;
@@ -88,12 +88,13 @@ impl Training<'_> {
     /// Waits for the checkpoint that is being written.
     ///
     /// # Errors
-    /// If it could not be written, the attempt ends, since it could not be resumed later.
+    /// Ends the attempt if the checkpoint could not be written, since the trial could not be
+    /// resumed later.
     pub(super) fn finish_writing(&mut self) -> Result<(), AttemptEnd> {
         self.models.stopwatch.begin(Activity::Checkpoint);
         match self.writer.take().map(JoinHandle::join) {
             None | Some(Ok(Ok(()))) => Ok(()),
-            // The order to stop ends the wait for space.
+            // An order to stop has interrupted the wait for disk space.
             Some(Ok(Err(_))) if self.trial.requested_end() == Some(false) => {
                 Err(AttemptEnd::Stopped)
             }

@@ -8,8 +8,8 @@ use super::Training;
 use super::advice::Sharding;
 use crate::executor::builtin::stopwatch::Lap;
 
-/// The seconds between reports. The last number repeats. An attempt that is killed loses its last
-/// lap.
+/// The seconds between time reports (laps). The last number repeats. A killed attempt never reports
+/// its last lap.
 const LAP_SECONDS: [f64; 3] = [1.0, 2.0, 4.0];
 
 #[derive(Default)]
@@ -59,7 +59,8 @@ impl Training<'_> {
         Some(lap)
     }
 
-    /// `None` on one worker, and with local updates, whose shards are a part of the method.
+    /// How batches are sharded. `None` on one worker, and with local updates, where the number of
+    /// shards is part of the training method.
     fn sharding(&self) -> Option<Sharding> {
         let spec = &self.trial.spec;
         let workers = self.training_group.as_ref()?.size();

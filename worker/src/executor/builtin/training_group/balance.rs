@@ -1,5 +1,5 @@
-//! Measures how a member spends its steps. The members compare their times regularly, and all
-//! derive the same division from them.
+//! Balances the virtual shards among the members by speed. The members regularly exchange their
+//! step times, and each member derives the same division of the shards from those times.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use bonfire_runtime::protocol::frames::ExecutorMessage;
 
 use super::{TIMES_TAG, TrainingGroup};
 
-/// The first measurement takes this many steps, and no other one takes fewer.
+/// The length of the first measurement in steps, and the minimum length of later measurements.
 const STEPS_MIN: u64 = 3;
 /// Each further measurement takes twice as long as the one before, within these limits.
 const SECONDS_MIN: f64 = 1.0;
@@ -20,20 +20,21 @@ const SECONDS_MAX: f64 = 15.0;
 pub(super) struct Measurement {
     times: StepTimes,
     steps: u64,
-    /// After how many steps it ends, which is the same on all members. 0 for the first one, which
-    /// includes warming up and does not count.
+    /// The number of steps after which the measurement ends, the same on all members. 0 for the
+    /// first measurement, which includes the warm-up and is discarded.
     planned_steps: u64,
 }
 
 impl TrainingGroup {
-    /// Counts time that this member has spent on its shards, of which it has waited `for_data`.
+    /// Records the `time` that this member spent on its shards. `for_data` is the part spent
+    /// waiting for data.
     pub fn count_work(&mut self, time: Duration, for_data: Duration) {
         let times = &mut self.measurement.times;
         times.data += for_data.as_secs_f64();
         times.computing += time.saturating_sub(for_data).as_secs_f64();
     }
 
-    /// Counts the exchange of a step.
+    /// Records one step, and the time that its exchange of gradients took.
     pub(super) fn count_waiting(&mut self, time: Duration) {
         self.measurement.times.waiting += time.as_secs_f64();
         self.measurement.steps += 1;
@@ -108,8 +109,8 @@ impl TrainingGroup {
         }
 
         self.division = division;
-        // A member that gets shards first waits for their rows. If that counted, it would look slow
-        // and lose them again.
+        // A member that gains shards must first wait for their rows. If that wait were measured,
+        // the member would look slow and lose the shards again.
         if trial.spec.has_sharded_rows() {
             self.measurement = Measurement::default();
         }

@@ -1,5 +1,5 @@
-//! Sends the state of the most advanced member to the others, one chunk at a time. The sender needs
-//! no copy of it.
+//! Sends the training state of the member that is furthest ahead to the other members. The state is
+//! streamed in chunks, so that the sender needs no second copy in memory.
 
 use std::io;
 
@@ -18,7 +18,7 @@ const WORD_BYTES: usize = size_of::<f32>();
 pub(in crate::executor) type Chunks = Vec<Vec<u8>>;
 
 impl TrainingGroup {
-    /// Whether this member is the one that sends its state. All others must receive it.
+    /// Whether this member sends its state. All other members must then receive that state.
     pub fn is_source(&self, steps: &Steps) -> bool {
         self.group.as_ref().map(Group::rank) == Some(steps.source)
     }
@@ -26,7 +26,8 @@ impl TrainingGroup {
     /// Sends `first_part`, and then the parts of each snapshot.
     ///
     /// # Errors
-    /// The device cannot be read. The inner error: the connection to another member has failed.
+    /// The outer error: the device cannot be read. The inner error: the connection to another
+    /// member has failed.
     pub fn send_state(
         &mut self,
         first_part: &[u8],
@@ -41,11 +42,13 @@ impl TrainingGroup {
             },
             Err(error) => return Ok(Err(error)),
         };
+
         let sent = sender.write(first_part).and_then(|()| {
             let mut snapshots = snapshots.into_iter();
             snapshots.try_for_each(|snapshot| snapshot(&mut sender))?;
             sender.send(true)
         });
+
         match (sender.error, sent) {
             (Some(error), _) => Ok(Err(error)),
             (None, Err(error)) => Err(from_train_error(TrainError::Backend(error.to_string()))),
@@ -53,8 +56,8 @@ impl TrainingGroup {
         }
     }
 
-    /// Receives the parts from [`TrainingGroup::send_state`]. They are empty unless this member
-    /// `needs` them.
+    /// Receives the parts that [`TrainingGroup::send_state`] sends. The returned parts are empty
+    /// unless `needs` is set.
     ///
     /// # Errors
     /// The connection to another member has failed.
@@ -63,11 +66,13 @@ impl TrainingGroup {
         let mut words = vec![0f32; CHUNK_BYTES / WORD_BYTES];
         let mut parts = Vec::new();
         let mut chunks = Vec::new();
+
         loop {
             let announced = group.all_gather(ANNOUNCEMENT_TAG, &[])?;
             let [bytes, ends_part] = announced[steps.source][..] else {
                 return Ok(parts);
             };
+
             let bytes = CHUNK_BYTES.min(bytes as usize);
             let chunk = &mut words[..bytes.div_ceil(WORD_BYTES)];
             group.broadcast(CHUNK_TAG, steps.source, chunk)?;
@@ -83,7 +88,7 @@ impl TrainingGroup {
 
 struct Sender<'a> {
     group: &'a mut Group,
-    /// The next chunk, and the number of its bytes.
+    /// The buffer for the next chunk, of which `filled` bytes are in use.
     words: Vec<f32>,
     filled: usize,
     /// Why a write has failed.

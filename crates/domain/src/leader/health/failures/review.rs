@@ -1,4 +1,4 @@
-//! Regularly finds the attempts that have come to run well, and ends waits and quarantines.
+//! Periodically finds the attempts that now count as running well, and ends waits and quarantines.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::leader::{Action, Leader, Pending, Time};
 const REVIEW_MS: u64 = 1_000;
 
 impl Leader {
-    /// Looks for attempts that have come to run well, and ends waits and quarantines.
+    /// Looks for attempts that now count as running well, and ends waits and quarantines.
     pub(in crate::leader) fn review_health(
         &mut self,
         time: Time,
@@ -22,22 +22,26 @@ impl Leader {
         if time.now.since(health.reviewed) < REVIEW_MS {
             return None;
         }
+
         health.reviewed = time.now;
         health.loaded.retain(|id, _| cluster.current(*id).is_some());
         if health.ledger.is_empty() {
             return None;
         }
+
         let runs = |id| cluster.sweep(id).is_some_and(Sweep::runs_on_workers);
         health.ledger.tidy(runs);
+
         let mut commands = Vec::new();
         for id in self.well_running(time, cluster) {
             commands.extend(self.record_success(time, cluster, id));
         }
+
         self.review_waits(time, cluster);
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
     }
 
-    /// The attempts that run well, on workers or of trials with incidents.
+    /// The attempts that run well and whose worker or trial has incidents.
     fn well_running(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
         let workers = self.health.ledger.workers();
         let mut found = BTreeSet::new();
@@ -64,6 +68,7 @@ impl Leader {
             let incidents = self.health.ledger.incidents.values_mut();
             incidents.for_each(|one| one.awaits_repair = false);
         }
+
         let health = &self.health;
         let mut decided = Vec::new();
         for (id, one) in &health.ledger.incidents {
@@ -81,6 +86,7 @@ impl Leader {
                 decided.push((*id, patience_ms));
             }
         }
+
         for (id, patience_ms) in decided {
             if let Some(one) = self.health.ledger.incidents.get_mut(&id) {
                 one.patience_ms = patience_ms;
