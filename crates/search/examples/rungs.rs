@@ -317,14 +317,14 @@ fn main() {
 
 /// The mean over seeds, by task and budget.
 fn regrets(tasks: &[Task], setting: &Setting, seeds: u64) -> Vec<Vec<f64>> {
-    let jobs: Vec<(&Task, u64)> = tasks
+    let jobs = tasks
         .iter()
-        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)))
-        .collect();
-    let runs: Vec<Vec<f64>> = jobs
+        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)));
+    let jobs: Vec<(&Task, u64)> = jobs.collect();
+    let runs = jobs
         .into_par_iter()
-        .map(|(task, seed)| run(task, setting, seed))
-        .collect();
+        .map(|(task, seed)| run(task, setting, seed));
+    let runs: Vec<Vec<f64>> = runs.collect();
     let means = runs.chunks(seeds as usize).map(|runs| {
         let mean = |budget: usize| runs.iter().map(|run| run[budget]).sum::<f64>() / seeds as f64;
         (0..BUDGETS.len()).map(mean).collect()

@@ -95,10 +95,10 @@ fn launch<M: LearnerModel>(
         .devices()
         .into_iter()
         .next()
-        .filter(Device::is_autodiff)
-        .ok_or_else(|| {
-            Error::new("the model has no weights to train: create it on device.autodiff()")
-        })?;
+        .filter(Device::is_autodiff);
+    let of_model = of_model.ok_or_else(|| {
+        Error::new("the model has no weights to train: create it on device.autodiff()")
+    })?;
     let device = options.device.clone().unwrap_or(of_model);
     let strategy = Arc::new(TrialStrategy {
         options,

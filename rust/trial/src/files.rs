@@ -174,10 +174,10 @@ fn list(folder: &Path, prefix: &str) -> Result<Vec<FileEntry>> {
                 .path()
                 .strip_prefix(folder)
                 .ok()
-                .and_then(Path::to_str)
-                .ok_or_else(|| {
-                    Error::cannot("list", found.path().display(), "its name is not UTF-8")
-                })?;
+                .and_then(Path::to_str);
+            let path = path.ok_or_else(|| {
+                Error::cannot("list", found.path().display(), "its name is not UTF-8")
+            })?;
             let bytes = 0..found.metadata().map_err(failed)?.len();
             entries.push(FileEntry {
                 path: path.to_owned(),

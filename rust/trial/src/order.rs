@@ -240,15 +240,15 @@ impl Order {
         let sequence = self.sequence(derive(key, 0), shards);
         let batch = |positions: Range<usize>| {
             let key = derive(key, positions.end as u64);
-            let parts = self
-                .shards_of(positions.clone(), shards)
-                .enumerate()
-                .filter(|(index, _)| own_shards.contains(index))
-                .map(|(index, part)| Shard {
-                    index,
-                    rows: sequence[part].to_vec(),
-                    seed: derive(key, index as u64),
-                });
+            let parts = self.shards_of(positions.clone(), shards).enumerate();
+            let parts =
+                parts
+                    .filter(|(index, _)| own_shards.contains(index))
+                    .map(|(index, part)| Shard {
+                        index,
+                        rows: sequence[part].to_vec(),
+                        seed: derive(key, index as u64),
+                    });
             Batch {
                 positions,
                 shards: parts.collect(),

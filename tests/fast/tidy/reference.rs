@@ -7,8 +7,8 @@ use super::{assert_clean, assert_one};
 const PAGE: &str = "docs/reference/interfaces.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
-/// Its type is read from a document, and never written.
-const OUTLINE: &str = "crates/domain/src/view/outline.rs";
+/// The types in these files of that folder are never written to a document.
+const NOT_WRITTEN: [&str; 3] = ["/outline.rs", "/importance.rs", "/selector/per_user.rs"];
 const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {
@@ -22,8 +22,11 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
             wrong.push(format!("{PAGE}: lacks `{name}` of {path}"));
         }
     };
-    let has_documents =
-        |file: &&SourceFile| file.path.starts_with(DOCUMENTS) && file.path != OUTLINE;
+    let has_documents = |file: &&SourceFile| {
+        file.path
+            .strip_prefix(DOCUMENTS)
+            .is_some_and(|rest| !NOT_WRITTEN.contains(&rest))
+    };
     for file in files.iter().filter(has_documents) {
         let mut attribute = "";
         for line in file.text.lines().map(str::trim) {

@@ -19,7 +19,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     eprintln!("import: {:.2?}", began.elapsed());
     println!("{}", serde_json::to_string(&dataset)?);
     for text in &arguments[2..] {
-        let spec = bonfire_spec::spec::check(text.as_bytes(), &[]).map_err(|problems| format!("{problems:?}"))?;
+        let spec = bonfire_spec::spec::check(text.as_bytes(), &[]);
+        let spec = spec.map_err(|problems| format!("{problems:?}"))?;
         let spec = bonfire_spec::validate::complete(&spec, &dataset.columns, dataset.rows);
         let preparation = Preparation::of(&spec, dataset.version).ok_or("the spec has no data")?;
         let blob = |digest: &Digest| out.join(digest.hex());

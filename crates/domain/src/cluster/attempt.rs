@@ -14,7 +14,6 @@ pub(super) mod rejoin;
 
 use bonfire_search::Event;
 
-
 use super::sweep::SweepState;
 use super::trial::{AttemptRecord, StopRequest, Trial, TrialState};
 use super::{Cluster, Outcome};

@@ -107,7 +107,6 @@ impl Fleet {
                 self.workers.insert(
                     worker,
                     WorkerState {
-
                         info,
                         admission: Admission::Open,
                         joined: at,

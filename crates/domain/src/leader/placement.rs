@@ -300,40 +300,40 @@ fn check_worker(
 
 #[cfg(test)]
 mod tests {
-use super::*;
-use crate::id::Slot;
+    use super::*;
+    use crate::id::Slot;
 
-/// `free`: number of free slots of each worker. `expected`: the slots of the group as
-/// `worker.slot`, in the order of its members.
-#[track_caller]
-fn check_group(free: &[u16], wanted: usize, expected: &str) {
-    let mut slots: Vec<Place> = (0..)
-        .zip(free)
-        .flat_map(|(worker, count)| {
-            let id = move |slot| Place {
-                worker: WorkerId(worker),
-                slots: vec![Slot(slot)],
-            };
-            (0..*count).map(id)
-        })
-        .collect();
-    let group = take_group(&mut slots, wanted).unwrap_or_default();
-    let shown = group
-        .iter()
-        .map(|p| format!("{}.{}", p.worker.0, p.slots[0].0));
-    assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{free:?}");
-    assert_eq!(
-        slots.len() + group.len(),
-        usize::from(free.iter().sum::<u16>())
-    );
-}
+    /// `free`: number of free slots of each worker. `expected`: the slots of the group as
+    /// `worker.slot`, in the order of its members.
+    #[track_caller]
+    fn check_group(free: &[u16], wanted: usize, expected: &str) {
+        let mut slots: Vec<Place> = (0..)
+            .zip(free)
+            .flat_map(|(worker, count)| {
+                let id = move |slot| Place {
+                    worker: WorkerId(worker),
+                    slots: vec![Slot(slot)],
+                };
+                (0..*count).map(id)
+            })
+            .collect();
+        let group = take_group(&mut slots, wanted).unwrap_or_default();
+        let shown = group
+            .iter()
+            .map(|p| format!("{}.{}", p.worker.0, p.slots[0].0));
+        assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{free:?}");
+        assert_eq!(
+            slots.len() + group.len(),
+            usize::from(free.iter().sum::<u16>())
+        );
+    }
 
-#[test]
-fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
-    check_group(&[1, 4, 2], 2, "2.0 2.1");
-    check_group(&[1, 2, 3], 4, "1.0 1.1 2.0 2.1");
-    check_group(&[1, 1, 1], 3, "0.0 1.0 2.0");
-    check_group(&[1, 2], 3, "1.0 1.1 0.0");
-    check_group(&[1, 1], 3, "");
-}
+    #[test]
+    fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
+        check_group(&[1, 4, 2], 2, "2.0 2.1");
+        check_group(&[1, 2, 3], 4, "1.0 1.1 2.0 2.1");
+        check_group(&[1, 1, 1], 3, "0.0 1.0 2.0");
+        check_group(&[1, 2], 3, "1.0 1.1 0.0");
+        check_group(&[1, 1], 3, "");
+    }
 }

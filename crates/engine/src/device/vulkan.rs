@@ -18,10 +18,8 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
     });
     let adapters = read_sync(instance.enumerate_adapters(Backends::PRIMARY));
     let of_type = |wanted: DeviceType, kind: fn(usize) -> DeviceKind| {
-        let infos = adapters
-            .iter()
-            .map(|adapter| adapter.get_info())
-            .filter(move |info| info.device_type == wanted);
+        let infos = adapters.iter().map(|adapter| adapter.get_info());
+        let infos = infos.filter(move |info| info.device_type == wanted);
         infos.enumerate().map(move |(number, info)| {
             let gpu = VulkanGpu {
                 name: info.name,
@@ -31,7 +29,6 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
             (kind(number), gpu)
         })
     };
-
     let mut gpus: Vec<_> = of_type(DeviceType::DiscreteGpu, DeviceKind::DiscreteGpu)
         .chain(of_type(
             DeviceType::IntegratedGpu,
@@ -43,7 +40,6 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
     if gpus.is_empty() && selected.is_ok_and(|kind| kind == "Cpu") {
         gpus.extend(of_type(DeviceType::Cpu, |_| DeviceKind::Cpu).take(1));
     }
-
     gpus
 }
 

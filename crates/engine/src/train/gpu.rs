@@ -62,11 +62,8 @@ impl<N: Net> GpuTrainer<N> {
         init: impl FnOnce(&Device) -> N,
     ) -> Result<GpuTrainer<N>, TrainError> {
         let (net, layout) = ModelStep::init_net(config, &Device::flex().autodiff(), init);
-        let buffers: Vec<f32> = module::read_buffers(&net)?
-            .into_iter()
-            .flatten()
-            .flat_map(|values| values.to_vec())
-            .collect();
+        let buffers = module::read_buffers(&net)?.into_iter().flatten();
+        let buffers: Vec<f32> = buffers.flat_map(|values| values.to_vec()).collect();
         let (net, weights) = module::take_parameters(net)?;
         let inner = device.clone().inner();
         let weights = flat::upload_padded(concat(&weights), &inner);

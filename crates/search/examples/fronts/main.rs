@@ -197,14 +197,14 @@ fn main() {
 
 /// The means over seeds for each task: the missing share, and the time in milliseconds.
 fn run_all(tasks: &[Task], setting: &Setting, seeds: u64) -> Vec<(Vec<f64>, Vec<f64>)> {
-    let jobs: Vec<(&Task, u64)> = tasks
+    let jobs = tasks
         .iter()
-        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)))
-        .collect();
-    let runs: Vec<Vec<Measured>> = jobs
+        .flat_map(|task| (0..seeds).map(move |seed| (task, seed)));
+    let jobs: Vec<(&Task, u64)> = jobs.collect();
+    let runs = jobs
         .into_par_iter()
-        .map(|(task, seed)| run(task, setting, seed))
-        .collect();
+        .map(|(task, seed)| run(task, setting, seed));
+    let runs: Vec<Vec<Measured>> = runs.collect();
     let means = runs.chunks(seeds as usize).map(|runs| {
         let mean = |i: usize, quantity: fn(&Measured) -> f64| {
             runs.iter().map(|run| quantity(&run[i])).sum::<f64>() / seeds as f64

@@ -86,9 +86,12 @@ mod tests {
     fn each_kind_is_recognised() {
         for (settings, kind) in [
             ("", SweepKind::Job),
-            ("search: { space: { n: [1, 2] } }", SweepKind::JobArray),
             (
-                "search: { objective: { metric: loss, goal: minimize }, space: { n: [1, 2] } }",
+                "search: { sampler: { kind: grid }, parameters: { n: { values: [1, 2] } } }",
+                SweepKind::JobArray,
+            ),
+            (
+                "search: { objective: { metric: loss, goal: minimize }, limit: { trials: 2 }, parameters: { n: { values: [1, 2] } } }",
                 SweepKind::Training,
             ),
             (

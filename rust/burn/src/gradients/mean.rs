@@ -81,11 +81,9 @@ impl GradientMean {
             Sums::OnCpu(sums) => {
                 let mut segments = sums.reduce_in_place(group, &lengths)?;
                 let flags = segments.pop().unwrap_or_default();
-                let changes = segments
-                    .pop()
-                    .filter(|changes| !changes.is_empty())
-                    .zip(model.devices().first().cloned())
-                    .map(|(changes, device)| upload(changes, &device));
+                let changes = segments.pop().filter(|changes| !changes.is_empty());
+                let changes = changes.zip(model.devices().first().cloned());
+                let changes = changes.map(|(changes, device)| upload(changes, &device));
                 Ok((on_cpu::unpack(model, segments, &flags), changes))
             }
             Sums::OnGpu(sums, _) if Trial::current()?.workers() == 1 => {

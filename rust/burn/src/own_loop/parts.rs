@@ -122,11 +122,8 @@ impl StatePart<'_> {
 
     /// `*model` has the file `model.bpk`, and `nets[0]` has `nets.0.bpk`.
     fn file_in(&self, folder: &Path) -> PathBuf {
-        let mut words: Vec<_> = self
-            .name
-            .split(|c: char| !c.is_alphanumeric() && c != '_')
-            .filter(|word| !word.is_empty())
-            .collect();
+        let words = self.name.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let mut words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
         words.push(if matches!(self.content, PartContent::Value(_)) {
             "msgpack"
         } else {

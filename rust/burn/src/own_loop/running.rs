@@ -45,9 +45,8 @@ impl<'a, O> RunningLoop<'a, O> {
         files: Vec<PathBuf>,
         parts: &mut [StatePart<'_>],
     ) -> Result<Self> {
-        let device = parts
-            .iter()
-            .find_map(|part| part.module()?.device())
+        let device = parts.iter().find_map(|part| part.module()?.device());
+        let device = device
             .ok_or_else(|| Error::new("state! names no module with weights: add the model"))?;
         stage.train = loader::handle_of(train);
         let optimizers = parts

@@ -93,17 +93,14 @@ impl ShardSums<WeightedSegments> {
         let is_complete = group.exchange(|peers, tag| {
             let mut buffer = Vec::new();
             for chunk in chunks(lengths.iter().sum()) {
-                let own = nodes
-                    .iter()
-                    .zip(&parts)
-                    .map(|(node, part)| {
-                        let sums = Sums {
-                            values: part.gather(&chunk, std::mem::take(&mut buffer)),
-                            scalars: Vec::new(),
-                        };
-                        (node.clone(), sums)
-                    })
-                    .collect();
+                let own = nodes.iter().zip(&parts).map(|(node, part)| {
+                    let sums = Sums {
+                        values: part.gather(&chunk, std::mem::take(&mut buffer)),
+                        scalars: Vec::new(),
+                    };
+                    (node.clone(), sums)
+                });
+                let own = own.collect();
                 let Some(total) =
                     peers.all_reduce_shards(tag, self.shard_count, chunk.len(), own)?
                 else {

@@ -133,13 +133,8 @@ fn check_field(tree: &Value, name: &str) -> Result<()> {
     let mut parent = tree;
     for key in name.split('.') {
         parent = child(parent, key).ok_or_else(|| {
-            let known = parent
-                .as_object()
-                .into_iter()
-                .flat_map(Map::keys)
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(", ");
+            let known = parent.as_object().into_iter().flat_map(Map::keys);
+            let known = known.cloned().collect::<Vec<_>>().join(", ");
             Error::new(format!(
                 "parameter {name}: the settings have no field {key}, only {known}"
             ))

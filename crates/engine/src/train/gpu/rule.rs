@@ -25,10 +25,8 @@ impl Rule {
         };
 
         let mut moments = |g: &Tensor<1>, betas: [f32; 2]| {
-            let mut new = [g.clone(), g.clone().square()]
-                .into_iter()
-                .zip(betas)
-                .zip(states.iter_mut());
+            let new = [g.clone(), g.clone().square()];
+            let mut new = new.into_iter().zip(betas).zip(states.iter_mut());
             let mut next = || {
                 let ((new, beta), state) = new.next()?;
                 let old = state.take()?.mul_scalar(beta);

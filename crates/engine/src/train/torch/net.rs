@@ -280,9 +280,8 @@ impl TorchNet {
                 self.is_causal,
                 None,
                 false,
-            )
-            .transpose(1, 2)
-            .reshape([rows * context, width]);
+            );
+            let attended = attended.transpose(1, 2).reshape([rows * context, width]);
             // Not `+=`, which would overwrite values that the backward pass needs.
             x = drop(self.linear(&attended, &format!("{path}.mha.output"))) + x;
 

@@ -68,7 +68,11 @@ pub(super) fn upload(
         let (sender, result) = channel();
         let thread = std::thread::Builder::new().name("upload".to_owned());
         thread.spawn_scoped(scope, move || {
-            let own = if is_complete { upload.folder(folder) } else { Err(not_saved()) };
+            let own = if is_complete {
+                upload.folder(folder)
+            } else {
+                Err(not_saved())
+            };
             // Fails only if the other workers are gone.
             let _ = sender.send(own.and_then(|own| Ok(serde_json::to_vec(&own)?)));
         })?;
