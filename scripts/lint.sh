@@ -65,7 +65,7 @@ else
 fi
 if command -v shellcheck >/dev/null; then
   shellcheck .ci/run scripts/{image,install-for-tests,lint,package,rust-crates,site,test}.sh
-  shellcheck --external-sources --shell bash --severity warning scripts/soak.sh tests/support/soak.sh tests/soak/*/run.sh
+  shellcheck --external-sources --shell bash --severity warning scripts/*.sh tests/support/soak.sh tests/soak/*/run.sh
 fi
 
 # `scripts/soak.sh features` checks the other sets of features.

@@ -33,4 +33,33 @@ pytest() { scripts/python.sh -m pytest -m 'not released' "$@"; }
 nextest() { cargo nextest run --workspace --locked --no-capture "$@"; }
 
 # Runs tests of the state machines in an optimised build, which pays for thousands of seeds.
-simulate() { cargo nextest run --cargo-profile simulation --package bonfire-sim --package bonfire-domain --locked --no-capture "$@"; }
+simulate() {
+  cargo nextest run --cargo-profile simulation --package bonfire-sim --package bonfire-domain --locked --success-output immediate "$@"
+}
+
+# Runs COMMAND, unless an earlier `scripts/soak.sh release` has seen STEP pass on the same code.
+once() { # STEP COMMAND...
+  local record="${BONFIRE_SOAK_RECORD:+$BONFIRE_SOAK_RECORD/$1.passed}"
+  if [ -f "$record" ]; then
+    echo "$1 has already passed on this code"
+    return
+  fi
+  "${@:2}" || return
+  [ -z "$record" ] || touch "$record"
+}
+
+# Runs COMMAND for blocks of the seeds in BONFIRE_SIM_SEEDS, with one block on each core. A block has at most 500 seeds, so that an
+# interruption loses little.
+for_blocks_of_seeds() { # NAME COMMAND...
+  [[ "$BONFIRE_SIM_SEEDS" =~ ^([0-9]+)\.\.([0-9]+)$ ]] && ((BASH_REMATCH[1] < BASH_REMATCH[2])) ||
+    { echo "BONFIRE_SIM_SEEDS is $BONFIRE_SIM_SEEDS; write a range such as 0..400" >&2 && return 2; }
+  local first="${BASH_REMATCH[1]}" end="${BASH_REMATCH[2]}" cores size start
+  cores="$(nproc)"
+  size=$(((end - first + cores - 1) / cores))
+  size=$((size > 500 ? 500 : size))
+
+  export -f once simulate
+  for ((start = first; start < end; start += size)); do
+    echo "$start..$((start + size > end ? end : start + size))"
+  done | xargs --max-procs "$cores" -I '{}' env BONFIRE_SIM_SEEDS='{}' bash -c 'once "$@"' - "$1-{}" "${@:2}"
+}
