@@ -35,7 +35,7 @@ pub struct CoordinatorConfig {
     /// The object store for blobs, such as `s3://bucket/fleet`. The default is the store that the
     /// data directory used before, if any.
     pub store: Option<String>,
-    /// The folders, and the prefixes of buckets, below which datasets may stay in place.
+    /// The folders, and the prefixes of buckets, from which datasets may be read without an import.
     pub in_place: Vec<String>,
     /// The address to listen on. Port 0 chooses a free port.
     pub listen: SocketAddr,
@@ -56,12 +56,14 @@ pub struct CoordinatorConfig {
     /// The workers that ended with the previous coordinator and left no process behind. Their jobs
     /// that run in place may start again.
     pub ended_workers: Vec<bonfire_domain::WorkerId>,
-    /// The coordinator is part of a command that has opened the data directory itself. Clients of
-    /// external trials can also open the directory at any time, so the deadlines of external trials
-    /// also pass while no coordinator runs.
+    /// The coordinator runs inside a CLI command that has opened the data directory itself.
+    ///
+    /// The deadlines of external trials then also pass while no coordinator runs, because their
+    /// clients can open the directory and report at any time.
     pub for_command: bool,
-    /// The command that runs this coordinator (`for_command`) changes nothing. The object store
-    /// keeps its owner, which may be the data directory from which this one was copied.
+    /// The CLI command that runs this coordinator (`for_command`) changes nothing. So the
+    /// coordinator does not claim the object store, which may belong to the original of a copied
+    /// data directory.
     pub only_reads: bool,
     /// Addresses of all coordinators, including this one. Empty if there is only one.
     pub join: Vec<String>,
@@ -81,8 +83,8 @@ pub struct CoordinatorConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct QueueConfig {
-    /// Right after a trial has saved a checkpoint, it is preempted for a trial that is ahead of it
-    /// in the queue.
+    /// Whether to preempt a trial for another that is ahead of it in the queue. This happens right
+    /// after the trial has saved a checkpoint.
     pub interrupt: bool,
     /// A job counts as short if it runs for less than this time.
     pub short_ms: NonZeroU64,
@@ -92,7 +94,7 @@ impl Default for QueueConfig {
     fn default() -> QueueConfig {
         let leader = LeaderConfig::default();
         QueueConfig {
-            interrupt: leader.interrupts,
+            interrupt: leader.allows_fair_share_preemption,
             short_ms: NonZeroU64::new(leader.short_ms).unwrap_or(NonZeroU64::MIN),
         }
     }
@@ -112,13 +114,13 @@ pub struct Limits {
     /// Maximum total size of the stored outputs of one attempt of a program, unless its spec has
     /// `keep`. The remaining outputs stay on the worker.
     pub output_bytes_max: u64,
-    /// The default `limits.time` for specs that set none, and the highest `limits.time` that a spec
-    /// may set.
+    /// The `limits.time` of specs that set none.
     pub trial_seconds_default: Option<std::num::NonZeroU32>,
+    /// The highest `limits.time` that a spec may set.
     pub trial_seconds_max: Option<std::num::NonZeroU32>,
     /// An interactive job ends after this time with idle GPUs and no input.
     pub interactive_idle_seconds: Option<std::num::NonZeroU32>,
-    /// Workers delete outputs that could not be stored after this time.
+    /// How long workers keep outputs that could not be stored.
     pub output_keep_seconds: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
     pub blob_orphan_seconds: u64,
@@ -171,6 +173,35 @@ impl Default for Limits {
 }
 
 impl Limits {
+    fn check_minimums(&self) -> Result<(), ConfigError> {
+        let minimums = [
+            ("connections_max", self.connections_max as u64, 1),
+            ("streams_max", u64::from(self.streams_max), 8),
+            ("blob_bytes_max", self.blob_bytes_max, 1 << 20),
+            ("journal_bytes_max", self.journal_bytes_max, 4 << 10),
+            ("first_bytes_ms", self.first_bytes_ms, 1),
+            ("ping_ms", self.ping_ms, 10),
+            (
+                "worker_timeout_seconds",
+                self.worker_timeout_seconds.unwrap_or(u64::MAX),
+                WORKER_TIMEOUT_SECONDS_MIN,
+            ),
+            ("call_seconds_max", self.call_seconds_max, 1),
+            ("orders_max", self.orders_max as u64, 1),
+            ("snapshot_log_bytes", self.snapshot_log_bytes, 4 << 10),
+        ];
+        for (field, found, least) in minimums {
+            if found < least {
+                return Err(ConfigError::TooSmall {
+                    field,
+                    least,
+                    found,
+                });
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn first_bytes(&self) -> Duration {
         Duration::from_millis(self.first_bytes_ms)
     }
@@ -307,7 +338,7 @@ impl CoordinatorConfig {
                 .limits
                 .worker_timeout_seconds
                 .map_or(default.timeouts, fixed),
-            interrupts: self.queue.interrupt,
+            allows_fair_share_preemption: self.queue.interrupt,
             short_ms: self.queue.short_ms.get(),
             ..default
         }
@@ -326,36 +357,11 @@ impl CoordinatorConfig {
     /// addresses, and limits that are too small.
     pub fn from_toml(text: &str, base: &Path) -> Result<CoordinatorConfig, ConfigError> {
         let file: ConfigFile = toml::from_str(text)?;
-        let limits = &file.limits;
-        let minimums = [
-            ("connections_max", limits.connections_max as u64, 1),
-            ("streams_max", u64::from(limits.streams_max), 8),
-            ("blob_bytes_max", limits.blob_bytes_max, 1 << 20),
-            ("journal_bytes_max", limits.journal_bytes_max, 4 << 10),
-            ("first_bytes_ms", limits.first_bytes_ms, 1),
-            ("ping_ms", limits.ping_ms, 10),
-            (
-                "worker_timeout_seconds",
-                limits.worker_timeout_seconds.unwrap_or(u64::MAX),
-                WORKER_TIMEOUT_SECONDS_MIN,
-            ),
-            ("call_seconds_max", limits.call_seconds_max, 1),
-            ("orders_max", limits.orders_max as u64, 1),
-            ("snapshot_log_bytes", limits.snapshot_log_bytes, 4 << 10),
-        ];
-        for (field, found, least) in minimums {
-            if found < least {
-                return Err(ConfigError::TooSmall {
-                    field,
-                    least,
-                    found,
-                });
-            }
-        }
+        file.limits.check_minimums()?;
 
-        let certificate = (file.certificate, file.certificate_key);
-        let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
-        if is_set(&certificate.0) != is_set(&certificate.1) {
+        let has_certificate = !file.certificate.as_os_str().is_empty();
+        let has_key = !file.certificate_key.as_os_str().is_empty();
+        if has_certificate != has_key {
             return Err(ConfigError::IncompleteCertificate);
         }
 
@@ -399,7 +405,7 @@ impl CoordinatorConfig {
             listen: file.listen,
             insecure: file.insecure,
             encrypt: file.encrypt,
-            certificate: Some(certificate).filter(|(chain, _)| is_set(chain)),
+            certificate: has_certificate.then_some((file.certificate, file.certificate_key)),
             limits: file.limits,
             queue: file.queue,
             ..CoordinatorConfig::new(file.data)

@@ -74,13 +74,15 @@ pub async fn start(
     if !config.join.is_empty() {
         return peers::start(config, shutdown).await;
     }
+
     check_restore_finished(&config.data)?;
     if is_joined(&config.data) {
         return Err(StartError::Joined { data: config.data });
     }
 
     // For a new data directory, the port is opened first, so that no directory is created if the
-    // port is in use. For an existing directory, the directory's lock is checked first.
+    // port is in use. An existing directory is locked first, so that a second coordinator reports
+    // the directory as in use, and not the port.
     let early_listener = match config.data.try_exists() {
         Ok(false) => Some(bind(config.listen).await?),
         _ => None,
@@ -96,8 +98,8 @@ pub async fn start(
     let (mut disk, (log, recovered)) = opened.await.map_err(|_| RunError::Panicked)??;
     disk.attach_store(&config).await?;
 
-    // A single coordinator deletes unused files of any age. A coordinator in a group only deletes
-    // old files, because its database may lack the last changes in the log.
+    // Delete the artifacts that the runs database does not refer to, whatever their age. In a group
+    // only old artifacts are deleted, because the database may lack the last changes in the log.
     disk.runs.delete_unused_files(Duration::ZERO).await;
 
     let listener = match early_listener {
@@ -128,6 +130,7 @@ pub async fn start(
         messages: message_sender,
         group: None,
     })?;
+
     match ready.await {
         Ok(Ok(())) => {}
         Ok(Err(disk_full)) => {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 /// A sequence of pauses. Each pause is twice as long as the previous pause, up to a maximum.
 #[derive(Clone, Copy, Debug)]
-pub struct Pauses {
+pub struct BackoffSchedule {
     first: Duration,
     max: Duration,
 }
 
-impl Pauses {
-    pub const fn new(first: Duration, max: Duration) -> Pauses {
-        Pauses { first, max }
+impl BackoffSchedule {
+    pub const fn new(first: Duration, max: Duration) -> BackoffSchedule {
+        BackoffSchedule { first, max }
     }
 
     /// The pause with this number, counted from 0.
@@ -21,19 +21,21 @@ impl Pauses {
     }
 }
 
-/// Steps through [`Pauses`] with jitter, so that many clients do not retry at the same time.
+/// Steps through [`BackoffSchedule`] with jitter, so that many clients do not retry at the same
+/// time.
 #[derive(Clone, Debug)]
 pub struct Backoff {
-    pauses: Pauses,
+    schedule: BackoffSchedule,
+    /// The number of the next pause in the schedule.
     next: u32,
     random_state: u64,
 }
 
 impl Backoff {
     /// `seed` seeds the jitter.
-    pub fn new(pauses: Pauses, seed: u64) -> Backoff {
+    pub fn new(schedule: BackoffSchedule, seed: u64) -> Backoff {
         Backoff {
-            pauses,
+            schedule,
             next: 0,
             random_state: seed,
         }
@@ -41,13 +43,13 @@ impl Backoff {
 
     /// For connections and transfers: 50 ms to 2 s.
     pub fn for_network(seed: u64) -> Backoff {
-        let pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(2));
-        Backoff::new(pauses, seed)
+        let schedule = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(2));
+        Backoff::new(schedule, seed)
     }
 
     /// The next pause, shortened by a random part of up to half.
     pub fn pause(&mut self) -> Duration {
-        let half = self.pauses.nth(self.next) / 2;
+        let half = self.schedule.nth(self.next) / 2;
         self.next = self.next.saturating_add(1);
         half + half.mul_f64(self.random())
     }
@@ -74,7 +76,7 @@ mod tests {
 
     #[test]
     fn any_number_of_failures_has_a_pause() {
-        let pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
+        let pauses = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(5));
         let found = [0, 1, 6, 7, 32, u32::MAX].map(|number| pauses.nth(number).as_millis());
         assert_eq!(found, [50, 100, 3_200, 5_000, 5_000, 5_000]);
     }
@@ -84,7 +86,7 @@ mod tests {
         let first = Duration::from_millis(100);
         let max = Duration::from_secs(1);
         let pauses = |seed| {
-            let mut backoff = Backoff::new(Pauses::new(first, max), seed);
+            let mut backoff = Backoff::new(BackoffSchedule::new(first, max), seed);
             (0..8).map(|_| backoff.pause()).collect::<Vec<_>>()
         };
         let bases = [100, 200, 400, 800, 1_000, 1_000, 1_000, 1_000].map(Duration::from_millis);
@@ -93,7 +95,7 @@ mod tests {
         }
         assert_eq!(pauses(7), pauses(7));
         assert_ne!(pauses(7), pauses(8));
-        let mut backoff = Backoff::new(Pauses::new(first, max), 1);
+        let mut backoff = Backoff::new(BackoffSchedule::new(first, max), 1);
         assert!((0..5).any(|_| backoff.pause() > first));
         backoff.reset();
         assert!(backoff.pause() <= first);

@@ -3,12 +3,12 @@
 //! coordinator has an object store, the bytes go directly to and from that store where possible.
 
 pub mod claim;
-mod detour;
+mod direct_upload;
 mod download;
 mod file_sink;
 mod forward;
-mod pieces;
 pub mod ranges;
+mod relay;
 mod retry;
 pub mod signed;
 mod silence;
@@ -32,7 +32,7 @@ use tokio::io::AsyncReadExt;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
-use self::pieces::Uploaded;
+use self::direct_upload::UploadOutcome;
 use self::retry::Retries;
 use self::signed::{PROBLEM_CHARS_MAX, PROBLEM_HEADER, STORE_HEADER, SignedClient, SignedError};
 use crate::client::{ClientError, root_cause};
@@ -49,14 +49,29 @@ const READ_BYTES: usize = 256 << 10;
 const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of an error message in a response.
 const ERROR_BYTES_MAX: usize = 4 << 10;
-/// The number of blobs to transfer in parallel with an object store, where a single connection is
-/// slow.
+/// The number of blobs to transfer in parallel with an object store. The number is higher than with
+/// the coordinator, because a single connection to an object store is slow.
 const STORE_TRANSFERS: usize = 8;
 const COORDINATOR_TRANSFERS: usize = 4;
 /// Response header with the number of bytes that the coordinator has from an interrupted upload.
 const OFFSET_HEADER: &str = "upload-offset";
 
 type Body = BoxBody<Bytes, std::io::Error>;
+
+/// The body of a request, with its length in bytes.
+struct SizedBody {
+    length: u64,
+    body: Body,
+}
+
+impl SizedBody {
+    fn from_bytes(bytes: Bytes) -> SizedBody {
+        SizedBody {
+            length: bytes.len() as u64,
+            body: full_body(bytes),
+        }
+    }
+}
 
 /// Sends HTTP requests to a coordinator, such as uploads and downloads of blobs. Cheap to clone;
 /// clones share their connections.
@@ -66,14 +81,16 @@ pub struct HttpClient {
     base_url: String,
     token: Token,
     http: Client<Connector, Body>,
+    /// Sends requests to the object store, through URLs that the coordinator has presigned.
     store: Arc<SignedClient>,
-    addresses: Arc<ranges::Addresses>,
-    /// Limits the memory of the chunks in flight to the store, with one permit per byte.
-    piece_memory: Arc<tokio::sync::Semaphore>,
+    url_cache: Arc<ranges::UrlCache>,
+    /// Limits the memory of the chunks in flight to the object store, with one permit per byte.
+    chunk_memory: Arc<tokio::sync::Semaphore>,
     /// The minimum time for which a failed transfer is retried, so that the transfer outlasts a
     /// change of leader.
     retry_time: Duration,
     on_progress: Arc<dyn Fn(u64) + Send + Sync>,
+    /// The value of the [`claim`] header, which asks the coordinator to keep uploaded blobs.
     claim: Option<String>,
 }
 
@@ -86,12 +103,12 @@ enum Content {
 }
 
 impl Content {
-    /// The content from an offset, with its length.
-    async fn body(&self, offset: u64) -> Result<(u64, Body), ClientError> {
+    /// The content from an offset.
+    async fn body(&self, offset: u64) -> Result<SizedBody, ClientError> {
         match self {
             Content::Bytes(bytes) => {
                 let rest = bytes.slice(offset.min(bytes.len() as u64) as usize..);
-                Ok((rest.len() as u64, full_body(rest)))
+                Ok(SizedBody::from_bytes(rest))
             }
             Content::File(path, range) => file_body(path, range.start + offset, range.end)
                 .await
@@ -118,8 +135,8 @@ impl HttpClient {
             token: token.clone(),
             http,
             store: Arc::default(),
-            addresses: Arc::default(),
-            piece_memory: Arc::new(tokio::sync::Semaphore::new(pieces::MEMORY_BYTES_MAX)),
+            url_cache: Arc::default(),
+            chunk_memory: Arc::new(tokio::sync::Semaphore::new(direct_upload::MEMORY_BYTES_MAX)),
             retry_time,
             on_progress: Arc::new(|_| {}),
             claim: None,
@@ -136,28 +153,35 @@ impl HttpClient {
         }
     }
 
-    /// The content from an offset, with its length. Reports the progress as it is read.
-    async fn body(&self, content: &Content, offset: u64) -> Result<(u64, Body), ClientError> {
-        let (length, body) = content.body(offset).await?;
+    /// The content from an offset, as a body that reports the progress while it is read.
+    async fn body_with_progress(
+        &self,
+        content: &Content,
+        offset: u64,
+    ) -> Result<SizedBody, ClientError> {
+        let SizedBody { length, body } = content.body(offset).await?;
         let on_progress = Arc::clone(&self.on_progress);
         let mut position = offset;
-        let count = move |frame: Frame<Bytes>| {
+        let report_progress = move |frame: Frame<Bytes>| {
             position += frame.data_ref().map_or(0, |data| data.len() as u64);
             on_progress(position);
             frame
         };
-        Ok((length, BodyExt::boxed(body.map_frame(count))))
+        Ok(SizedBody {
+            length,
+            body: BodyExt::boxed(body.map_frame(report_progress)),
+        })
     }
 
     /// Whether the coordinator keeps blobs in an object store. False until the coordinator has
     /// answered a request for a blob.
-    pub fn has_store(&self) -> bool {
+    pub fn has_object_store(&self) -> bool {
         self.store.is_offered.load(Ordering::Relaxed)
     }
 
     /// The number of blobs to transfer in parallel. The number may rise after the first transfer.
     pub fn transfers_max(&self) -> usize {
-        if self.has_store() {
+        if self.has_object_store() {
             STORE_TRANSFERS
         } else {
             COORDINATOR_TRANSFERS
@@ -167,8 +191,8 @@ impl HttpClient {
     /// The size of a blob in bytes; `None` if the coordinator does not have all of it.
     pub async fn size(&self, digest: Digest) -> Result<Option<u64>, ClientError> {
         Ok(match self.head(digest).await? {
-            Stored::Complete(bytes) => Some(bytes),
-            Stored::Partial(_) => None,
+            StoredBytes::Complete(bytes) => Some(bytes),
+            StoredBytes::Partial(_) => None,
         })
     }
 
@@ -201,17 +225,20 @@ impl HttpClient {
             .await
     }
 
-    async fn head(&self, digest: Digest) -> Result<Stored, ClientError> {
+    async fn head(&self, digest: Digest) -> Result<StoredBytes, ClientError> {
         let request = Request::builder().method(Method::HEAD);
         let response = self
             .request(request, &blob_path(digest), None, None)
             .await?;
         match response.status() {
-            StatusCode::OK => Ok(Stored::Complete(header_number(
+            StatusCode::OK => Ok(StoredBytes::Complete(header_number(
                 &response,
                 header::CONTENT_LENGTH.as_str(),
             ))),
-            StatusCode::NOT_FOUND => Ok(Stored::Partial(header_number(&response, OFFSET_HEADER))),
+            StatusCode::NOT_FOUND => Ok(StoredBytes::Partial(header_number(
+                &response,
+                OFFSET_HEADER,
+            ))),
             // The response has no body, so the reason is in the header.
             status => match response.headers().get(PROBLEM_HEADER) {
                 Some(problem) => Err(ClientError::Failed {
@@ -226,10 +253,10 @@ impl HttpClient {
     /// Uploads a blob, and resumes after a lost connection. A small blob is sent at once. For a
     /// large blob, the client first asks how much the coordinator already has.
     async fn upload(&self, digest: Digest, content: Content) -> Result<(), ClientError> {
-        if !self.has_store() {
-            let complete = content.body(0).await?;
-            if complete.0 <= SMALL_BLOB_BYTES_MAX {
-                match self.put_from(digest, 0, complete).await {
+        if !self.has_object_store() {
+            let body = content.body(0).await?;
+            if body.length <= SMALL_BLOB_BYTES_MAX {
+                match self.put_from(digest, 0, body).await {
                     Err(error) if error.is_temporary() => {}
                     result => return result,
                 }
@@ -238,27 +265,27 @@ impl HttpClient {
 
         let mut retries = Retries::default();
         loop {
-            let result = if self.has_store() {
-                match self.upload_pieces(digest, content.clone()).await? {
-                    Uploaded::Complete => Ok(()),
-                    Uploaded::Missing => {
+            let result = if self.has_object_store() {
+                match self.upload_directly(digest, content.clone()).await? {
+                    UploadOutcome::Complete => Ok(()),
+                    UploadOutcome::Missing => {
                         let blob = digest.short();
                         Err(retries.store_error(SignedError {
                             text: format!("the store does not list blob {blob} after its upload"),
                             is_busy: true,
                         }))
                     }
-                    Uploaded::NeedsDetour(obstacle) => {
-                        self.upload_by_detour(digest, &content, obstacle).await
+                    UploadOutcome::NeedsRelay(direct_error) => {
+                        self.upload_relayed(digest, &content, direct_error).await
                     }
                 }
             } else {
                 match self.head(digest).await {
-                    Ok(Stored::Complete(_)) => Ok(()),
-                    Ok(Stored::Partial(_)) if self.has_store() => continue,
-                    Ok(Stored::Partial(offset)) => {
-                        self.put_from(digest, offset, self.body(&content, offset).await?)
-                            .await
+                    Ok(StoredBytes::Complete(_)) => Ok(()),
+                    Ok(StoredBytes::Partial(_)) if self.has_object_store() => continue,
+                    Ok(StoredBytes::Partial(offset)) => {
+                        let body = self.body_with_progress(&content, offset).await?;
+                        self.put_from(digest, offset, body).await
                     }
                     Err(error) => Err(error),
                 }
@@ -276,7 +303,7 @@ impl HttpClient {
         &self,
         digest: Digest,
         offset: u64,
-        body: (u64, Body),
+        body: SizedBody,
     ) -> Result<(), ClientError> {
         let path = match offset {
             0 => blob_path(digest),
@@ -312,7 +339,7 @@ impl HttpClient {
     async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, ClientError> {
         loop {
             let frame = tokio::time::timeout(STALL_TIMEOUT, body.frame());
-            match self.unless_silent(0, frame).await? {
+            match self.while_responsive(0, frame).await? {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(frame))) => {
                     if let Ok(data) = frame.into_data() {
@@ -328,13 +355,14 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request for a blob. `problem`: the last error from a presigned URL.
+    /// Sends a request for a blob. `problem`: the last error from a busy object store, which the
+    /// coordinator shows to users.
     async fn request(
         &self,
         mut request: http::request::Builder,
         path: &str,
         problem: Option<String>,
-        body: Option<(u64, Body)>,
+        body: Option<SizedBody>,
     ) -> Result<Response<Incoming>, ClientError> {
         if let Some(problem) = problem {
             request = request.header(PROBLEM_HEADER, header_text(&problem));
@@ -342,7 +370,9 @@ impl HttpClient {
         if let Some(claim) = &self.claim {
             request = request.header(claim::CLAIM_HEADER, claim);
         }
-        let (length, body) = body.unwrap_or_else(|| (0, full_body(Bytes::new())));
+
+        let SizedBody { length, body } =
+            body.unwrap_or_else(|| SizedBody::from_bytes(Bytes::new()));
         if length > 0 {
             // With this header, the server can refuse the upload before the body is sent, and the
             // connection stays usable.
@@ -353,6 +383,7 @@ impl HttpClient {
         let request = request
             .body(body)
             .map_err(|e| ClientError::InvalidRequest(e.to_string()))?;
+
         // The response comes after the whole upload. The coordinator ends uploads that stall.
         let timeout = STALL_TIMEOUT + Duration::from_secs(length >> 20);
         let response = self.send_request(request, path, timeout).await?;
@@ -384,7 +415,7 @@ impl HttpClient {
             .or(hyper::body::Body::size_hint(request.body()).exact());
         let response = tokio::time::timeout(timeout, self.http.request(request));
         match self
-            .unless_silent(length.unwrap_or(u64::MAX), response)
+            .while_responsive(length.unwrap_or(u64::MAX), response)
             .await?
         {
             Ok(Ok(response)) => Ok(response),
@@ -408,6 +439,7 @@ impl HttpClient {
         if reason.is_empty() {
             reason = format!("the coordinator responded with {status}");
         }
+
         match status {
             StatusCode::NOT_FOUND => ClientError::NotFound(reason),
             StatusCode::UNAUTHORIZED => ClientError::token_refused(&self.address),
@@ -437,10 +469,10 @@ impl HttpClient {
 }
 
 /// How much of a blob the coordinator has.
-enum Stored {
+enum StoredBytes {
     /// The whole blob, with its size in bytes.
     Complete(u64),
-    /// The number of bytes left from an interrupted upload. Usually 0.
+    /// The number of bytes that the coordinator has from an interrupted upload. Usually 0.
     Partial(u64),
 }
 
@@ -449,13 +481,13 @@ fn blob_path(digest: Digest) -> String {
 }
 
 /// The presigned URL in a response.
-fn signed_address(response: &Response<Incoming>) -> Result<bonfire_web::Url, ClientError> {
+fn presigned_url(response: &Response<Incoming>) -> Result<bonfire_web::Url, ClientError> {
     let location = response.headers().get(header::LOCATION);
     let address = location.and_then(|text| text.to_str().ok()?.parse().ok());
     address.ok_or_else(|| WireError::missing("location").into())
 }
 
-/// As much of a problem's text as [`PROBLEM_HEADER`] can hold.
+/// As much of an error message as fits into [`PROBLEM_HEADER`], in printable ASCII.
 pub fn header_text(problem: &str) -> String {
     let allowed = problem.chars().filter(|c| (' '..='~').contains(c));
     allowed.take(PROBLEM_CHARS_MAX).collect()
@@ -471,11 +503,11 @@ fn full_body(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-/// The content of a file from an offset, with its length. Small files are read at once, because
-/// tokio uses another thread for each read.
-async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, Body)> {
+/// The content of a file from `offset` to `end`. Small files are read at once, because tokio uses
+/// another thread for each read.
+async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<SizedBody> {
     let path = path.to_path_buf();
-    let open_file = move || {
+    let open_file = move || -> std::io::Result<(std::fs::File, u64, Vec<u8>)> {
         let mut file = std::fs::File::open(&path)?;
         let length = file.metadata()?.len().min(end).saturating_sub(offset);
         file.seek(std::io::SeekFrom::Start(offset))?;
@@ -487,16 +519,18 @@ async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, 
         Ok((file, length, content))
     };
 
-    let opened = tokio::task::spawn_blocking(open_file).await;
-    let opened: std::io::Result<(std::fs::File, u64, Vec<u8>)> =
-        opened.map_err(std::io::Error::other)?;
-    let (file, length, content) = opened?;
+    let (file, length, content) = tokio::task::spawn_blocking(open_file)
+        .await
+        .map_err(std::io::Error::other)??;
     if length <= SMALL_BLOB_BYTES_MAX {
-        return Ok((content.len() as u64, full_body(content.into())));
+        return Ok(SizedBody::from_bytes(content.into()));
     }
 
     let file = tokio::fs::File::from_std(file);
     let frames = ReaderStream::with_capacity(AsyncReadExt::take(file, length), READ_BYTES)
         .map(|read| read.map(Frame::data));
-    Ok((length, BodyExt::boxed(StreamBody::new(frames))))
+    Ok(SizedBody {
+        length,
+        body: BodyExt::boxed(StreamBody::new(frames)),
+    })
 }

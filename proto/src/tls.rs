@@ -52,6 +52,7 @@ pub(crate) fn connector(token: &Token, protocol: &str) -> Result<Connector, Erro
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+
     let provider = Arc::new(ring::default_provider());
     let verifier = Pinned::authority(token.authority().unwrap_or_default());
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -60,6 +61,7 @@ pub(crate) fn connector(token: &Token, protocol: &str) -> Result<Connector, Erro
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
+
     let name = ServerName::try_from(SERVER_NAME).map_err(|e| Error::General(e.to_string()))?;
     // Coordinators may have any address, so their certificates are checked for this name.
     let name = Arc::new(FixedServerNameResolver::new(name));

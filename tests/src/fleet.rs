@@ -315,7 +315,7 @@ impl Fleet {
         let mut all = BTreeMap::new();
         for point in found.json().as_array().expect("a list") {
             let key = point["key"].as_str().unwrap_or_default().to_owned();
-            if !bonfire_domain::model::metric::measures_time(&key) {
+            if !bonfire_domain::model::metric::measures_time_or_memory(&key) {
                 let step = point["step"].as_u64().expect("a step");
                 let old = all.insert((key.clone(), step), point["value"].to_string());
                 assert_eq!(old, None, "{trial} has {key} at {step} twice");

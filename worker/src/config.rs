@@ -33,7 +33,7 @@ pub struct WorkerConfig {
     pub accounts: bool,
     /// Folders that have the same path on users' machines, for `workdir: here`.
     pub shared: Vec<PathBuf>,
-    /// The file that the configuration names for the token.
+    /// The value of the key `token_file`, if the configuration file has that key.
     pub token_file: Option<PathBuf>,
     pub gpus: Gpus,
     /// Address for connections of other workers; `None`: found automatically.
@@ -48,8 +48,8 @@ pub struct WorkerConfig {
     /// limit, executors have to wait.
     pub report_bytes_max: u64,
     pub heartbeat: Duration,
-    /// How long a worker that was told to shut down keeps waiting while saving and reporting make
-    /// no progress.
+    /// A worker that was told to shut down stops waiting if saving and reporting have made no
+    /// progress for this long.
     pub drain_max: Duration,
     /// The worker exits after this time without work or without a coordinator. `None`: the worker
     /// waits forever.
@@ -94,7 +94,7 @@ impl CheckConfig {
                 Some(time) if time < Duration::from_secs(1) => {
                     return Err(format!("{flag} must be at least 1s"));
                 }
-                time => set(setting, time),
+                time => override_default(setting, time),
             }
         }
         Ok(())
@@ -131,7 +131,7 @@ pub enum ConfigError {
     Token(#[from] TokenError),
 }
 
-/// Command-line values that stand in for keys that the configuration file would otherwise require.
+/// Values from the command line. Each replaces a key that the configuration file otherwise needs.
 #[derive(Default)]
 pub struct Flags {
     pub coordinators: Vec<String>,
@@ -226,12 +226,12 @@ impl WorkerConfig {
         }
     }
 
-    /// If this process is part of a Slurm job, marks the worker as a job and finds out when the job
-    /// ends.
+    /// If this process is part of a Slurm job, labels the worker with the job's id and finds out
+    /// when the job ends.
     pub async fn detect_job(&mut self) {
         if let Some(job) = SlurmJob::current() {
-            let left = job.time_left().await;
-            self.job_end = left.and_then(|left| Instant::now().checked_add(left));
+            let remaining = job.time_left().await;
+            self.job_end = remaining.and_then(|remaining| Instant::now().checked_add(remaining));
             self.labels.entry(JOB_LABEL.to_owned()).or_insert(job.id);
         }
     }
@@ -239,10 +239,10 @@ impl WorkerConfig {
     /// The lifetime of a worker that starts now.
     pub(crate) fn lifetime(&self) -> Lifetime {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let left = self
+        let remaining = self
             .job_end
             .map(|end| end.saturating_duration_since(Instant::now()));
-        Lifetime::new(self.idle.map(ms), left.map(ms), ms(self.drain_max))
+        Lifetime::new(self.idle.map(ms), remaining.map(ms), ms(self.drain_max))
     }
 
     /// Parses a configuration file. Relative paths are relative to `base`, the folder of the file.
@@ -276,7 +276,7 @@ impl WorkerConfig {
         config.address = raw.address;
         let ports = raw.ports.map(|text| text.parse::<PortRange>());
         config.ports = ports.transpose().map_err(|e| invalid("ports", &e))?;
-        set(&mut config.programs, raw.programs);
+        override_default(&mut config.programs, raw.programs);
 
         config.gpus = match raw.gpus {
             None => Gpus::Auto,
@@ -297,40 +297,37 @@ impl WorkerConfig {
             Some(_) => return Err(invalid("slots", "must be \"auto\" or at least 1")),
         };
 
-        set(&mut config.cache_bytes_max, raw.cache_bytes_max);
-        set(&mut config.report_bytes_max, raw.report_bytes_max);
-        set(
+        override_default(&mut config.cache_bytes_max, raw.cache_bytes_max);
+        override_default(&mut config.report_bytes_max, raw.report_bytes_max);
+        override_default(
             &mut config.heartbeat,
             raw.heartbeat_ms.map(Duration::from_millis),
         );
-        set(
+        override_default(
             &mut config.drain_max,
             raw.drain_ms_max.map(Duration::from_millis),
         );
 
-        if raw.check.as_ref().is_some_and(|it| it.trim().is_empty()) {
+        if raw
+            .check
+            .as_ref()
+            .is_some_and(|command| command.trim().is_empty())
+        {
             return Err(invalid("check", "must be a command"));
         }
 
         let check = &mut config.check;
         check.command = raw.check;
-        for (key, time, ms) in [
-            ("check_every_ms", &mut check.interval, raw.check_every_ms),
-            (
-                "check_timeout_ms",
-                &mut check.time_max,
-                raw.check_timeout_ms,
-            ),
-        ] {
-            if ms.is_some_and(|ms| ms < 1_000) {
-                return Err(invalid(key, "must be at least 1000"));
-            }
-            set(time, ms.map(Duration::from_millis));
-        }
+        set_check_time(&mut check.interval, "check_every_ms", raw.check_every_ms)?;
+        set_check_time(
+            &mut check.time_max,
+            "check_timeout_ms",
+            raw.check_timeout_ms,
+        )?;
 
-        set(&mut config.executor.nice, raw.executor.nice);
-        set(&mut config.executor.trials_max, raw.executor.trials_max);
-        set(
+        override_default(&mut config.executor.nice, raw.executor.nice);
+        override_default(&mut config.executor.trials_max, raw.executor.trials_max);
+        override_default(
             &mut config.executor.resident_bytes_max,
             raw.executor.resident_bytes_max,
         );
@@ -344,7 +341,6 @@ impl WorkerConfig {
         if !(0..=19).contains(&config.executor.nice) {
             return Err(invalid("executor.nice", "must be from 0 to 19"));
         }
-
         if config.executor.trials_max == 0 {
             return Err(invalid("executor.trials_max", "must be at least 1"));
         }
@@ -354,10 +350,23 @@ impl WorkerConfig {
 }
 
 /// Replaces a default by the value from the file, if there is one.
-fn set<T>(setting: &mut T, value: Option<T>) {
+fn override_default<T>(setting: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *setting = value;
     }
+}
+
+/// Replaces a default time of the health check by the value of `key`, if the file has that key.
+fn set_check_time(
+    setting: &mut Duration,
+    key: &'static str,
+    ms: Option<u64>,
+) -> Result<(), ConfigError> {
+    if ms.is_some_and(|ms| ms < 1_000) {
+        return Err(invalid(key, "must be at least 1000"));
+    }
+    override_default(setting, ms.map(Duration::from_millis));
+    Ok(())
 }
 
 fn invalid(key: &'static str, problem: &str) -> ConfigError {

@@ -22,8 +22,8 @@ use bonfire_runtime::machine::slurm::SlurmJob;
 use bonfire_runtime::protocol::frames::LocalGpu;
 use probe::Probe;
 
-pub use discovery::{Found, current_variables};
-pub use monitor::{Answer, GpuMonitor, Reading};
+pub use discovery::{DiscoveredGpus, current_variables};
+pub use monitor::{DriverAnswer, GpuMonitor, Reading};
 pub use nvidia::library::reload as reload_library;
 pub use task::{TASK_ARGUMENT, task_main};
 
@@ -41,9 +41,16 @@ pub enum Gpus {
     /// All GPUs that the drivers report and this process may use.
     #[default]
     Auto,
-    /// Only these: a number or name as in `CUDA_VISIBLE_DEVICES`, or a name in the fleet such as
-    /// `rocm:0`.
+    /// Only these GPUs. Each entry is a number or a name as in `CUDA_VISIBLE_DEVICES`, or a name in
+    /// the fleet such as `rocm:0`.
     These(Vec<String>),
+}
+
+/// A whole GPU, which may be divided into MIG slices.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Card {
+    pub number: usize,
+    pub uuid: String,
 }
 
 /// A GPU or a MIG slice.
@@ -54,20 +61,20 @@ pub struct Gpu {
     /// The value that selects this GPU for a process: the UUID, or the number if the GPU has no
     /// UUID.
     pub id: String,
-    /// Number and UUID of the whole GPU.
-    pub card: Option<(usize, String)>,
+    /// The whole GPU. `None` if no driver has listed the GPU.
+    pub card: Option<Card>,
     /// The PCI address, such as `0000:3b:00.0`. Identifies this GPU in Vulkan's list.
     pub pci_address: Option<String>,
     pub name: Option<String>,
     /// In bytes.
     pub memory: Option<u64>,
     pub driver: Option<String>,
-    /// The result of the GPU's test.
+    /// The result of testing, at the worker's start, whether built-in models can use the GPU.
     pub support: GpuSupport,
     /// The output of a failed test's process, for the report of `worker check`.
     pub failure_details: Vec<String>,
     /// How built-in models use this GPU. `None` if they cannot.
-    pub for_models: Option<LocalGpu>,
+    pub for_builtin_models: Option<LocalGpu>,
     /// The GPU's CUDA device number at the time of listing, if that number is certain.
     pub cuda_number: Option<usize>,
     /// Whether the driver could not describe the GPU, because the GPU was lost or broken.
@@ -89,17 +96,23 @@ impl Gpu {
         let device = &self.device;
         let problem = self.support.problem.as_deref();
         match (&self.support.numerics, problem.unwrap_or_default()) {
-            (Some(gpu), "") => tracing::info!("built-in models use {device} as {gpu}"),
-            (Some(gpu), why) => tracing::warn!("built-in models use {device} as {gpu}: {why}"),
-            // A single log line for all such GPUs says which build is needed.
+            (Some(numerics), "") => tracing::info!("built-in models use {device} as {numerics}"),
+            (Some(numerics), reason) => {
+                tracing::warn!("built-in models use {device} as {numerics}: {reason}")
+            }
+            // No line for each GPU: the module's function `log` says once which build is needed.
             (None, _) if !HAS_GPU && self.is_nvidia() => {}
             // A user who runs a CPU-only build on this machine needs no warning.
-            (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
-            (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
+            (None, reason) if !HAS_GPU => {
+                tracing::info!("built-in models cannot use {device}: {reason}")
+            }
+            (None, reason) => {
+                tracing::warn!("built-in models cannot use {device}: {reason}")
+            }
         }
     }
 
-    /// `None` on a machine without NUMA, where the kernel says -1.
+    /// The NUMA node of this GPU. `None` on a machine without NUMA, where the kernel says -1.
     pub fn numa_node(&self) -> Option<usize> {
         let file = format!(
             "/sys/bus/pci/devices/{}/numa_node",
@@ -122,54 +135,70 @@ impl Gpu {
         }
     }
 
+    /// A GPU that only Vulkan lists, with its number in Vulkan's list.
+    fn vulkan_only(number: usize) -> Gpu {
+        Gpu {
+            card: Some(Card {
+                number,
+                uuid: String::new(),
+            }),
+            ..Gpu::unlisted(&format!("gpu:{number}"))
+        }
+    }
+
     /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` names this GPU, by number or by a
     /// prefix of the UUID.
     fn has_name(&self, name: &str) -> bool {
-        let (number, uuid) = self.card.clone().unzip();
-        let is_start = |uuid: &String| name.contains('-') && uuid.starts_with(name);
-        match name.parse() {
-            Ok(wanted) => number == Some(wanted),
-            Err(_) => name == self.device || uuid.iter().chain([&self.id]).any(is_start),
+        let card = self.card.as_ref();
+        if let Ok(number) = name.parse::<usize>() {
+            return card.is_some_and(|card| card.number == number);
         }
+
+        let is_prefix_of = |uuid: &str| name.contains('-') && uuid.starts_with(name);
+        name == self.device
+            || card.is_some_and(|card| is_prefix_of(&card.uuid))
+            || is_prefix_of(&self.id)
     }
 }
 
-/// Finds the GPUs of this worker, and tests them for built-in models. `folder`: for compiled
-/// kernels.
+/// Finds the GPUs of this worker, and tests whether built-in models can use them.
+///
+/// - `folder`: where compiled kernels are cached.
 ///
 /// # Errors
 /// The configuration names a GPU that the driver does not have.
-pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Found, String> {
-    let of_job = SlurmJob::current()
-        .map(|job| job.gpus)
-        .filter(|_| *wanted == Gpus::Auto);
-    if *wanted == Gpus::These(Vec::new()) || of_job.as_ref().is_some_and(Vec::is_empty) {
-        return Ok(Found::default());
+pub async fn find(selection: &Gpus, folder: &Path) -> Result<DiscoveredGpus, String> {
+    let slurm_gpus = match SlurmJob::current() {
+        Some(job) if *selection == Gpus::Auto => Some(job.gpus),
+        _ => None,
+    };
+    if *selection == Gpus::These(Vec::new()) || slurm_gpus.as_ref().is_some_and(Vec::is_empty) {
+        return Ok(DiscoveredGpus::default());
     }
 
     let probe = Probe::new(folder);
-    let listed = nvidia::list_in_time().await;
-    let mut all = listed.clone().unwrap_or_default();
+    let nvidia_gpus = nvidia::list_with_timeout().await;
+    let mut all = nvidia_gpus.clone().unwrap_or_default();
     if all.is_empty() {
         all = amd::all(Path::new("/"));
     }
-    let driver_error = listed.err().filter(|_| all.is_empty());
+
+    let mut driver_error = None;
     if all.is_empty() {
-        let listed = |number| Gpu {
-            card: Some((number, String::new())),
-            ..Gpu::unlisted(&format!("gpu:{number}"))
-        };
-        all = (0..probe.vulkan().await.len()).map(listed).collect();
+        driver_error = nvidia_gpus.err();
+        all = (0..probe.vulkan().await.len())
+            .map(Gpu::vulkan_only)
+            .collect();
     }
 
     let has_driver = all.iter().any(|gpu| !gpu.device.starts_with("gpu:"));
-    let gpus = match (wanted, &of_job) {
+    let gpus = match (selection, &slurm_gpus) {
         (Gpus::These(names), _) => configured(&all, names)?,
         (Gpus::Auto, Some(names)) if !has_driver => configured(&[], names)?,
         (Gpus::Auto, _) => visible(all, |name| std::env::var(name).ok()),
     };
     let gpus = probe.test_all(gpus).await;
-    Ok(Found { gpus, driver_error })
+    Ok(DiscoveredGpus { gpus, driver_error })
 }
 
 /// Logs what built-in models can do with a worker's GPUs.
@@ -185,7 +214,7 @@ pub async fn advice_on_cuda() -> Option<&'static str> {
     if HAS_CUDA {
         return None;
     }
-    let all = nvidia::list_in_time().await.ok()?;
+    let all = nvidia::list_with_timeout().await.ok()?;
     let usable = visible(all, |name| std::env::var(name).ok());
     (!usable.is_empty()).then_some(BUILD_WITH_CUDA)
 }
@@ -196,11 +225,14 @@ fn visible(all: Vec<Gpu>, variable: impl Fn(&str) -> Option<String>) -> Vec<Gpu>
         Some("cuda") => select(all, variable(CUDA_VISIBLE)),
         Some("rocm") => {
             // HIP selects among the GPUs that ROCr leaves visible, and renumbers them.
-            let mut left = select(all, variable(ROCR_VISIBLE));
-            for (number, gpu) in left.iter_mut().enumerate() {
-                gpu.card = Some((number, gpu.id.clone()));
+            let mut rocr_gpus = select(all, variable(ROCR_VISIBLE));
+            for (number, gpu) in rocr_gpus.iter_mut().enumerate() {
+                gpu.card = Some(Card {
+                    number,
+                    uuid: gpu.id.clone(),
+                });
             }
-            select(left, variable(HIP_VISIBLE).or(variable(CUDA_VISIBLE)))
+            select(rocr_gpus, variable(HIP_VISIBLE).or(variable(CUDA_VISIBLE)))
         }
         _ => all,
     }
@@ -212,6 +244,7 @@ fn select(mut all: Vec<Gpu>, list: Option<String>) -> Vec<Gpu> {
     let Some(list) = list else {
         return all;
     };
+
     let mut selected = Vec::new();
     for name in list.split(',').map(str::trim) {
         let before = selected.len();
@@ -228,37 +261,47 @@ fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
     let has_driver = all.iter().any(|gpu| !gpu.device.starts_with("gpu:"));
     let mut gpus = Vec::new();
     for name in names {
-        let mut named: Vec<Gpu> = all.iter().filter(|g| g.has_name(name)).cloned().collect();
-        // The driver does not tell the UUID of a lost GPU.
+        let mut matching: Vec<Gpu> = all
+            .iter()
+            .filter(|gpu| gpu.has_name(name))
+            .cloned()
+            .collect();
+        // The driver does not report the UUID of a lost GPU, so an unknown UUID may name that GPU.
         let was_lost = name.contains('-') && all.iter().any(|gpu| gpu.was_lost);
-        if named.is_empty() && has_driver && !name.starts_with("gpu:") && !was_lost {
+        if matching.is_empty() && has_driver && !name.starts_with("gpu:") && !was_lost {
             let devices: Vec<&str> = all.iter().map(|gpu| gpu.device.as_str()).collect();
             let devices = devices.join(", ");
             return Err(format!(
                 "gpus: this machine has no GPU {name}; it has {devices}"
             ));
         }
-        named.extend(named.is_empty().then(|| Gpu {
-            was_lost,
-            ..Gpu::unlisted(name)
-        }));
-        named.retain(|gpu| !gpus.contains(gpu));
-        gpus.append(&mut named);
+
+        if matching.is_empty() {
+            matching.push(Gpu {
+                was_lost,
+                ..Gpu::unlisted(name)
+            });
+        }
+        matching.retain(|gpu| !gpus.contains(gpu));
+        gpus.append(&mut matching);
     }
     Ok(gpus)
 }
 
 /// Labels of the worker that describe its GPUs.
 pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
-    let supports = gpus.iter().flat_map(|gpu| gpu.support.labels(&gpu.device));
-    let mut labels: BTreeMap<String, String> = supports.collect();
+    let mut labels: BTreeMap<String, String> = gpus
+        .iter()
+        .flat_map(|gpu| gpu.support.labels(&gpu.device))
+        .collect();
     labels.extend(
         gpus.iter()
             .flat_map(|gpu| describe_gpu(&gpu.device, gpu.name.clone(), gpu.memory)),
     );
+
     let mut add = |key: &str, value: &dyn Fn(&Gpu) -> Option<String>| {
         let mut values: Vec<String> = gpus.iter().filter_map(value).collect();
-        values.sort(); // with MIG, the names of the slices alternate
+        values.sort(); // for `dedup`: with MIG, equal names need not be adjacent
         values.dedup();
         if !values.is_empty() {
             labels.insert(key.to_owned(), values.join(", "));
@@ -274,15 +317,19 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
 
 /// Environment variables that select GPUs for a process.
 ///
-/// - `devices`: the fleet names of the process's GPUs; `all`: the GPUs of the worker.
+/// - `devices`: the fleet names of the process's GPUs.
+/// - `all`: the GPUs of the worker.
 pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
-    let gpu = |device: &&str| all.iter().find(|gpu| gpu.device == *device);
-    let ids: Vec<&str> = devices.iter().filter_map(gpu).map(|g| &*g.id).collect();
+    let ids: Vec<&str> = devices
+        .iter()
+        .filter_map(|device| all.iter().find(|gpu| gpu.device == *device))
+        .map(|gpu| gpu.id.as_str())
+        .collect();
     let numbers: Vec<String> = (0..ids.len()).map(|number| number.to_string()).collect();
 
     let variables = if !all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
-        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest
-        // GPU.
+        // A GPU without a UUID is selected by number, so CUDA must number the GPUs as the driver
+        // does. By default, CUDA gives number 0 to the fastest GPU.
         vec![
             (CUDA_VISIBLE, ids.join(",")),
             ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
@@ -300,8 +347,10 @@ pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
         ]
     };
 
-    let owned = |(name, value): (&str, String)| (name.to_owned(), value);
-    variables.into_iter().map(owned).collect()
+    variables
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }
 
 #[cfg(test)]
@@ -313,7 +362,10 @@ mod tests {
     fn three(kind: &str) -> Vec<Gpu> {
         let gpu = |number| Gpu {
             id: format!("GPU-{number}a"),
-            card: Some((number, format!("GPU-{number}a"))),
+            card: Some(Card {
+                number,
+                uuid: format!("GPU-{number}a"),
+            }),
             ..Gpu::unlisted(&format!("{kind}:{number}"))
         };
         (0..3).map(gpu).collect()

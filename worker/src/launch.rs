@@ -36,8 +36,9 @@ impl Launch {
     /// A copy of this launch command with additional environment variables.
     pub fn with_variables(&self, variables: &[(String, String)]) -> Launch {
         let mut launch = self.clone();
-        let variables = variables.iter().map(|(name, v)| (name.into(), v.into()));
-        launch.envs.extend(variables);
+        for (name, value) in variables {
+            launch.envs.push((name.into(), value.into()));
+        }
         launch
     }
 

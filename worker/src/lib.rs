@@ -1,8 +1,8 @@
 //! The worker: the agent, and the executor processes that it starts. `README.md` says which folder
 //! runs in which process.
 //!
-//! [`run`] is the agent, and [`executor_main`] the hidden subcommand that it starts for each slot.
-//! The `domain` crate decides which attempts run, and `engine` trains the models.
+//! [`run`] runs the agent. [`executor_main`] is the hidden subcommand that the agent starts for
+//! each slot. The `domain` crate decides which attempts run, and `engine` trains the models.
 
 mod agent;
 mod config;

@@ -58,7 +58,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         ));
     }
 
-    let flags = if restored.is_joined {
+    let flags = if restored.must_join {
         " --join ADDRESSES"
     } else {
         ""

@@ -2,7 +2,7 @@
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
-use bonfire_domain::model::metric::measures_time;
+use bonfire_domain::model::metric::measures_time_or_memory;
 use bonfire_domain::view::{Provenance, SweepStatus};
 use bonfire_proto::bodies::Submitted;
 use http::Method;
@@ -68,7 +68,7 @@ fn compare(first: &Provenance, second: &Provenance, flags: &str) {
     all.retain(|one| {
         one.first.is_some()
             && one.second.is_some()
-            && !measures_time(one.name.trim_start_matches("last "))
+            && !measures_time_or_memory(one.name.trim_start_matches("last "))
     });
 
     for group in ["packages", "results"] {

@@ -2,14 +2,14 @@
 
 use bonfire_domain::admission::user_limits::UserLimits;
 
-use super::permissions::Party;
+use super::permissions::Principal;
 
 /// Who has made a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     /// The name of the token; `None` for the fleet's own token.
     pub(crate) name: Option<String>,
-    pub(crate) party: Party,
+    pub(crate) principal: Principal,
     /// Set for a token with the role `submitter`, and for the trials of that submitter's sweeps.
     pub(crate) submitter: Option<Submitter>,
 }
@@ -43,8 +43,8 @@ tokio::task_local! {
     pub(crate) static CALLER: Option<Caller>;
 }
 
-/// The name of the named token that the current request has sent. `None` if the request has sent
-/// the fleet's own token.
+/// The name of the token that the current request has sent. `None` for the fleet's own token, which
+/// has no name.
 ///
 /// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check
 /// permissions only in the handler itself.
@@ -56,9 +56,10 @@ pub(crate) fn caller() -> Option<String> {
 /// the name of a worker that forwards the request.
 pub(crate) fn user() -> Option<String> {
     let caller = current()?;
-    caller
-        .name
-        .filter(|_| matches!(caller.party, Party::Token(_)))
+    match caller.principal {
+        Principal::Token(_) => caller.name,
+        _ => None,
+    }
 }
 
 /// The submitter for whom the current request is made, if there is one. Like [`caller`], this
@@ -69,8 +70,8 @@ pub(crate) fn submitter() -> Option<Submitter> {
 
 /// The run of the trial for which the current request is made, if there is one.
 pub(crate) fn calling_run() -> Option<String> {
-    match current()?.party {
-        Party::Trial { run } => Some(run),
+    match current()?.principal {
+        Principal::Trial { run } => Some(run),
         _ => None,
     }
 }

@@ -20,8 +20,8 @@ pub(crate) const PAGE_PATHS: [&str; 13] = [
     "/models/{name}",
 ];
 
-/// Whether a path returns a part of the web interface. These pages contain no data, so they need no
-/// token.
+/// Whether a path returns a part of the web interface. These pages fetch their data in separate
+/// requests, so the pages themselves need no token.
 pub(crate) fn is_page(path: &str) -> bool {
     let folders = [
         "/pages/",

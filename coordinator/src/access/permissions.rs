@@ -8,7 +8,7 @@ use crate::access::tokens::Role;
 
 /// For whom a request is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Party {
+pub(crate) enum Principal {
     /// The fleet's own token.
     Owner,
     /// A named token.
@@ -20,7 +20,7 @@ pub(crate) enum Party {
         model: String,
         deployment: Option<String>,
     },
-    /// A running attempt that does a job for the retraining of a deployment.
+    /// A running retraining task of a deployment.
     Job { deployment: String },
     /// The running hand-over job of a step of a pipeline.
     HandOver { step: String },
@@ -48,16 +48,16 @@ pub(crate) enum Group {
     Announce,
     /// Add versions of datasets and feature views.
     AddRows,
-    /// Send the result of a job for the deployment that the path names.
+    /// Send the result of a retraining task for the deployment that the path names.
     ReportJob,
-    /// Set the rows of the step that the path names.
+    /// Set the rows of the pipeline step that the path names.
     ReportRows,
     /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only
     /// change their own work: see `api/owners.rs` and `tracking/owners.rs`.
     Change,
     /// Change what all users share: workers, deployments, rollouts and experiments.
     Control,
-    /// Change the group of coordinators, and read the addresses for alerts.
+    /// Change the group of coordinators, and read the webhook URLs for alerts.
     Administer,
 }
 
@@ -97,8 +97,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/logged-models/**"),
     (Group::Log,         "POST PATCH", "/api/2.0/mlflow/registered-models|model-versions/create|update|set-tag"),
     (Group::Log,         "PUT",        "/api/2.0/mlflow-artifacts/artifacts/**"),
-    // All changes of a rollout, except for reports of servers, also need `Control`. Only the
-    // request body shows the kind of change.
+    // For rollouts, `ReportModel` only covers the reports of servers. Other changes also need
+    // `Control`. This table cannot check that, because only the body shows the kind of change.
     (Group::ReportModel, "POST",       "/v1/rollouts|monitoring/*"),
     (Group::Announce,    "POST",       "/v1/deployments/*/replicas"),
     (Group::ReportJob,   "POST",       "/v1/deployments/*/retrainings/*"),
@@ -113,8 +113,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::ReportRows,  "POST",       "/v1/steps/*/rows"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
     (Group::Change,      "DELETE",     "/v1/datasets|features/*"),
-    // The address of a source may contain a key. So everything but the results of feature views
-    // also needs `Change`.
+    // The address of a source may contain a secret key. So a source also needs `Change`, unless it
+    // is the result of a feature view.
     (Group::AddRows,     "GET PUT",    "/v1/sources/*"),
     (Group::Change,      "GET",        "/v1/sources/*/consent"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
@@ -141,27 +141,29 @@ pub(crate) fn group(method: &Method, path: &str) -> Option<Group> {
         _ => method.as_str(),
     };
     let has_method = |methods: &str| methods == "*" || methods.split(' ').any(|m| m == method);
-    let mut rows = ROUTES.iter();
-    let row = rows.find(|(_, methods, pattern)| has_method(methods) && matches(pattern, path));
-    row.map(|(group, ..)| *group)
+    ROUTES
+        .iter()
+        .find(|(_, methods, pattern)| has_method(methods) && matches(pattern, path))
+        .map(|(group, ..)| *group)
 }
 
 fn matches(pattern: &str, path: &str) -> bool {
     let mut parts = path.split('/');
-    for wanted in pattern.split('/') {
-        if wanted == "**" {
+    for segment_pattern in pattern.split('/') {
+        if segment_pattern == "**" {
             return true;
         }
-        let is_wanted = |part| wanted == "*" || wanted.split('|').any(|word| word == part);
-        if !parts.next().is_some_and(is_wanted) {
+        let is_match =
+            |part| segment_pattern == "*" || segment_pattern.split('|').any(|word| word == part);
+        if !parts.next().is_some_and(is_match) {
             return false;
         }
     }
     parts.next().is_none()
 }
 
-impl Party {
-    /// Whether this party may use a group.
+impl Principal {
+    /// Whether this principal may use a group.
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
             AddRows, Announce, Change, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
@@ -169,32 +171,36 @@ impl Party {
         };
         #[rustfmt::skip]
         let groups: &[Group] = match self {
-            Party::Owner                  => return true,
-            Party::Token(Role::User)      => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, AddRows, Change, Control],
-            Party::Token(Role::Submitter) => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, Change],
-            Party::Token(Role::Read)      => &[Connect, Read, ReadModels],
-            Party::Token(Role::Worker)    => &[Connect, UploadBlobs, Work],
-            Party::Trial { .. }           => &[ReadModels, Log],
-            Party::Server { .. }          => &[ReadModels, ReportModel, Announce],
-            Party::Job { .. }             => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
-            Party::HandOver { .. }        => &[Connect, UploadBlobs, Read, ReadModels, AddRows, ReportRows],
+            Principal::Owner                  => return true,
+            Principal::Token(Role::User)      => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, AddRows, Change, Control],
+            Principal::Token(Role::Submitter) => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, Change],
+            Principal::Token(Role::Read)      => &[Connect, Read, ReadModels],
+            Principal::Token(Role::Worker)    => &[Connect, UploadBlobs, Work],
+            Principal::Trial { .. }           => &[ReadModels, Log],
+            Principal::Server { .. }          => &[ReadModels, ReportModel, Announce],
+            Principal::Job { .. }             => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
+            Principal::HandOver { .. }        => &[Connect, UploadBlobs, Read, ReadModels, AddRows, ReportRows],
         };
         group == Public || groups.contains(&group)
     }
 
-    /// Whether this party may make a request of this group. Servers and jobs may only report about
-    /// their own model and deployment.
+    /// Whether this principal may make a request of this group. Servers, retraining tasks and
+    /// hand-over jobs may only report about their own model, deployment or step.
     pub(crate) fn may_request(&self, group: Group, path: &str) -> bool {
-        let named = || path.split('/').nth(3).map(decode);
+        let name_in_path = || path.split('/').nth(3).map(decode);
         self.may(group)
             && match (self, group) {
-                (Party::Server { model, .. }, Group::ReportModel) => {
-                    named().as_ref() == Some(model)
+                (Principal::Server { model, .. }, Group::ReportModel) => {
+                    name_in_path().as_ref() == Some(model)
                 }
-                (Party::Server { deployment, .. }, Group::Announce) => named() == *deployment,
-                (Party::HandOver { step }, Group::ReportRows) => named().as_ref() == Some(step),
-                (Party::Job { deployment }, Group::ReportJob) => {
-                    named().as_ref() == Some(deployment)
+                (Principal::Server { deployment, .. }, Group::Announce) => {
+                    name_in_path() == *deployment
+                }
+                (Principal::HandOver { step }, Group::ReportRows) => {
+                    name_in_path().as_ref() == Some(step)
+                }
+                (Principal::Job { deployment }, Group::ReportJob) => {
+                    name_in_path().as_ref() == Some(deployment)
                 }
                 _ => true,
             }
@@ -211,20 +217,21 @@ mod tests {
     fn check(request: &str, expected: &str) {
         let (method, path) = request.split_once(' ').unwrap();
         let path = path.replace('~', "/api/2.0/mlflow");
-        let server = Party::Server {
+        let server = Principal::Server {
             model: "my model".to_owned(),
             deployment: Some("d".to_owned()),
         };
         let parties = [
-            ("user", Party::Token(Role::User)),
-            ("read", Party::Token(Role::Read)),
-            ("worker", Party::Token(Role::Worker)),
-            ("trial", Party::Trial { run: String::new() }),
+            ("user", Principal::Token(Role::User)),
+            ("read", Principal::Token(Role::Read)),
+            ("worker", Principal::Token(Role::Worker)),
+            ("trial", Principal::Trial { run: String::new() }),
             ("server", server),
         ];
         let group = group(&method.parse().unwrap(), &path);
-        let may = |party: &Party| group.is_some_and(|group| party.may_request(group, &path));
-        let allowed = parties.iter().filter(|(_, party)| may(party));
+        let may =
+            |principal: &Principal| group.is_some_and(|group| principal.may_request(group, &path));
+        let allowed = parties.iter().filter(|(_, principal)| may(principal));
         let found: Vec<&str> = allowed.map(|(name, _)| *name).collect();
         assert_eq!(found.join(" "), expected, "{request}");
     }
@@ -291,7 +298,7 @@ mod tests {
 
     #[test]
     fn jobs_add_rows_and_report_but_decide_nothing() {
-        let job = Party::Job {
+        let job = Principal::Job {
             deployment: "d".to_owned(),
         };
         for (request, is_allowed) in [

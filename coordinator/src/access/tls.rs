@@ -58,7 +58,7 @@ impl Encryption {
             custom: custom.transpose()?,
             authority,
             names,
-            checked: None,
+            last_check: None,
         })));
 
         let mut server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -86,7 +86,7 @@ impl Encryption {
     pub(crate) fn set_other_names(&self, names: BTreeSet<String>) {
         let mut certificates = self.resolver.lock();
         certificates.names.others = names;
-        certificates.checked = None;
+        certificates.last_check = None;
     }
 }
 
@@ -98,17 +98,17 @@ fn unusable(path: &Path, why: &dyn Display) -> StartError {
 struct Certificates {
     authority: Authority,
     names: Names,
-    /// The certificate for workers and commands, which ask for [`SERVER_NAME`].
+    /// The certificate for workers and CLI commands, which ask for [`SERVER_NAME`].
     fleet: Issued,
     /// The certificate for all other clients, if one is configured.
     custom: Option<CustomCertificate>,
     /// When [`Certificates::update`] last ran.
-    checked: Option<Instant>,
+    last_check: Option<Instant>,
 }
 
 impl Certificates {
     fn update(&mut self, now: SystemTime) {
-        self.checked = Some(Instant::now());
+        self.last_check = Some(Instant::now());
         let names = self.names.all();
         if self.fleet.is_outdated(&names, now) {
             match self.authority.issue(names, now) {
@@ -140,8 +140,10 @@ impl fmt::Debug for Resolver {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut certificates = self.lock();
-        let checked = certificates.checked;
-        if checked.is_none_or(|at| at.elapsed() >= CHECK_PAUSE) {
+        if certificates
+            .last_check
+            .is_none_or(|time| time.elapsed() >= CHECK_PAUSE)
+        {
             certificates.update(SystemTime::now());
         }
         Some(match &certificates.custom {

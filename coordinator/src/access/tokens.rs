@@ -22,7 +22,7 @@ use crate::config::data_dir::{
 };
 use crate::config::error::StartError;
 
-pub(crate) use current::{Holder, Tokens, system_time};
+pub(crate) use current::{TokenHolder, Tokens, system_time};
 
 pub(crate) const FILE: &str = "tokens.json";
 /// File in a data directory with a token for workers.
@@ -70,13 +70,28 @@ pub struct NamedToken {
     /// learn about the revocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revoked: Option<WallMs>,
-    /// For the token of a job: whether its worker has joined.
+    /// For the token of a pool's job: whether the job's worker has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_joined: bool,
-    /// For the token of a job: whether the token came with a copy of a data directory, and the
-    /// job's worker has not connected since.
+    /// For the token of a pool's job: whether the job may belong to another fleet, from which this
+    /// data directory was copied. Cleared when the job's worker connects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inherited: bool,
+}
+
+/// Orders the versions of a token for merging: the version that was changed last is the greatest.
+///
+/// Coordinators of older versions drop `expires` and `account` when they pass a token on, so a copy
+/// without these fields ranks lower. The time of an edit is compared last, so an edit never undoes
+/// a revocation.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MergeRank {
+    /// When the token was revoked, or else when it was created.
+    changed: WallMs,
+    digest: Digest,
+    expires: Option<WallMs>,
+    has_account: bool,
+    edited: Option<WallMs>,
 }
 
 impl NamedToken {
@@ -85,25 +100,20 @@ impl NamedToken {
         self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
     }
 
-    /// The sort key for merging: of two tokens with the same name, the token with the higher key
-    /// was changed last and wins. Coordinators of older versions pass tokens on without `expires`
-    /// or `account`, so such a copy ranks lower. The time of an edit is compared last, so an edit
-    /// never undoes a revocation.
-    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool, Option<WallMs>) {
-        let time = self.revoked.unwrap_or(self.created);
-        (
-            time,
-            self.digest,
-            self.expires,
-            self.account.is_some(),
-            self.edited,
-        )
+    fn merge_rank(&self) -> MergeRank {
+        MergeRank {
+            changed: self.revoked.unwrap_or(self.created),
+            digest: self.digest,
+            expires: self.expires,
+            has_account: self.account.is_some(),
+            edited: self.edited,
+        }
     }
 
-    /// The timestamp for a new change. The timestamp is later than the last change, even if a
-    /// coordinator whose clock is ahead made that change.
+    /// The timestamp for a new change. It is later than the last change, even if that change came
+    /// from a coordinator whose clock is ahead.
     fn next_change(&self, now: WallMs) -> WallMs {
-        now.max(WallMs(self.last_change().0.0 + 1))
+        now.max(WallMs(self.merge_rank().changed.0 + 1))
     }
 }
 
@@ -167,14 +177,15 @@ fn change<T>(
     let path = data.join(FILE);
     let failed = |e: io::Error| io_error(&path, e);
     let _lock = lock(data)?;
+
     let before = all(data)?;
     let mut tokens = before.clone();
-    let done = change(&mut tokens)?;
+    let result = change(&mut tokens)?;
     if tokens != before {
         let text = serde_json::to_vec_pretty(&tokens).map_err(|e| failed(e.into()))?;
         write_private(&path, &text)?;
     }
-    Ok(done)
+    Ok(result)
 }
 
 /// Adds the named tokens of another coordinator.
@@ -183,12 +194,12 @@ pub(crate) fn merge(data: &Path, other_tokens: Vec<NamedToken>) -> Result<(), To
         let mut positions: BTreeMap<String, usize> = tokens
             .iter()
             .enumerate()
-            .map(|(at, t)| (t.name.clone(), at))
+            .map(|(index, t)| (t.name.clone(), index))
             .collect();
         for other in other_tokens {
-            let at = *positions.entry(other.name.clone()).or_insert(tokens.len());
-            match tokens.get_mut(at) {
-                Some(token) if token.last_change() < other.last_change() => *token = other,
+            let index = *positions.entry(other.name.clone()).or_insert(tokens.len());
+            match tokens.get_mut(index) {
+                Some(token) if token.merge_rank() < other.merge_rank() => *token = other,
                 Some(_) => {}
                 None => tokens.push(other),
             }
@@ -244,8 +255,9 @@ pub fn create_limited_token(
         return Err(TokensError::Name(name.to_owned()));
     }
 
-    let counts = |token: &&NamedToken| token.is_valid(now) && jobs::job_of(&token.name).is_none();
-    if tokens.iter().filter(counts).count() >= TOKENS_MAX {
+    let counts_toward_limit =
+        |token: &&NamedToken| token.is_valid(now) && jobs::job_of(&token.name).is_none();
+    if tokens.iter().filter(counts_toward_limit).count() >= TOKENS_MAX {
         return Err(TokensError::Full);
     }
 
@@ -270,17 +282,19 @@ pub fn create_limited_token(
         if tokens.iter().any(|t| t.name == name && t.is_valid(now)) {
             return Err(TokensError::Taken(name.to_owned()));
         }
-        if let Some(at) = tokens.iter().position(|token| token.name == name) {
-            named_token.created = tokens.remove(at).next_change(now);
+        if let Some(index) = tokens.iter().position(|token| token.name == name) {
+            named_token.created = tokens.remove(index).next_change(now);
         }
         tokens.push(named_token);
 
         // Removes the oldest revoked or expired tokens.
-        let is_named = |token: &NamedToken| jobs::job_of(&token.name).is_none();
-        while tokens.iter().filter(|token| is_named(token)).count() > 2 * TOKENS_MAX
-            && let Some(at) = tokens.iter().position(|t| is_named(t) && !t.is_valid(now))
+        let is_not_for_job = |token: &NamedToken| jobs::job_of(&token.name).is_none();
+        while tokens.iter().filter(|token| is_not_for_job(token)).count() > 2 * TOKENS_MAX
+            && let Some(index) = tokens
+                .iter()
+                .position(|t| is_not_for_job(t) && !t.is_valid(now))
         {
-            tokens.remove(at);
+            tokens.remove(index);
         }
         Ok(token)
     })
@@ -291,7 +305,7 @@ pub fn create_limited_token(
 /// # Errors
 /// No token has this name, or the file cannot be written.
 pub fn revoke_token(data: &Path, name: &str, now: WallMs) -> Result<(), TokensError> {
-    change_one(data, name, |token| {
+    change_token(data, name, |token| {
         token.revoked = Some(token.next_change(now));
         Ok(())
     })
@@ -307,7 +321,7 @@ pub fn edit_token(
     now: WallMs,
     edit: impl FnOnce(&mut UserLimits),
 ) -> Result<NamedToken, TokensError> {
-    change_one(data, name, |token| {
+    change_token(data, name, |token| {
         if token.role != Role::Submitter {
             return Err(TokensError::NoLimits(name.to_owned()));
         }
@@ -317,7 +331,7 @@ pub fn edit_token(
     })
 }
 
-fn change_one<T>(
+fn change_token<T>(
     data: &Path,
     name: &str,
     edit: impl FnOnce(&mut NamedToken) -> Result<T, TokensError>,
@@ -433,7 +447,10 @@ mod tests {
         assert!(create("ann").unwrap_err().contains("already"));
         assert!(create("a b").unwrap_err().contains("not a valid name"));
         let find = || Tokens::read(data, fleet_token.clone()).find(token.expose().as_bytes());
-        assert_eq!(find(), Some(Holder::Named("ann".to_owned(), Role::User)));
+        assert_eq!(
+            find(),
+            Some(TokenHolder::Named("ann".to_owned(), Role::User))
+        );
         let other = tempfile::tempdir().unwrap();
         let copy_tokens = |from: &Path, to: &Path| merge(to, all(from).unwrap()).unwrap();
         copy_tokens(data, other.path());

@@ -1,5 +1,5 @@
-//! Handles requests for external trials (ask) and reports about these trials (tell). Both arrive
-//! over gRPC and HTTP.
+//! Handles external trials, which a client runs by itself. The client *asks* for a trial's
+//! parameters, and *tells* the results. Both requests arrive over gRPC and HTTP.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns a trial, or the reason why no trial is available now.
 pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, CommandError> {
-    // This must not be `read_local`: if no trials are left, nothing is written to the log, so only
-    // this read confirms that this coordinator is still the leader.
+    // Confirm that this coordinator is still the leader, which `read_local` would not do. If the
+    // sweep has no trials left, nothing is written to the log, so nothing else would confirm it.
     context.app.read(|_| ()).await?;
 
     let sweep = find_sweep(context, request.sweep).await?;
@@ -45,15 +45,17 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
 
     let id = find_trial(context, trial).await?;
     let at = context.clock.wall();
-    let mark = context.restore_mark;
+    // After a restore from a backup, clients see other attempt numbers than the replicated state
+    // has.
+    let restore_mark = context.restore_mark;
     let outdated = AppError::Refused(Refusal::FencedByRestore);
-    let Some(own) = mark.of_client(attempt.0) else {
+    let Some(stored_attempt) = restore_mark.of_client(attempt.0) else {
         return Err(outdated.into());
     };
 
     let attempt_id = AttemptId {
         trial: id,
-        attempt: own,
+        attempt: stored_attempt,
     };
     let command = if metrics.is_empty() {
         Command::Tell {
@@ -71,25 +73,27 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
     };
 
     let effects = match context.app.propose(command).await {
-        // A `Fenced` refusal contains the attempt number as it is in the replicated state, which
-        // the client does not know after a restore.
-        Err(AppError::Refused(Refusal::Fenced { .. })) if mark.0 != 0 => {
+        // A `Fenced` refusal names the attempt by its number in the replicated state. After a
+        // restore, that number would mean nothing to the client.
+        Err(AppError::Refused(Refusal::Fenced { .. })) if restore_mark.0 != 0 => {
             return Err(outdated.into());
         }
         effects => effects?,
     };
 
-    let result = effects.iter().find_map(|e| match e {
-        Effect::TrialReported {
-            repeated,
-            proceed,
-            kept,
-            ..
-        } => Some((*repeated, *proceed, *kept)),
-        _ => None,
-    });
-    let (repeated, proceed, kept) = result.unwrap_or_default();
-    let shown = context.app.read_local(move |view| {
+    let (repeated, proceed, kept) = effects
+        .iter()
+        .find_map(|effect| match effect {
+            Effect::TrialReported {
+                repeated,
+                proceed,
+                kept,
+                ..
+            } => Some((*repeated, *proceed, *kept)),
+            _ => None,
+        })
+        .unwrap_or_default();
+    let name_and_state = context.app.read_local(move |view| {
         let sweep = view.cluster.sweep(id.sweep)?;
         let state = sweep.trial(id.number)?.state;
         Some((sweep.label_of(id.number), state.name().to_owned()))
@@ -97,7 +101,7 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
 
     // The sweep was deleted in the meantime.
     let deleted = CommandError::App(AppError::Refused(Refusal::NoSuchTrial));
-    let (trial, state) = shown.await?.ok_or(deleted)?;
+    let (trial, state) = name_and_state.await?.ok_or(deleted)?;
     Ok(TellDocument {
         trial,
         attempt: attempt.0,

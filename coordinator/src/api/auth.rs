@@ -1,6 +1,8 @@
 //! Checks the token and the permission of each gRPC and HTTP request, and limits the duration of
 //! gRPC calls. Callers can set a shorter limit (`grpc-timeout`). When a token is revoked, expires
 //! or is replaced, the gRPC streams that use the token end.
+//!
+//! Each route belongs to a permission [`Group`], and each caller may use some of the groups.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -20,8 +22,8 @@ use hyper::body::Frame;
 use tonic::Status;
 
 use crate::access::caller::{CALLER, Caller, current};
-use crate::access::permissions::{self, Group, Party};
-use crate::access::tokens::{Holder, Role, Tokens};
+use crate::access::permissions::{self, Group, Principal};
+use crate::access::tokens::{Role, TokenHolder, Tokens};
 use crate::api::grants;
 use crate::app::{App, AppError};
 
@@ -85,18 +87,18 @@ pub(crate) enum AuthError {
 
 impl Caller {
     /// Builds the error for an action that this caller is not allowed to take.
-    fn forbid(&self, group: Option<Group>, what: &str) -> AuthError {
-        AuthError::Forbidden(match &self.party {
+    fn forbid(&self, group: Option<Group>, action: &str) -> AuthError {
+        AuthError::Forbidden(match &self.principal {
             _ if group == Some(Group::Administer) => {
-                format!("only the fleet's own token allows {what}")
+                format!("only the fleet's own token allows {action}")
             }
-            Party::Token(role) => format!(
-                "the token {} has the role {}, which does not allow {what}: use a token with another role (bonfire token create NAME --role ROLE)",
+            Principal::Token(role) => format!(
+                "the token {} has the role {}, which does not allow {action}: use a token with another role (bonfire token create NAME --role ROLE)",
                 self.name.as_deref().unwrap_or_default(),
                 format!("{role:?}").to_lowercase(),
             ),
             _ => format!(
-                "the permissions of a trial do not allow {what}: do this outside of the trial, or give the program a token of the role user, with MLFLOW_TRACKING_URI and MLFLOW_TRACKING_TOKEN in its secrets"
+                "the permissions of a trial do not allow {action}: do this outside of the trial, or give the program a token of the role user, with MLFLOW_TRACKING_URI and MLFLOW_TRACKING_TOKEN in its secrets"
             ),
         })
     }
@@ -109,8 +111,7 @@ pub(crate) fn cookie_name(port: u16) -> String {
 }
 
 /// Extracts the secret part of a request's token, from the authorization header or from the cookie
-/// `cookie_name`. Clients may also send the whole content of the token file, where a dot and a
-/// fingerprint follow the secret.
+/// `cookie_name`. Clients may send the whole content of the token file, `SECRET.FINGERPRINT`.
 pub(crate) fn secret<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
     let token = token(headers, cookie_name)?;
     token.split(|byte| *byte == b'.').next()
@@ -121,14 +122,14 @@ fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
         return value.as_bytes().strip_prefix(b"Bearer ");
     }
 
-    let cookies = headers.get_all(header::COOKIE).iter();
-    let mut values = cookies.filter_map(|value| value.to_str().ok());
-    values.find_map(|value| {
-        let mut pairs = value
-            .split(';')
-            .filter_map(|pair| pair.trim().split_once('='));
-        pairs.find_map(|(name, value)| (name == cookie_name).then_some(value.as_bytes()))
-    })
+    headers
+        .get_all(header::COOKIE)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|cookies| cookies.split(';'))
+        .filter_map(|cookie| cookie.trim().split_once('='))
+        .find(|(name, _)| *name == cookie_name)
+        .map(|(_, value)| value.as_bytes())
 }
 
 /// Whether the request is a write that another website may have sent with the cookie of a logged-in
@@ -139,28 +140,32 @@ fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
 }
 
 /// Authenticates a request by its token, and returns the caller.
-fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<Caller, AuthError> {
+fn authenticate(
+    rules: &AuthRules,
+    headers: &HeaderMap,
+    method: &Method,
+) -> Result<Caller, AuthError> {
     let secret = secret(headers, &rules.cookie_name).ok_or(AuthError::InvalidToken)?;
     if may_be_csrf(headers, method) {
         return Err(AuthError::CrossSite);
     }
 
-    let (name, party) = match rules.tokens.find(secret) {
-        Some(Holder::Fleet) => (None, Party::Owner),
-        Some(Holder::Named(name, role)) => (Some(name), Party::Token(role)),
+    let (name, principal) = match rules.tokens.find(secret) {
+        Some(TokenHolder::Fleet) => (None, Principal::Owner),
+        Some(TokenHolder::Named(name, role)) => (Some(name), Principal::Token(role)),
         None => return Err(AuthError::InvalidToken),
     };
 
     let submitter = name.as_ref().and_then(|name| rules.tokens.submitter(name));
     Ok(Caller {
         name,
-        party,
+        principal,
         submitter,
     })
 }
 
 /// Checks the token and the permission of a request. Returns `None` if the request needs no token.
-async fn check(
+async fn authorize(
     rules: &AuthRules,
     headers: &HeaderMap,
     method: &Method,
@@ -171,40 +176,53 @@ async fn check(
         return Ok(None);
     }
 
-    let mut caller = identify(rules, headers, method)?;
-    // Workers upload files and forward metrics all the time, so the only worker requests that are
-    // logged are those that open a session.
-    let is_routine = caller.party == Party::Token(Role::Worker) && !path.ends_with("/Session");
+    let mut caller = authenticate(rules, headers, method)?;
+    // Workers upload files and forward metrics all the time. Those requests are not written to the
+    // text log below; only a worker's request to open a session is.
+    let is_routine =
+        caller.principal == Principal::Token(Role::Worker) && !path.ends_with("/Session");
+
     // A request that a worker forwards for an attempt gets the permissions of that attempt, even if
     // the worker has the fleet's own token.
     if let Some(value) = headers.get(forwarded_for::HEADER) {
-        let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
-        let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
+        let (Some(app), Some((worker, id))) = (&rules.app, forwarded_for::read(value)) else {
             return Err(caller.forbid(None, "this request for a trial"));
         };
+        if !caller.principal.may(Group::Work) {
+            return Err(caller.forbid(None, "this request for a trial"));
+        }
+
         let tokens = rules.tokens.clone();
-        let party = app.read_local(move |view| {
-            if grants::may_return(view.cluster, worker, id) {
-                // Clients retry after `Busy`, whereas a refusal would end the trial's program.
+        let grant = app.read_local(move |view| {
+            if grants::may_resume(view.cluster, worker, id) {
+                // The worker is lost, but may rejoin and keep the attempt. Clients retry after
+                // `Busy`, whereas a refusal would end the trial's program.
                 Err(AppError::Busy)
             } else {
-                Ok(grants::party(view.cluster, &tokens, worker, id))
+                Ok(grants::for_attempt(view.cluster, &tokens, worker, id))
             }
         });
         let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
-        (caller.party, caller.submitter) = party.await??.ok_or_else(ended)?;
+        let grant = grant.await??.ok_or_else(ended)?;
+        caller.principal = grant.principal;
+        caller.submitter = grant.submitter;
     }
 
     let request = || format!("{method} {path}");
     match group {
-        Some(group) if caller.party.may_request(group, path) => {}
-        None if caller.party == Party::Owner => {}
-        None if caller.party.may(Group::ReadModels) => return Err(AuthError::Unknown(request())),
+        Some(group) if caller.principal.may_request(group, path) => {}
+        None if caller.principal == Principal::Owner => {}
+        None if caller.principal.may(Group::ReadModels) => {
+            return Err(AuthError::Unknown(request()));
+        }
         _ => return Err(caller.forbid(group, &request())),
     }
 
-    let only_reads = group.is_some_and(|group| Party::Token(Role::Read).may(group));
-    if let Some(name) = caller.name.as_ref().filter(|_| !only_reads && !is_routine) {
+    let only_reads = group.is_some_and(|group| Principal::Token(Role::Read).may(group));
+    if let Some(name) = &caller.name
+        && !only_reads
+        && !is_routine
+    {
         tracing::info!(by = name, %method, path, "a request that may change something");
     }
 
@@ -301,7 +319,7 @@ impl HttpBody for RevocableBody {
         self.body = Body::empty();
 
         let mut trailers = HeaderMap::new();
-        // Cannot fail, because the text is encoded.
+        // Cannot fail, because tonic percent-encodes the text into a valid header value.
         let _ = Status::unauthenticated("the token is no longer valid").add_header(&mut trailers);
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
@@ -311,16 +329,16 @@ impl HttpBody for RevocableBody {
     }
 }
 
-/// Checks that the current request also has the permission for another group. Handlers call this
-/// when the method and the path do not show what a request does.
+/// Checks that the caller has the permissions of `group`, in addition to those that the route
+/// needs. Handlers call this when the method and the path do not show what a request does.
 ///
-/// - `what`: describes the action, for the error message.
-pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
+/// - `action`: describes the action, for the error message.
+pub(crate) fn require(group: Group, action: &str) -> Result<(), AuthError> {
     let caller = current().ok_or(AuthError::InvalidToken)?;
-    if caller.party.may(group) {
+    if caller.principal.may(group) {
         Ok(())
     } else {
-        Err(caller.forbid(Some(group), what))
+        Err(caller.forbid(Some(group), action))
     }
 }
 
@@ -334,7 +352,7 @@ pub(crate) async fn guard(
     let headers = request.headers();
     let path = request.uri().path();
     let method = request.method();
-    let caller = match check(&rules, headers, method, path).await {
+    let caller = match authorize(&rules, headers, method, path).await {
         Ok(caller) => caller,
         Err(error) if is_grpc(headers) => return error.grpc_response(),
         Err(error) if path.starts_with("/serve/") => return error.inference_response(),
@@ -406,8 +424,11 @@ mod tests {
         if let Some(value) = value {
             headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
         }
-        match identify(&rules, &headers, &Method::POST) {
-            Ok(caller) => assert!(is_accepted && caller.party == Party::Owner, "{value:?}"),
+        match authenticate(&rules, &headers, &Method::POST) {
+            Ok(caller) => assert!(
+                is_accepted && caller.principal == Principal::Owner,
+                "{value:?}"
+            ),
             Err(error) => {
                 let is_invalid = matches!(error, AuthError::InvalidToken);
                 assert!(!is_accepted && is_invalid, "{value:?}: {error}");

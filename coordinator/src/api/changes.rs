@@ -21,9 +21,9 @@ use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
 
-/// The maximum number of times that the steps are planned again, because another request has
-/// changed the spec in the meantime, or the parent of a fork has replaced its last checkpoint.
-const REPEATS_MAX: usize = 50;
+/// How often a request plans its steps again at most. A plan becomes outdated if another request
+/// changes the spec, or if the parent of a fork replaces its last checkpoint.
+const RETRIES_MAX: usize = 50;
 
 /// Changes settings of a sweep.
 pub(crate) async fn edit(
@@ -32,7 +32,7 @@ pub(crate) async fn edit(
     settings: Vec<(String, String)>,
 ) -> Result<Changed, CommandError> {
     let id = find_sweep(context, sweep).await?;
-    take_steps(context, id, &[ChangeStep::Edit(settings)]).await
+    apply_steps(context, id, &[ChangeStep::Edit(settings)]).await
 }
 
 /// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new
@@ -64,7 +64,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             )
         }
         Action::Fork(fork) => {
-            // The name may also be that of a checkpoint.
+            // `fork.trial` may already name a checkpoint, such as `name/17@1200`.
             let at_step = fork.step.map_or_else(String::new, |n| format!("@{n}"));
             let name = format!("{}{at_step}", fork.trial);
             let has_step = name.contains('@');
@@ -80,11 +80,11 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
     };
 
     let steps: Vec<_> = steps.into_iter().flatten().collect();
-    take_steps(context, id, &steps).await
+    apply_steps(context, id, &steps).await
 }
 
-/// Whether a step only stops work. Such a step is allowed even if another user has raised the sweep
-/// above its owner's limits.
+/// Whether a step only stops work. Such a step skips the check of limits: another user may have
+/// edited the sweep to exceed its owner's limits, and the owner must still be able to stop it.
 fn only_stops(step: &ChangeStep) -> bool {
     use SweepAction::{Cancel, Delete, Pause, SetAside, Stop};
     matches!(
@@ -99,20 +99,20 @@ fn only_stops(step: &ChangeStep) -> bool {
 
 /// Proposes the steps in order. All steps pass a dry run and admission before the first step is
 /// proposed.
-async fn take_steps(
+async fn apply_steps(
     context: &Context,
     id: SweepId,
     steps: &[ChangeStep],
 ) -> Result<Changed, CommandError> {
     let mut changed = Changed::default();
-    let mut taken = 0;
-    let Err(error) = take_all(context, id, steps, &mut taken, &mut changed).await else {
+    let mut steps_done = 0;
+    let Err(error) = propose_steps(context, id, steps, &mut steps_done, &mut changed).await else {
         return Ok(changed);
     };
 
     // If a step fails after an earlier step has succeeded, the state has changed between the two,
     // for example through another user's request. The error then says what has taken effect.
-    let done = match steps[..taken].first() {
+    let done = match steps[..steps_done].first() {
         None => return Err(error),
         Some(ChangeStep::Edit(_)) if changed.changes.is_empty() => return Err(error),
         Some(ChangeStep::Edit(_)) => format!("has changed {}", changed.changes.join("; ")),
@@ -122,37 +122,41 @@ async fn take_steps(
     Err(CommandError::InvalidRequest(text))
 }
 
-/// Runs the steps. Counts the completed steps in `taken`, and collects their results in `changed`.
-async fn take_all(
+/// Runs the steps. Counts the completed ones in `steps_done`, and adds their results to `changed`.
+async fn propose_steps(
     context: &Context,
     id: SweepId,
     steps: &[ChangeStep],
-    taken: &mut usize,
+    steps_done: &mut usize,
     changed: &mut Changed,
 ) -> Result<(), CommandError> {
     let mut is_admitted = false;
-    let mut repeats = 0;
-    while let Some(step) = steps.get(*taken) {
-        let (plan, sweep, dataset, stored) =
-            plan_next(context, id, steps[*taken..].to_vec()).await?;
+    let mut retries = 0;
+    while let Some(step) = steps.get(*steps_done) {
+        let NextPlan {
+            plan,
+            sweep_name,
+            dataset,
+            stored_spec,
+        } = plan_next(context, id, steps[*steps_done..].to_vec()).await?;
         if !is_admitted {
             changed.warnings.clear();
             if !steps.iter().all(only_stops) {
-                super::personal_sweeps::check_steps(context, id, &stored, steps).await?;
+                super::personal_sweeps::check_steps(context, id, &stored_spec, steps).await?;
                 // The last spec includes the changes of all steps.
-                let last = plan.specs.last().map(|(_, spec)| spec);
-                check_limits(context, last.unwrap_or(&stored)).await?;
+                let final_spec = plan.specs.last().map(|(_, spec)| spec);
+                check_limits(context, final_spec.unwrap_or(&stored_spec)).await?;
             }
 
-            for (stored, spec) in plan.specs {
+            for (old_spec, spec) in plan.specs {
                 let limits = spec.limits;
-                // The maximum time limit is the operator's own rule, so the fleet's own token may
-                // exceed it.
-                if limits.time != stored.limits.time && caller().is_some() {
+                // The operator has set the maximum for `limits.time`, and is not bound by it.
+                // `caller()` is `None` for the operator, who uses the fleet's own token.
+                if limits.time != old_spec.limits.time && caller().is_some() {
                     super::owners::check_time(context, &spec)?;
                 }
 
-                let kept = context
+                let limits_warning = context
                     .app
                     .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits))
                     .await?;
@@ -160,13 +164,15 @@ async fn take_all(
                     &context.app,
                     &context.pools,
                     spec,
-                    Stage::Changed(stored),
+                    Stage::Changed(old_spec),
                     dataset,
                 )
                 .await?;
 
                 let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
-                warnings.extend(kept);
+                if let Some(warning) = limits_warning {
+                    warnings.push(warning);
+                }
                 warnings.retain(|warning| !changed.warnings.contains(warning));
                 changed.warnings.extend(warnings);
             }
@@ -189,23 +195,23 @@ async fn take_all(
         let refusal = match proposed {
             Ok(effects) => {
                 if !is_edit || changed.name.is_empty() {
-                    changed.name = name_after(step, sweep, &effects);
+                    changed.name = affected_name(step, sweep_name, &effects);
                 }
                 changed.changes.extend(plan.changes);
-                *taken += 1;
+                *steps_done += 1;
                 continue;
             }
             Err(AppError::Refused(refusal)) => refusal,
             Err(error) => return Err(error.into()),
         };
 
-        repeats += 1;
+        retries += 1;
         match (&refusal, step) {
-            (Refusal::SpecChanged, _) if repeats < REPEATS_MAX => is_admitted = false,
-            // The specs have not changed, so admission is skipped. That lets the fork finish before
-            // the parent saves its next checkpoint.
+            (Refusal::SpecChanged, _) if retries < RETRIES_MAX => is_admitted = false,
+            // The parent has replaced its last checkpoint. The specs are the same, so the retry
+            // skips admission. That makes it fast enough to finish before the parent saves again.
             (Refusal::NoSuchCheckpoint { .. }, ChangeStep::Fork { step: None, .. })
-                if repeats < REPEATS_MAX => {}
+                if retries < RETRIES_MAX => {}
             _ => return Err(CommandError::refused(refusal, is_edit)),
         }
     }
@@ -213,35 +219,44 @@ async fn take_all(
     Ok(())
 }
 
-/// Plans the remaining steps. Returns the plan, and the sweep's name, dataset version and spec.
+/// The plan for the remaining steps, and the state of the sweep on which the plan is based.
+struct NextPlan {
+    plan: ChangePlan,
+    sweep_name: String,
+    dataset: Option<Digest>,
+    stored_spec: Arc<Spec>,
+}
+
+/// Plans the remaining steps.
 async fn plan_next(
     context: &Context,
     id: SweepId,
     steps: Vec<ChangeStep>,
-) -> Result<(ChangePlan, String, Option<Digest>, Arc<Spec>), CommandError> {
+) -> Result<NextPlan, CommandError> {
     let cluster = match steps.len() {
+        // A single step only needs a copy of this sweep's part of the state.
         1 => context.app.read(move |v| v.cluster.excerpt(id)).await?,
         _ => context.app.snapshot().await?,
     };
     let sweep = cluster
         .sweep(id)
         .ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
-    let name = sweep.name.clone();
+    let sweep_name = sweep.name.clone();
     let dataset = sweep.dataset;
     let at = context.clock.wall();
-    let spec = Arc::clone(&sweep.spec);
+    let stored_spec = Arc::clone(&sweep.spec);
 
     let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
-    Ok((
-        planned.map_err(|_| AppError::Stopping)??,
-        name,
+    Ok(NextPlan {
+        plan: planned.map_err(|_| AppError::Stopping)??,
+        sweep_name,
         dataset,
-        spec,
-    ))
+        stored_spec,
+    })
 }
 
 /// The name of the sweep or trial that a step has changed or created.
-fn name_after(step: &ChangeStep, sweep: String, effects: &[Effect]) -> String {
+fn affected_name(step: &ChangeStep, sweep: String, effects: &[Effect]) -> String {
     let created = effects.iter().find_map(|effect| match effect {
         Effect::TrialCreated { trial } => Some(trial.number),
         _ => None,

@@ -1,5 +1,8 @@
 //! Converts client requests to commands: resolves names, generates names for sweeps, and checks
 //! that blobs exist.
+//!
+//! A client *completes* a spec before it submits the spec: it uploads the data and the program's
+//! files, and refers to them by digest.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, Submit};
 use crate::access::caller::{submitter, user};
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
-use crate::api::owners::{Claim, check_limits, find_trial};
+use crate::api::owners::{NameOwnership, check_limits, find_trial};
 use crate::api::{deletion_guard, hidden_addresses, steps};
 use crate::app::{AppError, View};
 use crate::controllers::admission::{admit, describe};
@@ -38,7 +41,7 @@ pub(crate) enum CommandError {
     Select(#[from] SelectError),
     #[error("{0}")]
     InvalidRequest(String),
-    /// A submitter tried to change another user's work.
+    /// The caller may not do this. For example, a submitter tried to change another user's work.
     #[error("{0}")]
     Forbidden(String),
     /// A spec failed admission.
@@ -73,8 +76,8 @@ impl From<PlanError> for CommandError {
     }
 }
 
-/// Submits a spec that a client has completed. The text of the spec is stored unchanged, because it
-/// also shows which fields the client's release knows.
+/// Submits a spec that a client has completed. The spec is stored as the client's own text, because
+/// that text also shows which fields the client's release knows. [`spec_for_log`] may add to it.
 pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
     // A retried request returns the sweep that it already created, even if the workers have changed
     // since.
@@ -132,11 +135,11 @@ pub(crate) async fn spec_for_log(
     let mut text = request.spec.clone();
 
     // An unreadable spec is passed through here, because the command refuses it later.
-    if let Ok(sent) = Spec::from_canonical(&text) {
-        let mut spec = sent.clone();
+    if let Ok(sent_spec) = Spec::from_canonical(&text) {
+        let mut spec = sent_spec.clone();
         super::personal_sweeps::complete(context, &mut spec).await?;
         super::owners::limit_time(context, &mut spec)?;
-        if spec != sent {
+        if spec != sent_spec {
             text = spec.canonical();
         }
         check_limits(context, &spec).await?;
@@ -176,10 +179,10 @@ pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(),
         submit_command(context, request).await?(format!("{}-{suffix}", request.name))
     };
 
-    let mut copy = context.app.snapshot().await?;
-    let tried = tokio::task::spawn_blocking(move || try_command(&mut copy, command)).await;
-    match tried.map_err(|_| AppError::Stopping)? {
-        // A taken name is not an error, because a real submission would try another suffix.
+    let mut cluster = context.app.snapshot().await?;
+    let dry_run = tokio::task::spawn_blocking(move || try_command(&mut cluster, command)).await;
+    match dry_run.map_err(|_| AppError::Stopping)? {
+        // A name conflict is not an error, because a real submission would try another suffix.
         Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
         Err(refusal) => Err(AppError::Refused(refusal).into()),
     }
@@ -221,12 +224,14 @@ pub(crate) async fn create_sweep(
 
 /// The name of the sweep that a command created.
 async fn created_sweep(context: &Context, effects: &[Effect]) -> Result<String, CommandError> {
-    let sweep = effects.iter().find_map(|e| match e {
-        Effect::SweepCreated { sweep } => Some(*sweep),
-        _ => None,
-    });
-    let sweep = sweep
+    let sweep = effects
+        .iter()
+        .find_map(|effect| match effect {
+            Effect::SweepCreated { sweep } => Some(*sweep),
+            _ => None,
+        })
         .ok_or_else(|| CommandError::InvalidRequest("the sweep was not created".to_owned()))?;
+
     Ok(context
         .app
         .read_local(move |view| sweep_name(view.cluster, sweep))
@@ -269,11 +274,10 @@ pub(crate) async fn add_dataset(
     request: AddDataset,
 ) -> Result<(Digest, bool), CommandError> {
     check_name(&request.name)?;
-    let parsed = serde_json::from_str::<DatasetManifest>(&request.manifest);
-    let manifest = parsed
+    let manifest = serde_json::from_str::<DatasetManifest>(&request.manifest)
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
 
-    if let Claim::Taken(refusal) = Claim::of(context, &request.name).await? {
+    if let NameOwnership::Taken(refusal) = NameOwnership::of(context, &request.name).await? {
         // Older clients add the rows of a spec under the name of the data file, which may be
         // another user's dataset. That is accepted if the rows already are the newest version,
         // because then nothing changes.
@@ -292,7 +296,7 @@ pub(crate) async fn add_dataset(
         };
     }
 
-    let _check = context.blobs.checks.begin().await;
+    let _check_guard = context.blobs.checks.begin().await;
     check_blobs_exist(context, manifest.files.iter().map(|f| f.blob).collect()).await?;
     let command = Command::AddDataset {
         name: request.name,
@@ -300,8 +304,8 @@ pub(crate) async fn add_dataset(
         at: context.clock.wall(),
     };
 
-    // The job that imports the rows of a pipeline step has no token, but acts for the submitter of
-    // that step.
+    // Record who adds the dataset. A hand-over job, which imports the rows of a pipeline step, has
+    // no token of its own. It acts for the submitter of that step.
     let command = match user().or(submitter().map(|who| who.name)) {
         Some(who) => Command::By {
             who,
@@ -320,9 +324,9 @@ pub(crate) async fn add_dataset(
 /// Checks that the coordinator has all of these blobs.
 pub(crate) async fn check_blobs_exist(
     context: &Context,
-    needed: Vec<BlobRef>,
+    blobs: Vec<BlobRef>,
 ) -> Result<(), CommandError> {
-    let missing = context.missing_blobs(needed).await?;
+    let missing = context.missing_blobs(blobs).await?;
     match missing.first() {
         Some(first) => Err(CommandError::MissingBlobs {
             count: missing.len(),
@@ -345,7 +349,7 @@ pub(crate) async fn add_artifact(
     })?;
 
     let trial = find_trial(context, request.trial).await?;
-    let _check = context.blobs.checks.begin().await;
+    let _check_guard = context.blobs.checks.begin().await;
     check_blobs_exist(context, vec![request.blob]).await?;
 
     let command = Command::AddArtifact {
@@ -380,21 +384,20 @@ pub(crate) async fn delete_checkpoint(
     ))
 }
 
-/// Finds the object that a request names. If the object is not found, this coordinator's state may
-/// be stale, so the lookup is repeated after the other coordinators have confirmed that this
-/// coordinator is the leader.
+/// Finds the object that a request names, first in the local state, which may be stale. If the
+/// object is not there, confirms that this coordinator is still the leader, and looks again.
 pub(crate) async fn find<T: Send + 'static>(
     context: &Context,
     find: impl Fn(&Cluster) -> Result<T, SelectError> + Send + Sync + 'static,
 ) -> Result<T, CommandError> {
     let find = Arc::new(find);
     let local_find = find.clone();
-    let found = context
+    let local_result = context
         .app
         .read_local(move |view| local_find(view.cluster))
         .await?;
-    if let Ok(found) = found {
-        return Ok(found);
+    if let Ok(object) = local_result {
+        return Ok(object);
     }
 
     Ok(context.app.read(move |view| find(view.cluster)).await??)

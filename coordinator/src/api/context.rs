@@ -20,14 +20,14 @@ use crate::api::stacks::StackRequests;
 use crate::app::{App, AppError, Input, SINGLE_NODE};
 use crate::blobs::Blobs;
 use crate::blobs::janitor::Janitor;
-use crate::blobs::places::Places;
+use crate::blobs::places::InPlaceSources;
 use crate::config::Limits;
 use crate::config::store::StoreFault;
 use crate::controllers::pools::PoolsHandle;
 use crate::controllers::replicas::Replicas;
 use crate::observe::clock::Clock;
 use crate::observe::health::{Health, Notice};
-use crate::observe::metrics::{Levels, Metrics};
+use crate::observe::metrics::{GaugeValues, Metrics};
 use crate::replication::group::Coordinators;
 use crate::replication::replicator::{BlobStore, Replicator};
 use crate::tracking::runs::Runs;
@@ -41,14 +41,15 @@ pub(crate) struct Context {
     pub(crate) tokens: Tokens,
     pub(crate) tracker: Tracker,
     pub(crate) blobs: Blobs,
-    pub(crate) places: Arc<Places>,
+    pub(crate) places: Arc<InPlaceSources>,
     pub(crate) janitor: Janitor,
     pub(crate) runs: Runs,
     pub(crate) pools: PoolsHandle,
     pub(crate) trial_runs: TrialRuns,
     pub(crate) stack_requests: StackRequests,
-    /// The running servers of deployed models. `http` is the client for requests to these servers.
+    /// The running servers of deployed models.
     pub(crate) replicas: Replicas,
+    /// The client for requests to the servers of deployed models.
     pub(crate) http: Http,
     /// Whether a blob upload hit a full disk within the last minute, and no later upload has
     /// succeeded.
@@ -64,7 +65,8 @@ pub(crate) struct Context {
     /// The data directory.
     pub(crate) data: Arc<Path>,
     pub(crate) is_encrypted: bool,
-    /// Translates attempt ids between the replicated state and what workers and clients see.
+    /// Translates attempt ids. After a restore from a backup, workers and clients see other ids
+    /// than the replicated state has.
     pub(crate) restore_mark: RestoreMark,
     /// A random number that lets a client tell whether two addresses lead to the same leader.
     pub(crate) instance: u64,
@@ -99,34 +101,34 @@ impl Context {
         self.health.problems().or_else(disk_full)
     }
 
-    /// Returns which of the blobs that a command needs are missing. When this function returns, a
-    /// majority of the coordinators has all of the remaining blobs.
+    /// Returns those of `blobs` that are missing. Also makes sure that the other blobs are durable:
+    /// they are in the object store, or on a majority of the coordinators.
     pub(crate) async fn missing_blobs(
         &self,
         blobs: Vec<BlobRef>,
     ) -> Result<Vec<Digest>, StoreFault> {
-        let mut doubtful: BTreeSet<Digest> = blobs.iter().map(|blob| blob.digest).collect();
+        let mut unconfirmed: BTreeSet<Digest> = blobs.iter().map(|blob| blob.digest).collect();
         let missing = self.blobs.missing(blobs).await?;
-        let replicator = self.replicator.as_ref();
-        let Some(replicator) = replicator.filter(|_| self.blobs.store.is_none()) else {
+        let (Some(replicator), None) = (&self.replicator, &self.blobs.store) else {
             return Ok(missing);
         };
 
         for digest in &missing {
-            doubtful.remove(digest);
+            unconfirmed.remove(digest);
         }
 
-        // A blob that was uploaded before this leader took over may have been copied to a
-        // coordinator that has since lost its disk. A new coordinator only copies the blobs that
-        // the log refers to, so unreferenced blobs are copied again here.
-        replicator.remove_fresh(&mut doubtful);
-        if !doubtful.is_empty() {
-            let unused = self.app.read_local(move |view| {
+        // A blob that was uploaded under an earlier leader may have lost a copy, because a
+        // coordinator has lost its disk since. The replacement of that coordinator only fetches the
+        // blobs that the log refers to. So unreferenced blobs are copied again here, unless they
+        // were just copied.
+        replicator.remove_already_copied(&mut unconfirmed);
+        if !unconfirmed.is_empty() {
+            let unreferenced = self.app.read_local(move |view| {
                 let counts = view.cluster.library().blobs();
-                doubtful.retain(|digest| !counts.is_referenced(digest));
-                doubtful
+                unconfirmed.retain(|digest| !counts.is_referenced(digest));
+                unconfirmed
             });
-            for digest in unused.await.map_err(StoreFault::unavailable)? {
+            for digest in unreferenced.await.map_err(StoreFault::unavailable)? {
                 let path = self.blobs.local.path(digest);
                 if !replicator.copy_blob(BlobStore::Fleet, digest, path).await {
                     return Err(StoreFault::unavailable(
@@ -165,12 +167,12 @@ impl Context {
             None => 0,
         };
 
-        let levels = self.app.read(move |view| {
+        let gauges = self.app.read(move |view| {
             let cluster = view.cluster;
             let sweeps_in = |state: SweepState| {
                 let name = state.name();
-                let found = cluster.sweeps().filter(|sweep| sweep.state.name() == name);
-                (name, found.count() as u64)
+                let matching = cluster.sweeps().filter(|sweep| sweep.state.name() == name);
+                (name, matching.count() as u64)
             };
             let states = [
                 SweepState::Running,
@@ -185,13 +187,13 @@ impl Context {
             };
 
             let connected = cluster.workers().filter(|w| view.is_connected(w.id()));
-            let set_aside = leader::holds(cluster, view.leader).into_iter().map(|hold| {
+            let holds = leader::holds(cluster, view.leader).into_iter().map(|hold| {
                 let device = hold.device.unwrap_or_default().to_owned();
                 (hold.name.to_owned(), device, hold.kind.name())
             });
 
-            Levels {
-                set_aside: set_aside.collect(),
+            GaugeValues {
+                set_aside: holds.collect(),
                 disk_free_bytes,
                 term: view.term,
                 coordinators,
@@ -201,7 +203,10 @@ impl Context {
                 workers_connected: connected.count(),
                 sweeps: states.map(sweeps_in).to_vec(),
                 trials: TrialState::ALL.map(trials_in).to_vec(),
-                sweeps_waiting: cluster.sweeps().filter(|sweep| sweep.is_waiting()).count(),
+                sweeps_waiting: cluster
+                    .sweeps()
+                    .filter(|sweep| sweep.waits_for_workers())
+                    .count(),
                 gpus: cluster.gpus_by_user(view.time.wall),
                 machines: view
                     .leader
@@ -215,12 +220,12 @@ impl Context {
                 failed_checks,
             }
         });
-        Ok(self.metrics.render(levels.await?))
+        Ok(self.metrics.render(gauges.await?))
     }
 }
 
 /// The free space that unprivileged users can use on the file system that contains `path`.
 fn free_bytes(path: &Path) -> Option<f64> {
-    let found = nix::sys::statvfs::statvfs(path).ok()?;
-    Some(found.blocks_available() as f64 * found.fragment_size() as f64)
+    let stats = nix::sys::statvfs::statvfs(path).ok()?;
+    Some(stats.blocks_available() as f64 * stats.fragment_size() as f64)
 }

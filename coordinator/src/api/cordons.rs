@@ -15,7 +15,8 @@ use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::app::{Input, View};
 
-/// A worker that a request can name. An unreachable worker can be cordoned before it comes back.
+/// A worker that a request can name. It need not be in the fleet now, so that a user can cordon an
+/// unreachable worker before it comes back.
 struct Target {
     worker: WorkerId,
     name: String,
@@ -36,15 +37,19 @@ pub(crate) async fn set_admission(
         reason,
     } = request;
 
+    // The name may also be that of a pool, which is then resumed.
     if admit == Admit::Open && gpu.is_none() && context.pools.resume(&text) {
         return Ok(text);
     }
 
-    let target = context.app.read(move |view| find(view, &text)).await??;
+    let target = context
+        .app
+        .read(move |view| find_target(view, &text))
+        .await??;
     let device = gpu.map(|gpu| find_gpu(&target, &gpu)).transpose()?;
     let worker = target.worker;
     let at = context.clock.wall();
-    let ends_wait = admit == Admit::Drain && device.is_none();
+    let drains_whole_worker = admit == Admit::Drain && device.is_none();
 
     let command = match admit {
         Admit::Open => Command::Reopen { worker, device },
@@ -66,37 +71,45 @@ pub(crate) async fn set_admission(
     };
     context.app.propose(command).await?;
 
-    if ends_wait {
+    if drains_whole_worker {
         context
             .app
-            .send(Input::Leader(leader::Input::GiveUp { worker }))
+            .send(Input::Leader(leader::Input::StopWaitingForWorker {
+                worker,
+            }))
             .await?;
     }
 
     Ok(target.name)
 }
 
-fn find(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
+fn find_target(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
     let cluster = view.cluster;
-    let of_info = |info: &WorkerInfo| Target {
+    let to_target = |info: &WorkerInfo| Target {
         worker: info.worker,
         name: info.name.clone(),
         machine: machine_of(info).to_owned(),
         gpus: info.slots.iter().map(|slot| slot.device.clone()).collect(),
     };
 
-    let mut all: Vec<Target> = cluster.workers().map(|one| of_info(&one.info)).collect();
-    let away = view
+    let mut targets: Vec<Target> = cluster
+        .workers()
+        .map(|worker| to_target(&worker.info))
+        .collect();
+    let unreachable = view
         .leader
         .into_iter()
-        .flat_map(|l| l.unreachable_workers(cluster));
-    all.extend(away.map(of_info));
+        .flat_map(|leader| leader.absent_workers(cluster));
+    targets.extend(unreachable.map(to_target));
 
     for cordon in cluster.cordons() {
-        match all.iter_mut().find(|one| one.worker == cordon.worker) {
+        match targets
+            .iter_mut()
+            .find(|target| target.worker == cordon.worker)
+        {
             // A cordoned GPU may be missing from the worker's slots since the worker restarted.
-            Some(known) => known.gpus.extend(cordon.device.clone()),
-            None => all.push(Target {
+            Some(target) => target.gpus.extend(cordon.device.clone()),
+            None => targets.push(Target {
                 worker: cordon.worker,
                 name: cordon.name.clone(),
                 machine: cordon.machine.clone(),
@@ -105,25 +118,30 @@ fn find(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
         }
     }
 
-    let id = match all.iter().find(|one| one.worker.to_string() == text) {
-        Some(one) => one.worker,
+    let id = match targets
+        .iter()
+        .find(|target| target.worker.to_string() == text)
+    {
+        Some(target) => target.worker,
         None => {
-            let names: BTreeSet<&str> = all.iter().map(|one| one.name.as_str()).collect();
+            let names: BTreeSet<&str> = targets.iter().map(|target| target.name.as_str()).collect();
             let name = selector::worker_name(text, names.into_iter())?;
-            // Workers that are in the fleet come first in `all`, and several workers may have this
-            // name.
-            match all.iter().find(|one| one.name == name) {
-                Some(one) if cluster.worker(one.worker).is_none() => one.worker,
+            // Several workers may have this name. A worker outside the fleet is chosen only if none
+            // in the fleet has the name: those in the fleet come first in `targets`.
+            match targets.iter().find(|target| target.name == name) {
+                Some(target) if cluster.worker(target.worker).is_none() => target.worker,
                 _ => selector::worker(cluster, name)?,
             }
         }
     };
 
-    let found = all.into_iter().find(|one| one.worker == id);
-    found.ok_or_else(|| selector::SelectError::None {
-        kind: "worker",
-        text: text.to_owned(),
-    })
+    targets
+        .into_iter()
+        .find(|target| target.worker == id)
+        .ok_or_else(|| selector::SelectError::None {
+            kind: "worker",
+            text: text.to_owned(),
+        })
 }
 
 fn find_gpu(target: &Target, text: &str) -> Result<String, CommandError> {
@@ -133,13 +151,17 @@ fn find_gpu(target: &Target, text: &str) -> Result<String, CommandError> {
         .map(String::as_str)
         .filter(|device| *device != CPU)
         .collect();
-    let found = gpus.iter().find(|gpu| selector::names_gpu(text, gpu));
-    found.map(|gpu| (*gpu).to_owned()).ok_or_else(|| {
-        let known = if gpus.is_empty() {
-            "none is known".to_owned()
-        } else {
-            format!("it has {}", gpus.join(", "))
-        };
-        CommandError::InvalidRequest(format!("{} has no GPU {text}: {known}", target.name))
-    })
+    if let Some(gpu) = gpus.iter().find(|gpu| selector::names_gpu(text, gpu)) {
+        return Ok((*gpu).to_owned());
+    }
+
+    let hint = if gpus.is_empty() {
+        "none is known".to_owned()
+    } else {
+        format!("it has {}", gpus.join(", "))
+    };
+    Err(CommandError::InvalidRequest(format!(
+        "{} has no GPU {text}: {hint}",
+        target.name
+    )))
 }

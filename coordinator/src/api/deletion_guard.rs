@@ -10,8 +10,8 @@ use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::tracking::runs::Runs;
 
-/// Checks that a write to the registry or to the files of runs removes nothing that a deployment
-/// needs.
+/// Checks that a write to the model registry, or to the artifacts of runs, removes nothing that a
+/// deployment needs.
 pub(crate) async fn check_write(database: &Runs, write: &Write) -> Result<(), RunsError> {
     let write = write.clone();
     database
@@ -27,13 +27,17 @@ pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), Co
         .read_local(move |view| sweep_name(view.cluster, id))
         .await?;
 
-    // An unreadable database must not prevent users from freeing space.
+    // If the database is unreadable, allow the deletion: users must still be able to free space.
     let deployments = context.runs.read(runs::deployments).await;
     for deployment in deployments.unwrap_or_default() {
         if let Some(last) = Retraining::read_all(&deployment.retrainings).pop()
             && !last.has_ended()
             && last.version.is_none()
-            && last.sweep.iter().chain(&last.refit).any(|one| *one == name)
+            && last
+                .sweep
+                .iter()
+                .chain(&last.refit)
+                .any(|sweep| *sweep == name)
         {
             let deployment = deployment.name;
             return Err(CommandError::InvalidRequest(format!(

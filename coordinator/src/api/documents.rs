@@ -21,9 +21,11 @@
 //!
 //! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the
 //! sweep of a colleague.
+//!
+//! The *revision* of a document is the log index of the state that the document shows.
 
+mod chunks;
 mod curves;
-mod pieces;
 mod queue;
 mod request;
 pub(crate) mod run_curves;
@@ -55,8 +57,8 @@ use request::{Request, parse, sweep_of_trial};
 use selectors::dataset;
 use why::{Conditions, WaitingReasons, waiting_reasons};
 
+pub(crate) use chunks::StreamedDocument;
 pub(crate) use curves::history;
-pub(crate) use pieces::StreamedDocument;
 
 /// Why a document is not available.
 #[derive(Debug, thiserror::Error)]
@@ -90,9 +92,9 @@ impl From<SelectError> for DocumentError {
 /// # Errors
 /// [`DocumentError`] if the path is invalid or names nothing that exists.
 pub(crate) async fn get(context: &Context, path: &str) -> Result<Document, DocumentError> {
-    let mut pieces = StreamedDocument::open(context, path).await?;
-    let revision = pieces.revision;
-    match pieces.join(DOCUMENT_BYTES_MAX).await? {
+    let mut chunks = StreamedDocument::open(context, path).await?;
+    let revision = chunks.revision;
+    match chunks.join(DOCUMENT_BYTES_MAX).await? {
         (json, true) => Ok(Document { json, revision }),
         (_, false) => Err(DocumentError::Failed(format!(
             "{path} has more than {} MB: read it over HTTP, or with a newer version of bonfire",
@@ -101,7 +103,7 @@ pub(crate) async fn get(context: &Context, path: &str) -> Result<Document, Docum
     }
 }
 
-/// Creates a document that is a single piece.
+/// Creates a document that is not streamed in chunks.
 async fn create_document(context: &Context, request: Request) -> Result<Document, DocumentError> {
     match request {
         Request::Fleet => fleet(context).await,
@@ -202,7 +204,7 @@ fn create_from_state(
                 &mut document.step,
             );
             waiting_reasons.add_epochs(id, &mut document.trials);
-            if let Some(sweep) = cluster.sweep(id).filter(|_| is_sample) {
+            if is_sample && let Some(sweep) = cluster.sweep(id) {
                 view::keep_sample(&mut document.trials, sweep.spec.objective.goal);
             }
             encode(&document)
@@ -240,8 +242,8 @@ fn create_from_state(
         Request::Checkpoint { text, best } => {
             let (id, step) = selector::checkpoint(cluster, &text, best)?;
             let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
-            let found = document.checkpoints.into_iter().find(|c| c.step == step);
-            encode(&found.ok_or_else(|| deleted(&text))?)
+            let checkpoint = document.checkpoints.into_iter().find(|c| c.step == step);
+            encode(&checkpoint.ok_or_else(|| deleted(&text))?)
         }
         Request::Datasets => encode(&view::datasets(cluster)),
         Request::Dataset(text) => {
@@ -318,17 +320,17 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         let lost = view
             .leader
             .map(|leader| view::lost_workers(view.cluster, leader));
-        let away = view
+        let absent_workers = view
             .leader
-            .map(|leader| view::unreachable_workers(view.cluster, leader));
+            .map(|leader| view::absent_workers(view.cluster, leader));
         let document = FleetDocument {
             leader: is_leading.then_some(own_id),
             term: view.term,
             nodes: nodes.into_iter().map(node).collect(),
             workers: view::workers(view.cluster, view.leader),
             lost: lost.unwrap_or_default(),
-            away: away.unwrap_or_default(),
-            closed: Some(view::closed_workers(view.cluster, view.leader)),
+            away: absent_workers.unwrap_or_default(),
+            closed: Some(view::cordoned_workers(view.cluster, view.leader)),
             notices: conditions.notices(view),
             pools: conditions.pools,
             settings: bonfire_domain::model::settings::known(),
@@ -344,17 +346,25 @@ async fn logs(context: &Context, text: &str, range: LogRange) -> Result<Document
         selector::trial(view.cluster, &text).map(|id| (id, view.cluster.applied().0))
     });
     let (trial, revision) = read.await??;
-    let found = pieces::find(context, vec![trial]).await?;
+    let series = chunks::find_series(context, vec![trial]).await?;
     let json = on_blocking_thread(move || {
-        let series = found.into_iter().next().unwrap_or_default();
-        let lines = series.logs(&range).map_err(failed)?;
-        let line = |l: LogEntry| json!({ "attempt": l.attempt.0, "time": view::time_text(l.line.time), "text": l.line.text, "line": l.number });
-        let lines: Vec<serde_json::Value> = lines.into_iter().map(line).collect();
+        let series = series.into_iter().next().unwrap_or_default();
+        let entries = series.logs(&range).map_err(failed)?;
+        let lines: Vec<serde_json::Value> = entries.into_iter().map(log_line).collect();
         encode(&lines)
     });
     Ok(Document {
         json: json.await?,
         revision,
+    })
+}
+
+fn log_line(entry: LogEntry) -> serde_json::Value {
+    json!({
+        "attempt": entry.attempt.0,
+        "time": view::time_text(entry.line.time),
+        "text": entry.line.text,
+        "line": entry.number,
     })
 }
 

@@ -1,6 +1,7 @@
-//! Hides the notification addresses in deployments and submitted specs. Documents show a
-//! placeholder instead of the address. A client may send a document or spec back with the
-//! placeholder, which then stands for the stored address.
+//! Hides the webhook URLs (`notify.url`, called addresses here) in deployments and submitted specs.
+//!
+//! Documents show a placeholder instead of the address. A client may send a document or spec back
+//! with the placeholder, which then stands for the stored address.
 
 use bonfire_domain::spec::{
     hidden_address, is_hidden_address, notify_address, with_notify_address,
@@ -50,10 +51,10 @@ pub(crate) async fn restore(
     context: &Context,
     deployment: &mut Deployment,
 ) -> Result<(), UnknownAddress> {
-    for shown in addresses(deployment) {
-        let address = find(context, &shown).await?;
+    for placeholder in addresses(deployment) {
+        let address = find(context, &placeholder).await?;
         replace(deployment, |old| {
-            if old == shown {
+            if old == placeholder {
                 address.clone()
             } else {
                 old.to_owned()
@@ -68,41 +69,45 @@ pub(crate) async fn restore_in_spec(
     context: &Context,
     spec: &str,
 ) -> Result<String, UnknownAddress> {
-    let shown = notify_address(spec);
-    Ok(with_notify_address(spec, &find(context, &shown).await?))
+    let placeholder = notify_address(spec);
+    Ok(with_notify_address(
+        spec,
+        &find(context, &placeholder).await?,
+    ))
 }
 
 /// Returns the address that a placeholder stands for. Any other text is returned unchanged.
-async fn find(context: &Context, shown: &str) -> Result<String, UnknownAddress> {
-    if !is_hidden_address(shown) {
-        return Ok(shown.to_owned());
+async fn find(context: &Context, placeholder: &str) -> Result<String, UnknownAddress> {
+    if !is_hidden_address(placeholder) {
+        return Ok(placeholder.to_owned());
     }
 
     let deployments = context.runs.read(bonfire_records::deployments).await;
-    let mut known: Vec<String> = deployments.iter().flatten().flat_map(addresses).collect();
+    let mut candidates: Vec<String> = deployments.iter().flatten().flat_map(addresses).collect();
     let cluster = context.app.snapshot().await;
     let sweeps = cluster.iter().flat_map(|cluster| cluster.sweeps());
-    known.extend(sweeps.map(|sweep| sweep.spec.tracking.notify.url.clone()));
+    candidates.extend(sweeps.map(|sweep| sweep.spec.tracking.notify.url.clone()));
 
-    let is_meant = |url: &String| url != shown && hidden_address(url) == shown;
-    let found = known.into_iter().find(is_meant);
-    found.ok_or_else(|| UnknownAddress(shown.to_owned()))
+    candidates
+        .into_iter()
+        .find(|url| url != placeholder && hidden_address(url) == placeholder)
+        .ok_or_else(|| UnknownAddress(placeholder.to_owned()))
 }
 
 /// The addresses in a deployment: the address for alerts, and the address in the retraining spec.
 fn addresses(deployment: &Deployment) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut addresses = Vec::new();
     replace(&mut deployment.clone(), |address| {
-        found.push(address.to_owned());
+        addresses.push(address.to_owned());
         address.to_owned()
     });
-    found
+    addresses
 }
 
-fn replace(deployment: &mut Deployment, mut new: impl FnMut(&str) -> String) {
-    deployment.spec.replace_notify_address(&mut new);
+fn replace(deployment: &mut Deployment, mut replacement: impl FnMut(&str) -> String) {
+    deployment.spec.replace_notify_address(&mut replacement);
     let retrain = deployment.retrain.as_mut();
     if let Some(Value::String(spec)) = retrain.and_then(|retrain| retrain.get_mut("spec")) {
-        *spec = with_notify_address(spec, &new(&notify_address(spec)));
+        *spec = with_notify_address(spec, &replacement(&notify_address(spec)));
     }
 }

@@ -1,9 +1,12 @@
-//! Checks for sweeps that act as one person: sweeps that run under that person's account, in a
-//! folder with the variables of that person's shell, or with a terminal. Whoever changes what such
-//! a sweep runs gains that person's permissions, so no role allows such a change.
+//! Checks for personal sweeps, which act as one person. Such a sweep runs under that person's
+//! account on the workers, or with the variables of that person's shell (`--here`), or with a
+//! terminal.
+//!
+//! Whoever changes what such a sweep runs gains that person's permissions. So only the owner may do
+//! that, whatever the roles of others.
 
 use bonfire_domain::admission::change::ChangeStep;
-use bonfire_domain::cluster::{Sweep, SweepState};
+use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
 use bonfire_domain::id::SweepId;
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Millis, Problem, Program, Spec};
@@ -15,25 +18,26 @@ use crate::access::caller::user;
 /// The spec keys that control when and for how long a sweep runs, but not what the sweep runs.
 const SCHEDULING_KEYS: [&str; 2] = ["resources.priority", "limits.time"];
 
-/// Sets the account of a new program to the caller's account, whatever the client has sent.
+/// Sets the fields of a new program that only the coordinator may choose: the account (always the
+/// caller's), the idle limit, and the time of submission. Then checks the program.
 pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
     let Some(program) = &mut spec.program else {
         return Ok(());
     };
 
     program.account = account(context);
-    let idle_seconds = context
-        .limits
-        .interactive_idle_seconds
-        .filter(|_| program.console && spec.resources.gpu > 0.0);
+    let is_interactive_on_gpu = program.console && spec.resources.gpu > 0.0;
+    let idle_seconds = if is_interactive_on_gpu {
+        context.limits.interactive_idle_seconds
+    } else {
+        None
+    };
     program.idle_limit = idle_seconds.map(|seconds| Millis(u64::from(seconds.get()) * 1_000));
 
-    // Use the coordinator's clock, because a laptop's clock may be further off from the file
-    // server's clock.
-    if let Some(submitted) = program
-        .here
-        .as_mut()
-        .and_then(|here| here.submitted.as_mut())
+    // Use the coordinator's clock for the time of submission. It is likely closer to the file
+    // server's clock than the clock of the user's laptop is.
+    if let Some(here) = &mut program.here
+        && let Some(submitted) = &mut here.submitted
     {
         *submitted = context.clock.wall();
     }
@@ -45,25 +49,25 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
         );
     }
 
-    let before = spec
+    let predecessors = spec
         .step
         .predecessors()
         .into_iter()
         .map(|(_, name)| name.to_owned())
         .collect();
-    check_files_are_free(context, program, None, before).await
+    check_files_are_free(context, program, None, predecessors).await
 }
 
 fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
     Err(CommandError::Problems(vec![Problem::at_path(key, text)]))
 }
 
-/// Refuses a program that runs in place (`--here`) if a sweep other than `own` may still save to
+/// Refuses a program that runs in place (`--here`) if a sweep other than `own_id` may still save to
 /// the same files.
 async fn check_files_are_free(
     context: &Context,
     program: &Program,
-    own: Option<SweepId>,
+    own_id: Option<SweepId>,
     predecessors: Vec<String>,
 ) -> Result<(), CommandError> {
     if program.here.is_none() {
@@ -71,42 +75,22 @@ async fn check_files_are_free(
     }
 
     let new = program.clone();
-    let stranded = context.app.read(move |view| {
-        let mut others = view.cluster.sweeps().filter(|sweep| Some(sweep.id) != own);
+    let still_writing = context.app.read(move |view| {
+        let mut others = view
+            .cluster
+            .sweeps()
+            .filter(|sweep| Some(sweep.id) != own_id);
         others.find_map(|sweep| sweep.why_still_writing(&new))
     });
-    if let Some(text) = stranded.await? {
+    if let Some(text) = still_writing.await? {
         return refuse("workdir", &text);
     }
 
     let new = program.clone();
-    let other = context.app.read(move |view| {
-        // Pipeline steps that depend on each other never run at the same time.
-        let cluster = view.cluster;
-        let before = cluster.with_ancestors(
-            predecessors
-                .iter()
-                .filter_map(|name| cluster.sweep_named(name)),
-        );
-        let is_behind = |sweep: &Sweep| {
-            sweep.awaits_steps()
-                && own.is_some_and(|own| cluster.with_ancestors([sweep.id]).contains(&own))
-        };
-        let mut open = cluster.sweeps().filter(|sweep| {
-            !sweep.state.is_terminal() && Some(sweep.id) != own && !before.contains(&sweep.id)
-        });
-        open.find(|sweep| {
-            sweep
-                .spec
-                .program
-                .iter()
-                .any(|old| old.shares_checkpoints_with(&new))
-                && !is_behind(sweep)
-        })
-        .map(|sweep| sweep.name.clone())
-    });
-
-    match other.await? {
+    let conflict = context
+        .app
+        .read(move |view| conflicting_sweep(view.cluster, &new, own_id, &predecessors));
+    match conflict.await? {
         Some(name) => refuse(
             "checkpoint.files",
             &format!(
@@ -117,6 +101,42 @@ async fn check_files_are_free(
     }
 }
 
+/// The name of an unfinished sweep, other than `own_id`, that may save to the same files as
+/// `program` at the same time.
+fn conflicting_sweep(
+    cluster: &Cluster,
+    program: &Program,
+    own_id: Option<SweepId>,
+    predecessors: &[String],
+) -> Option<String> {
+    // Pipeline steps that depend on each other never run at the same time.
+    let upstream = cluster.with_ancestors(
+        predecessors
+            .iter()
+            .filter_map(|name| cluster.sweep_named(name)),
+    );
+    let is_downstream = |sweep: &Sweep| {
+        sweep.awaits_steps()
+            && own_id.is_some_and(|own_id| cluster.with_ancestors([sweep.id]).contains(&own_id))
+    };
+    let shares_files = |sweep: &Sweep| {
+        sweep
+            .spec
+            .program
+            .iter()
+            .any(|other| other.shares_checkpoints_with(program))
+    };
+
+    cluster
+        .sweeps()
+        .filter(|sweep| {
+            !sweep.state.is_terminal() && Some(sweep.id) != own_id && !upstream.contains(&sweep.id)
+        })
+        .find(|sweep| shares_files(sweep) && !is_downstream(sweep))
+        .map(|sweep| sweep.name.clone())
+}
+
+/// The account on the workers that belongs to the caller's token, if any.
 pub(crate) fn account(context: &Context) -> Option<String> {
     context.tokens.account(&user()?)
 }
@@ -132,7 +152,7 @@ pub(crate) async fn check_steps(
     let Some(program) = spec
         .program
         .as_ref()
-        .filter(|one| one.here.is_some() || one.account.is_some() || one.console)
+        .filter(|program| program.here.is_some() || program.account.is_some() || program.console)
     else {
         return Ok(());
     };
@@ -145,7 +165,8 @@ pub(crate) async fn check_steps(
         return Ok(());
     }
 
-    // Whoever may pause a sweep may also resume it. Resuming a failed sweep counts as a retry.
+    // Whoever may pause a sweep may also resume it. But resuming a failed sweep is a retry, which
+    // only the owner may do.
     let is_paused = context.app.read_local(move |view| {
         view.cluster
             .sweep(id)
@@ -168,27 +189,27 @@ pub(crate) async fn check_steps(
     }
 }
 
-/// Checks that the caller owns the sweep. `what` describes the caller's action, for the error
+/// Checks that the caller owns the sweep. `action` describes the caller's action, for the error
 /// message.
 pub(crate) async fn check_owner(
     context: &Context,
     id: SweepId,
-    what: &'static str,
+    action: &'static str,
 ) -> Result<(), CommandError> {
     let user = user();
     let account = account(context);
     let refusal = context.app.read_local(move |view| {
         let sweep = view.cluster.sweep(id)?;
         // A new token may have the same name as an old token, but a different account.
-        let has_account = sweep
+        let has_same_account = sweep
             .spec
             .program
             .iter()
             .all(|program| program.account.is_none() || program.account == account);
         let owner = sweep.owner().unwrap_or("the fleet's own token");
-        (sweep.owner() != user.as_deref() || !has_account).then(|| {
+        (sweep.owner() != user.as_deref() || !has_same_account).then(|| {
             format!(
-                "{} belongs to {owner}, and only its owner may {what}",
+                "{} belongs to {owner}, and only its owner may {action}",
                 sweep.name
             )
         })

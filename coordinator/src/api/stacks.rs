@@ -25,23 +25,27 @@ type PendingStackRequests = HashMap<(WorkerId, u64), oneshot::Sender<Vec<Process
 #[derive(Clone, Default)]
 pub(crate) struct StackRequests(Arc<Mutex<PendingStackRequests>>);
 
-/// A member of the running attempt, with the id and the name of the member's worker.
-type Member = (AttemptId, WorkerId, String);
+/// A member of the running attempt.
+struct Member {
+    id: AttemptId,
+    worker: WorkerId,
+    worker_name: String,
+}
 
 impl StackRequests {
     /// Delivers a worker's reply to the waiting request. Drops the reply if no request waits for
     /// it.
     pub(crate) fn answer(&self, worker: WorkerId, reply: StacksReply) {
-        if let Some(waiting) = self.lock().remove(&(worker, reply.request)) {
-            let _ = waiting.send(reply.processes);
+        if let Some(sender) = self.lock().remove(&(worker, reply.request)) {
+            let _ = sender.send(reply.processes);
         }
     }
 
     fn add(&self, worker: WorkerId, request: u64) -> oneshot::Receiver<Vec<ProcessStack>> {
         let (sender, answer) = oneshot::channel();
-        let mut waiting = self.lock();
-        waiting.retain(|_, sender| !sender.is_closed());
-        waiting.insert((worker, request), sender);
+        let mut pending = self.lock();
+        pending.retain(|_, sender| !sender.is_closed());
+        pending.insert((worker, request), sender);
         answer
     }
 
@@ -65,11 +69,11 @@ pub(crate) async fn collect(
             view.cluster.applied().0,
         )
     });
-    let (found, revision) = read.await?;
-    let (trial, members) = found?;
+    let (lookup, revision) = read.await?;
+    let (trial, members) = lookup?;
 
     let mut answers = Vec::new();
-    for (id, worker, _) in members.iter().cloned() {
+    for &Member { id, worker, .. } in &members {
         let request = getrandom::u64().map_err(|e| DocumentError::Failed(e.to_string()))?;
         answers.push(context.stack_requests.add(worker, request));
         let order = Order::Stacks { id, request };
@@ -81,10 +85,10 @@ pub(crate) async fn collect(
         trial,
         members: Vec::new(),
     };
-    for ((id, _, worker), answer) in members.into_iter().zip(answers) {
+    for (member, answer) in members.into_iter().zip(answers) {
         document.members.push(MemberStacks {
-            member: id.attempt.member(),
-            worker,
+            member: member.id.attempt.member(),
+            worker: member.worker_name,
             processes: timeout_at(deadline, answer).await.ok().and_then(Result::ok),
         });
     }
@@ -107,12 +111,17 @@ fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member
         return Err(DocumentError::InvalidRequest(text));
     }
 
-    let members = cluster.fleet().members(sweep.attempt_of(&trial));
-    let members: Vec<Member> = members
+    let members: Vec<Member> = cluster
+        .fleet()
+        .members(sweep.attempt_of(&trial))
         .into_iter()
         .filter_map(|(id, slot)| {
             let worker = cluster.worker(slot.worker)?;
-            Some((id, slot.worker, worker.info.name.clone()))
+            Some(Member {
+                id,
+                worker: slot.worker,
+                worker_name: worker.info.name.clone(),
+            })
         })
         .collect();
     if members.is_empty() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bonfire_domain::messages::command::{Command, NewStep};
 use bonfire_domain::messages::effect::Refusal;
 use bonfire_domain::spec::{INPUTS, Problem, Spec, check};
-use bonfire_domain::view::selector::{self, Asker};
+use bonfire_domain::view::selector::{self, Requester};
 use bonfire_proto::wire::Submit;
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub(crate) async fn submit(
     context: &Context,
     requests: &[Submit],
 ) -> Result<Vec<String>, CommandError> {
-    let mut chars = SUFFIX_CHARS;
+    let mut suffix_chars = SUFFIX_CHARS;
     loop {
         let ids: Vec<u64> = requests.iter().map(|request| request.request_id).collect();
         let created = context.app.read_local(move |view| {
@@ -44,15 +44,17 @@ pub(crate) async fn submit(
                 .map(|id| Some(view.cluster.sweep_requested(id)?.name.clone()))
                 .collect()
         });
-        if let Some(names) = created.await? {
-            return Ok(names);
+        if let Some(full_names) = created.await? {
+            return Ok(full_names);
         }
 
-        let command = command(context, requests, &random_suffix(chars)?).await?;
+        let command = command(context, requests, &random_suffix(suffix_chars)?).await?;
         match context.app.propose(command).await {
             Ok(_) => {}
-            Err(AppError::Refused(Refusal::NameTaken { .. })) if chars < NAME_ATTEMPTS_MAX => {
-                chars += 1
+            Err(AppError::Refused(Refusal::NameTaken { .. }))
+                if suffix_chars < NAME_ATTEMPTS_MAX =>
+            {
+                suffix_chars += 1
             }
             Err(error) => return Err(error.into()),
         }
@@ -64,7 +66,7 @@ pub(crate) async fn command(
     requests: &[Submit],
     suffix: &str,
 ) -> Result<Command, CommandError> {
-    let mut earlier = BTreeMap::new();
+    let mut earlier_steps = BTreeMap::new();
     let mut steps = Vec::new();
     for request in requests {
         let name = if request.fixed_name {
@@ -72,10 +74,10 @@ pub(crate) async fn command(
         } else {
             format!("{}-{suffix}", request.name)
         };
-        let step = new_step(context, request, name, &mut earlier).await;
+        let step = new_step(context, request, name, &mut earlier_steps).await;
         steps.push(step.map_err(|error| {
             if requests.len() > 1 {
-                in_step(&request.name, error)
+                with_step_name(&request.name, error)
             } else {
                 error
             }
@@ -89,25 +91,26 @@ pub(crate) async fn command(
 }
 
 /// Adds the name of the step to an error about problems in the step's spec.
-pub(crate) fn in_step(name: &str, error: CommandError) -> CommandError {
+pub(crate) fn with_step_name(name: &str, error: CommandError) -> CommandError {
     match error {
         CommandError::Problems(_) => CommandError::InvalidRequest(format!("step {name}: {error}")),
         other => other,
     }
 }
 
-/// Builds one step of the command, and adds the step to `earlier`.
+/// Builds one step of the command, and adds the step to `earlier_steps`.
 async fn new_step(
     context: &Context,
     request: &Submit,
     name: String,
-    earlier: &mut BTreeMap<String, Predecessor>,
+    earlier_steps: &mut BTreeMap<String, Predecessor>,
 ) -> Result<NewStep, CommandError> {
     let mut spec = Spec::from_canonical(&request.spec)
         .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
     spec.step.hands_over = false;
 
-    // A refit of a step uses the rows that the step has already imported.
+    // A refit trains a finished step's model again. It uses the rows that the step has already
+    // imported, so it is not a step itself.
     if !spec.step.rows.is_empty() && !spec.awaits_rows() && spec.step.inputs_of.is_none() {
         *spec.step = Default::default();
     }
@@ -116,22 +119,23 @@ async fn new_step(
         return Err(problem("data.dataset", "names no input"));
     }
 
-    let mut names = BTreeMap::new();
+    let mut full_names = BTreeMap::new();
     let mut ancestors = BTreeSet::new();
-    let mut needs_job = spec.awaits_rows();
-    for (key, written) in spec.step.predecessors() {
-        let found = match earlier.get(written) {
+    let mut needs_hand_over = spec.awaits_rows();
+    for (key, reference) in spec.step.predecessors() {
+        let predecessor = match earlier_steps.get(reference) {
             Some(step) => step.clone(),
-            None => in_fleet(context, &key, written.to_owned()).await?,
+            None => existing_predecessor(context, &key, reference.to_owned()).await?,
         };
         if key.starts_with(INPUTS) {
-            if let Some(why) = found.spec.why_no_input_for(&spec) {
-                return Err(problem(&key, format!("{written} {why}")));
+            if let Some(why) = predecessor.spec.why_no_input_for(&spec) {
+                return Err(problem(&key, format!("{reference} {why}")));
             }
-            needs_job |= found.spec.task.is_some();
+            needs_hand_over |= predecessor.spec.task.is_some();
         }
-        ancestors.extend(found.ancestors.into_iter().chain([found.name.clone()]));
-        names.insert(written.to_owned(), found.name);
+        ancestors.extend(predecessor.ancestors);
+        ancestors.insert(predecessor.name.clone());
+        full_names.insert(reference.to_owned(), predecessor.name);
     }
 
     let shares_files = |other: &&Predecessor| {
@@ -143,7 +147,7 @@ async fn new_step(
             .is_some_and(|(old, new)| old.shares_checkpoints_with(new))
     };
 
-    if let Some(other) = earlier
+    if let Some(other) = earlier_steps
         .values()
         .filter(shares_files)
         .find(|other| !ancestors.contains(&other.name))
@@ -157,7 +161,7 @@ async fn new_step(
         ));
     }
 
-    spec.step.rename(&names);
+    spec.step.rename(&full_names);
     let step = NewStep {
         request: request.request_id,
         name: name.clone(),
@@ -171,12 +175,12 @@ async fn new_step(
         .await?,
         dataset: request.dataset,
         origin: request.origin.clone(),
-        hand_over: needs_job
+        hand_over: needs_hand_over
             .then(|| hand_over_spec(context, &name, &spec))
             .transpose()?,
     };
 
-    earlier.insert(
+    earlier_steps.insert(
         request.name.clone(),
         Predecessor {
             name,
@@ -187,29 +191,30 @@ async fn new_step(
     Ok(step)
 }
 
-/// Finds a predecessor among the existing sweeps. There is no ownership check, because every role
-/// that may submit may also read the outputs and checkpoints of all sweeps. An input never contains
-/// a program's own files.
-async fn in_fleet(
+/// Finds a predecessor among the existing sweeps.
+///
+/// The predecessor may belong to anybody. A step only receives its outputs and checkpoints, never
+/// its program's files, and every role that may submit may read those anyway.
+async fn existing_predecessor(
     context: &Context,
     key: &str,
     selector: String,
 ) -> Result<Predecessor, CommandError> {
-    let asker = Asker {
+    let requester = Requester {
         user: user(),
         only_reads: false,
     };
-    let found = find(context, move |cluster| {
-        let id = selector::sweep(cluster, &asker.sweep(cluster, &selector)?)?;
+    let lookup = find(context, move |cluster| {
+        let id = selector::sweep(cluster, &requester.sweep(cluster, &selector)?)?;
         Ok(cluster.sweep(id).map(|sweep| Predecessor {
             name: sweep.name.clone(),
             spec: Arc::clone(&sweep.spec),
             ancestors: BTreeSet::new(),
         }))
     });
-    match found.await {
+    match lookup.await {
         Err(CommandError::Select(error)) => Err(problem(key, error.to_string())),
-        found => found?.ok_or_else(|| problem(key, "the sweep was deleted")),
+        result => result?.ok_or_else(|| problem(key, "the sweep was deleted")),
     }
 }
 

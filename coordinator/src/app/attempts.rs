@@ -6,7 +6,7 @@ use std::sync::{Arc, RwLock};
 
 use bonfire_domain::{Attempt, SweepId, TrialId};
 
-/// The newest attempt of each trial.
+/// The latest attempt of each trial, which is its current attempt.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attempts(Arc<RwLock<HashMap<TrialId, Attempt>>>);
 
@@ -22,9 +22,9 @@ impl Attempts {
     /// Records an attempt, unless a newer attempt of the trial is already recorded.
     pub(crate) fn set_started(&self, trial: TrialId, attempt: Attempt) {
         let attempt = attempt.without_member();
-        let mut latest = self.0.write().unwrap_or_else(|e| e.into_inner());
-        let newest = latest.entry(trial).or_insert(attempt);
-        *newest = attempt.max(*newest);
+        let mut by_trial = self.0.write().unwrap_or_else(|e| e.into_inner());
+        let latest = by_trial.entry(trial).or_insert(attempt);
+        *latest = attempt.max(*latest);
     }
 
     pub(crate) fn remove_sweep(&self, sweep: SweepId) {

@@ -8,7 +8,7 @@ use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Cluster, Leader, SweepId};
 
 /// The reasons why sweeps wait are checked after this many ticks.
-const CHECK_TICKS: u32 = 10;
+const TICKS_BETWEEN_CHECKS: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct EventLogger {
@@ -34,8 +34,8 @@ impl EventLogger {
                 }
             }
             Effect::TrialReady { trial, tries } if *tries > 0 => {
-                let sweep = cluster.sweep(trial.sweep);
-                if let Some((sweep, trial)) = sweep.and_then(|s| Some((s, s.trial(trial.number)?)))
+                if let Some(sweep) = cluster.sweep(trial.sweep)
+                    && let Some(trial) = sweep.trial(trial.number)
                 {
                     let name = format!("{}/{}", sweep.name, trial.number);
                     let attempt = trial.attempt.0;
@@ -65,7 +65,7 @@ impl EventLogger {
 
     /// Regularly logs why running sweeps wait, if that has changed.
     pub(super) fn tick(&mut self, cluster: &Cluster, leader: &Leader) {
-        self.ticks = (self.ticks + 1) % CHECK_TICKS;
+        self.ticks = (self.ticks + 1) % TICKS_BETWEEN_CHECKS;
         if self.ticks != 0 {
             return;
         }
@@ -74,16 +74,17 @@ impl EventLogger {
         }
     }
 
-    /// The names of sweeps whose reason to wait has changed, each with the new reason. If several
-    /// sweeps wait with the same requirements, only the first sweep is listed.
+    /// Returns the name and the new reason of each sweep whose reason to wait has changed.
+    ///
+    /// Only two kinds of sweep are checked: those with running trials, and the first waiting sweep
+    /// of each queue. The sweeps behind it in its queue have the same requirements.
     fn changed_reasons(&mut self, cluster: &Cluster, leader: &Leader) -> Vec<(String, String)> {
         let mut changed = Vec::new();
-        let foremost = leader
+        let running: Vec<_> = leader
             .foremost_sweeps()
             .into_iter()
-            .filter_map(|id| cluster.sweep(id));
-        let running: Vec<_> = foremost
-            .filter(|s| s.state == SweepState::Running)
+            .filter_map(|id| cluster.sweep(id))
+            .filter(|sweep| sweep.state == SweepState::Running)
             .collect();
         let reasons = leader.why_sweeps(cluster, running.iter().copied());
 
@@ -105,11 +106,13 @@ impl EventLogger {
     }
 }
 
-/// Strips the numbers from a reason that reports a download's progress, because they change with
-/// each heartbeat.
+/// Strips the numbers from a reason that reports a download's progress. They change with each
+/// heartbeat, so the reason would be logged again and again.
 fn without_progress(reason: &str) -> &str {
-    let text = reason.split_once(": ").filter(|_| reason.contains(" %)"));
-    text.map_or(reason, |(text, _)| text)
+    match reason.split_once(": ") {
+        Some((text, _)) if reason.contains(" %)") => text,
+        _ => reason,
+    }
 }
 
 #[cfg(test)]

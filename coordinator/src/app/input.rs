@@ -1,14 +1,14 @@
 //! Inputs of the main loop.
 
-use super::waiting_clients::AskReply;
+use super::waiting_clients::{AskKey, AskReply};
 use bonfire_consensus::LogDone;
+use bonfire_domain::WorkerId;
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::leader::{self, Leader, Time};
 use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::messages::order::{Order, WorkerStatus};
 use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::worker::WorkerInfo;
-use bonfire_domain::{SweepId, WorkerId};
 use bonfire_proto::ToWorker;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,7 @@ pub(crate) enum Input {
     Tick,
     /// Sent every 100 ms while this coordinator is a follower or prepares to lead.
     RaftTick,
+    /// The thread that writes the Raft log has finished a write, or has failed.
     Log(LogDone),
     SnapshotEncoded {
         index: u64,
@@ -37,6 +38,7 @@ pub(crate) enum Input {
     /// ignored.
     WorkerMessage {
         worker: WorkerId,
+        /// The [`Stream::number`] of the stream on which the message arrived.
         stream: u64,
         message: leader::Input,
     },
@@ -45,21 +47,21 @@ pub(crate) enum Input {
         worker: WorkerId,
         order: Order,
     },
-    /// Add an entry to the log: an encoded command of a client, or a special entry.
+    /// Add an entry to the log: an encoded command of a client, a change of the runs database, or a
+    /// change of the group of coordinators.
     Propose {
         data: Vec<u8>,
         reply: oneshot::Sender<Result<Vec<Effect>, AppError>>,
     },
-    /// A client wants a trial of an external sweep.
+    /// A client wants a trial of an external sweep, whose trials clients run themselves.
     AskTrial {
-        /// The sweep and the request id.
-        key: (SweepId, u64),
+        key: AskKey,
         client: u64,
         reply: AskReply,
     },
     /// The client no longer waits for a trial.
     CancelAskTrial {
-        key: (SweepId, u64),
+        key: AskKey,
         client: u64,
     },
     /// Transfer the leadership to another coordinator.
@@ -97,15 +99,16 @@ pub(crate) struct View<'a> {
     pub(crate) leader: Option<&'a Leader>,
     pub(crate) term: u64,
     pub(crate) time: Time,
-    /// This coordinator runs inside a command such as `run`, and ends with it.
+    /// This coordinator runs inside a CLI command such as `bonfire run`, and ends with it.
     pub(crate) is_for_command: bool,
 }
 
 impl View<'_> {
     /// Whether a worker has an open control stream.
     pub(crate) fn is_connected(&self, worker: WorkerId) -> bool {
-        let contact = self.leader.and_then(|leader| leader.contact(worker));
-        contact.is_some_and(|contact| contact.connected)
+        self.leader
+            .and_then(|leader| leader.contact(worker))
+            .is_some_and(|contact| contact.connected)
     }
 }
 
@@ -119,7 +122,7 @@ pub(crate) enum AppError {
     Busy,
     #[error("the coordinator's disk is full: free some space there and try again")]
     DiskFull,
-    /// The command waits for space on the disk, and is applied then.
+    /// The disk is full. The command stays queued, and is applied once there is space.
     #[error(
         "the coordinator's disk is full: the request will take effect when there is space, so check its result before you repeat it"
     )]

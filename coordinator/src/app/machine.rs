@@ -10,32 +10,37 @@ use bonfire_domain::messages::effect::Effect;
 
 use super::special_entries::{MEMBERSHIP_PREFIX, MembershipChange, RUNS_PREFIX, RunsEntries};
 
-/// A snapshot that is decoded before the main loop needs it, with its log index. Decoding may take
-/// seconds. If the loop answered no heartbeat for that long, a leader whose only follower is this
-/// coordinator would step down.
+/// A snapshot that is decoded before the main loop needs it, with its log index.
+///
+/// Decoding may take seconds, and the main loop would answer no heartbeat in that time. If this
+/// coordinator is the only follower, the leader would then step down.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Decoded(Arc<Mutex<Option<(u64, Cluster)>>>);
+pub(super) struct PredecodedSnapshot(Arc<Mutex<Option<(u64, Cluster)>>>);
 
-impl Decoded {
+impl PredecodedSnapshot {
     /// Decodes a snapshot in advance. If that fails, the main loop decodes the snapshot again and
     /// reports the error.
     pub(super) fn prepare(&self, index: u64, snapshot: &[u8]) {
-        if let (Ok(cluster), Ok(mut decoded)) = (Cluster::decode(snapshot), self.0.lock()) {
-            *decoded = Some((index, cluster));
+        if let (Ok(cluster), Ok(mut predecoded)) = (Cluster::decode(snapshot), self.0.lock()) {
+            *predecoded = Some((index, cluster));
         }
     }
 
     fn take(&self, index: u64) -> Option<Cluster> {
-        Some(self.0.lock().ok()?.take_if(|(own, _)| *own == index)?.1)
+        let mut slot = self.0.lock().ok()?;
+        let (_, cluster) = slot.take_if(|(decoded_index, _)| *decoded_index == index)?;
+        Some(cluster)
     }
 }
 
 /// The state machine of the Raft log: a [`Cluster`] that applies encoded entries.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterMachine {
-    pub(super) decoded: Decoded,
+    pub(super) predecoded: PredecodedSnapshot,
     cluster: Cluster,
+    /// The first entry that this version cannot decode: its index and the error.
     unreadable: Option<(u64, command::DecodeError)>,
+    /// Forwards changes of the runs database. `None` if no database follows this log.
     runs_entries: Option<RunsEntries>,
     /// The change of the group of coordinators that has ended this log, with its index.
     change: Option<(u64, MembershipChange)>,
@@ -61,8 +66,8 @@ impl ClusterMachine {
             .map(|(index, error)| (*index, error))
     }
 
-    /// The change of the group of coordinators that has ended this log, with its index. Later
-    /// entries are ignored.
+    /// The change of the group of coordinators that has ended this log, with its index. The new
+    /// group begins a new log, so later entries of this log are ignored.
     pub(crate) fn change(&self) -> Option<(u64, &MembershipChange)> {
         self.change.as_ref().map(|(index, change)| (*index, change))
     }
@@ -95,7 +100,7 @@ impl StateMachine for ClusterMachine {
                 let cluster = &mut self.cluster;
                 commands
                     .into_iter()
-                    .flat_map(|c| cluster.apply(LogIndex(index), c))
+                    .flat_map(|command| cluster.apply(LogIndex(index), command))
                     .collect()
             }
             Err(error) => {
@@ -111,18 +116,15 @@ impl StateMachine for ClusterMachine {
     }
 
     fn restore(&mut self, index: u64, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let decoded = self
-            .decoded
-            .take(index)
-            .map_or_else(|| Cluster::decode(snapshot), Ok);
-        let old = std::mem::replace(
-            &mut self.cluster,
-            decoded.map_err(|e| RestoreError(e.to_string()))?,
-        );
+        let cluster = match self.predecoded.take(index) {
+            Some(cluster) => cluster,
+            None => Cluster::decode(snapshot).map_err(|e| RestoreError(e.to_string()))?,
+        };
+        let old_cluster = std::mem::replace(&mut self.cluster, cluster);
 
         // Freeing a large state is slow, so another thread does it. If no thread can be started,
         // the state is freed here.
-        let _ = std::thread::Builder::new().spawn(move || drop(old));
+        let _ = std::thread::Builder::new().spawn(move || drop(old_cluster));
 
         if let Some(runs_entries) = &self.runs_entries {
             runs_entries.restored();

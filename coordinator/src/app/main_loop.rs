@@ -1,5 +1,7 @@
 //! The main loop. It runs on its own thread and handles inputs in batches until it is stopped or
 //! the log fails.
+//!
+//! Each proposal and each read gets a *tag*, a number that the Raft node returns with the result.
 
 mod actions;
 mod outputs;
@@ -22,7 +24,7 @@ use super::machine::ClusterMachine;
 use super::special_entries::RunsEntries;
 use super::suggester::Suggesters;
 use super::timed_log::TimedLog;
-use super::waiting_clients::WaitingClients;
+use super::waiting_clients::{AskKey, WaitingClients};
 use super::{App, Attempts, INPUTS_MAX, LoopMessage};
 use crate::config::error::RunError;
 use crate::observe::clock::{Clock, LoopTime};
@@ -35,10 +37,10 @@ pub(crate) const SINGLE_NODE: u64 = 1;
 /// Maximum number of inputs that are handled together. Their commands are written to the log in one
 /// batch.
 const BATCH_INPUTS_MAX: usize = 1_024;
-/// While the log has more than this many unapplied client commands, new client commands are
-/// collected and then proposed together.
+/// Clients' proposals are held back while this many of them are in the log and not applied yet.
+/// Those that were held back are then proposed together.
 const PROPOSALS_IN_LOG_MAX: usize = 8;
-/// Time between two checks whether the runs database has all logged changes.
+/// Time between two checks whether the runs database has stored all its changes from the Raft log.
 const RUNS_STORED_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 /// This bit distinguishes the tags of clients' proposals and reads from those of the `Leader`.
 const CLIENT_TAG: u64 = 1 << 63;
@@ -52,7 +54,8 @@ pub(crate) struct MainLoopParts {
     pub(crate) clock: Clock,
     pub(crate) health: Health,
     pub(crate) metrics: Arc<Metrics>,
-    /// Messages to the janitor. The channel is unbounded, because the loop must not wait.
+    /// Messages to the janitor, the task that deletes unused blobs. The channel is unbounded,
+    /// because the loop must not wait.
     pub(crate) messages: mpsc::UnboundedSender<LoopMessage>,
     /// `None` for a single coordinator.
     pub(crate) group: Option<RaftGroup>,
@@ -64,7 +67,7 @@ pub(crate) struct RaftGroup {
     pub(crate) id: u64,
     pub(crate) voters: Vec<u64>,
     pub(crate) peers: Peers,
-    /// Receives the node id of the current leader, as far as this coordinator knows it.
+    /// Publishes the node id of the current leader, as far as this coordinator knows it.
     pub(crate) leader: watch::Sender<Option<u64>>,
     pub(crate) runs_entries: RunsEntries,
     /// Log index of the last change that the runs database has stored.
@@ -98,8 +101,8 @@ impl RunningLoop {
 
         let runs_entries = parts.group.as_ref().map(|group| group.runs_entries.clone());
         let machine = ClusterMachine::new(runs_entries.clone());
-        let opened = Host::open(config, parts.recovered, machine);
-        let (host, first_outputs) = opened.map_err(|e| RunError::Open(Box::new(e)))?;
+        let (host, first_outputs) = Host::open(config, parts.recovered, machine)
+            .map_err(|e| RunError::Open(Box::new(e)))?;
 
         if let Some(runs_entries) = runs_entries {
             runs_entries.open();
@@ -107,7 +110,7 @@ impl RunningLoop {
 
         let (inputs, queue) = mpsc::channel(INPUTS_MAX);
         let (applied_index, changes) = watch::channel(host.applied());
-        let (became_ready, ready) = oneshot::channel();
+        let (ready_sender, ready) = oneshot::channel();
         let marked_blobs: Arc<RwLock<BTreeSet<Digest>>> = Arc::default();
         let attempts = Attempts::default();
         let weak_inputs = inputs.downgrade();
@@ -121,7 +124,7 @@ impl RunningLoop {
         };
 
         let log = TimedLog {
-            decoded: host.machine().decoded.clone(),
+            predecoded: host.machine().predecoded.clone(),
             log: parts.log,
             seconds: parts.metrics.fsync.clone(),
         };
@@ -135,21 +138,21 @@ impl RunningLoop {
             leader_config: parts.leader,
             term: 0,
             clock: parts.clock,
-            queued: Vec::new(),
+            raft_inputs: Vec::new(),
             waiting_proposals: Vec::new(),
             worker_streams: BTreeMap::new(),
             replies: BTreeMap::new(),
             waiting_clients: WaitingClients::default(),
             next_tag: 0,
             health: parts.health,
-            is_full: false,
+            is_disk_full: false,
             event_logger: EventLogger::default(),
             metrics: parts.metrics,
             messages: parts.messages,
             applied_index,
             marked_blobs: marked_blobs.clone(),
             attempts: attempts.clone(),
-            became_ready: Some(became_ready),
+            ready_sender: Some(ready_sender),
             is_clock_shift_proposed: false,
             group: parts.group,
             pending_reads: BTreeMap::new(),
@@ -157,11 +160,13 @@ impl RunningLoop {
             is_serving: false,
         };
 
-        let builder = std::thread::Builder::new().name("coordinator".into());
-        let (ended, end) = oneshot::channel();
+        let (result_sender, end) = oneshot::channel();
         // Sending the result fails only while the process exits.
-        let run = move || drop(ended.send(main_loop.run(queue, first_outputs)));
-        builder.spawn(run).map_err(RunError::Thread)?;
+        let run = move || drop(result_sender.send(main_loop.run(queue, first_outputs)));
+        std::thread::Builder::new()
+            .name("coordinator".into())
+            .spawn(run)
+            .map_err(RunError::Thread)?;
 
         Ok(RunningLoop {
             app: App {
@@ -191,7 +196,7 @@ struct MainLoop {
     term: u64,
     clock: Clock,
     /// Inputs for the Raft node, which gets them after the loop's current batch of inputs.
-    queued: Vec<HostInput>,
+    raft_inputs: Vec<HostInput>,
     /// Client proposals that wait until earlier proposals have been applied.
     waiting_proposals: Vec<HostInput>,
     worker_streams: BTreeMap<WorkerId, Stream>,
@@ -201,14 +206,14 @@ struct MainLoop {
     next_tag: u64,
     health: Health,
     /// The disk of the log is full. New commands are refused until the waiting entries are written.
-    is_full: bool,
+    is_disk_full: bool,
     event_logger: EventLogger,
     metrics: Arc<Metrics>,
     messages: mpsc::UnboundedSender<LoopMessage>,
     applied_index: watch::Sender<u64>,
     marked_blobs: Arc<RwLock<BTreeSet<Digest>>>,
     attempts: Attempts,
-    became_ready: Option<oneshot::Sender<Result<(), LogError>>>,
+    ready_sender: Option<oneshot::Sender<Result<(), LogError>>>,
     /// [`bonfire_domain::messages::command::Command::ShiftTimes`] has been proposed and is not
     /// applied yet.
     is_clock_shift_proposed: bool,
@@ -218,7 +223,7 @@ struct MainLoop {
     /// This coordinator no longer leads. The loop ends, and the coordinator starts again as a
     /// follower.
     has_lost_lead: bool,
-    /// Workers can connect. Until then, their timeout for connecting does not run.
+    /// Workers can connect. Before that the loop's time stands still, so that no worker times out.
     is_serving: bool,
 }
 
@@ -236,7 +241,7 @@ impl MainLoop {
         let mut is_running = result.is_ok();
         while is_running && queue.blocking_recv_many(&mut inputs, BATCH_INPUTS_MAX) > 0 {
             if !self.is_serving {
-                loop_time.leave_out(self.clock.now());
+                loop_time.skip_elapsed(self.clock.now());
             }
 
             let time = loop_time.advance(self.clock.now()); // the same for the whole batch
@@ -249,13 +254,13 @@ impl MainLoop {
             }
 
             if result.is_ok() {
-                result = self.process_queue(time);
+                result = self.process_raft_inputs(time);
             }
             is_running &= result.is_ok();
         }
 
-        // After leadership is lost, a caller whose read fails may stop this loop before the loop
-        // ends by itself.
+        // The loop may have ended through `Stop` although leadership was lost: a caller whose read
+        // has failed can send `Stop` first. The result must still report the loss.
         if result.is_ok() && self.has_lost_lead {
             result = Err(RunError::Deposed);
         }
@@ -292,9 +297,9 @@ impl MainLoop {
                         .tick(self.host.machine().cluster(), leader);
                 }
             }
-            Input::Log(done) => self.log_done(done)?,
+            Input::Log(done) => self.handle_log_done(done)?,
             Input::SnapshotEncoded { index, bytes } => self
-                .queued
+                .raft_inputs
                 .push(HostInput::SnapshotEncoded { index, bytes }),
             Input::Leader(input) => self.step_leader(time, input),
             Input::Order { worker, order } => {
@@ -306,8 +311,8 @@ impl MainLoop {
                 status,
                 stream,
             } => {
-                if let Some(older) = self.worker_streams.insert(info.worker, stream) {
-                    older.replaced.cancel();
+                if let Some(old_stream) = self.worker_streams.insert(info.worker, stream) {
+                    old_stream.replaced.cancel();
                 }
                 self.step_leader(
                     time,
@@ -334,7 +339,7 @@ impl MainLoop {
             Input::Propose { data, reply } => self.propose(data, reply),
             Input::AskTrial { key, client, reply } => {
                 self.waiting_clients.add(key, client, reply);
-                let (sweep, request) = key;
+                let AskKey { sweep, request } = key;
                 self.step_leader(time, leader::Input::Asked { sweep, request });
                 if self.leader.is_none() {
                     self.waiting_clients.reject_all();
@@ -342,33 +347,35 @@ impl MainLoop {
             }
             Input::CancelAskTrial { key, client } => {
                 if self.waiting_clients.remove(key, client) {
-                    let (sweep, request) = key;
+                    let AskKey { sweep, request } = key;
                     self.step_leader(time, leader::Input::AskWithdrawn { sweep, request });
                 }
             }
             Input::Read(read) if self.group.is_some() && self.leader.is_some() => {
-                self.next_tag += 1;
-                let tag = CLIENT_TAG | self.next_tag;
+                let tag = self.next_client_tag();
                 self.pending_reads.insert(tag, read);
-                self.queued.push(HostInput::Read { tag });
+                self.raft_inputs.push(HostInput::Read { tag });
             }
             Input::Read(read) | Input::ReadLocal(read) => self.run_read(time, read),
-            Input::HandOver => self.queued.push(HostInput::HandOver),
-            Input::HandOverTo(node) => self.queued.push(HostInput::HandOverTo { node }),
-            Input::Peer { from, message } => self.queued.push(HostInput::Peer { from, message }),
+            Input::HandOver => self.raft_inputs.push(HostInput::HandOver),
+            Input::HandOverTo(node) => self.raft_inputs.push(HostInput::HandOverTo { node }),
+            Input::Peer { from, message } => {
+                self.raft_inputs.push(HostInput::Peer { from, message })
+            }
             Input::Stop => return Ok(false),
         }
 
         Ok(true)
     }
 
-    /// Queues a Raft tick. Ticks that have piled up while the loop was busy count as one: no
-    /// heartbeat is sent between them, so a leader would otherwise step down without having asked
-    /// its followers.
+    /// Queues a Raft tick. Ticks that have piled up while the loop was busy count as one.
+    ///
+    /// No heartbeat is sent between such ticks. If each of them counted, a leader would time out
+    /// and step down without having asked its followers.
     fn queue_tick(&mut self) {
         let is_tick = |input: &HostInput| matches!(input, HostInput::Tick);
-        if !self.queued.iter().any(is_tick) {
-            self.queued.push(HostInput::Tick);
+        if !self.raft_inputs.iter().any(is_tick) {
+            self.raft_inputs.push(HostInput::Tick);
         }
     }
 
@@ -383,35 +390,40 @@ impl MainLoop {
         });
     }
 
+    /// Allocates the tag for a client's proposal or read.
+    fn next_client_tag(&mut self) -> u64 {
+        self.next_tag += 1;
+        CLIENT_TAG | self.next_tag
+    }
+
     fn propose(&mut self, data: Vec<u8>, reply: oneshot::Sender<Result<Vec<Effect>, AppError>>) {
-        if self.is_full {
+        if self.is_disk_full {
             let _ = reply.send(Err(AppError::DiskFull));
             return;
         }
 
-        self.next_tag += 1;
-        let tag = CLIENT_TAG | self.next_tag;
+        let tag = self.next_client_tag();
         self.replies.insert(tag, reply);
         self.waiting_proposals
             .push(HostInput::Propose { tag, data });
     }
 
     /// Handles what the log thread has done.
-    fn log_done(&mut self, done: LogDone) -> Result<(), RunError> {
+    fn handle_log_done(&mut self, done: LogDone) -> Result<(), RunError> {
         match done {
             LogDone::Persisted(batch) => {
-                self.disk_has_space();
-                self.queued.push(HostInput::Persisted { batch });
+                self.clear_disk_full();
+                self.raft_inputs.push(HostInput::Persisted { batch });
             }
             LogDone::SnapshotStored(index) => {
-                self.disk_has_space();
-                self.queued.push(HostInput::SnapshotStored { index });
+                self.clear_disk_full();
+                self.raft_inputs.push(HostInput::SnapshotStored { index });
             }
             LogDone::Full(error) => {
                 // If the disk is full at startup, a single coordinator reports the error and exits.
                 // After startup, the coordinator waits for free space.
                 if self.group.is_none()
-                    && let Some(ready) = self.became_ready.take()
+                    && let Some(ready) = self.ready_sender.take()
                 {
                     let _ = ready.send(Err(error));
                     return Ok(());
@@ -423,7 +435,7 @@ impl MainLoop {
                     tracing::warn!(%error, "the disk is full: nothing is accepted until there is space");
                 }
 
-                self.is_full = true;
+                self.is_disk_full = true;
                 for (_, reply) in std::mem::take(&mut self.replies) {
                     let _ = reply.send(Err(AppError::Queued));
                 }
@@ -435,24 +447,26 @@ impl MainLoop {
     }
 
     /// Accepts commands again, if the disk was full until now.
-    fn disk_has_space(&mut self) {
-        self.is_full = false;
+    fn clear_disk_full(&mut self) {
+        self.is_disk_full = false;
         if self.health.clear_problem(Component::Log) {
             tracing::info!("the log is written again");
         }
     }
 
     /// Passes queued inputs to the Raft node and handles its outputs, until there are none left.
-    fn process_queue(&mut self, time: Time) -> Result<(), RunError> {
+    fn process_raft_inputs(&mut self, time: Time) -> Result<(), RunError> {
         let applied_before = self.host.applied();
         loop {
+            // `replies` has an entry for each waiting proposal and for each proposal in the log.
             if self.replies.len() < self.waiting_proposals.len() + PROPOSALS_IN_LOG_MAX {
-                self.queued.append(&mut self.waiting_proposals);
+                self.raft_inputs.append(&mut self.waiting_proposals);
             }
-            if self.queued.is_empty() {
+            if self.raft_inputs.is_empty() {
                 break;
             }
-            let outputs = self.host.step_many(std::mem::take(&mut self.queued));
+
+            let outputs = self.host.step_many(std::mem::take(&mut self.raft_inputs));
             self.handle_outputs(time, outputs)?;
         }
 

@@ -37,13 +37,14 @@ pub(crate) use special_entries::{MembershipChange, RunsEntries, RunsEntry};
 /// Maximum number of inputs in the queue.
 const INPUTS_MAX: usize = 4_096;
 
-/// Messages from the main loop to the janitor.
+/// Messages from the main loop to the janitor, the task that deletes unused blobs.
 pub(crate) enum LoopMessage {
     /// Nothing refers to these blobs any more. Delete them, and send `leader::Input::BlobsDeleted`
     /// afterwards.
     DeleteBlobs(Vec<Digest>),
     SweepDeleted(SweepId),
-    /// Sent before the message that deletes the journal's earlier segment.
+    /// `blob` is now the segment of this journal of metrics. Sent before the `DeleteBlobs` for the
+    /// journal's earlier segment.
     SegmentReplaced {
         journal: u64,
         blob: BlobRef,
@@ -72,12 +73,12 @@ impl std::fmt::Debug for App {
 impl App {
     /// Proposes a command and waits until it is applied.
     pub(crate) async fn propose(&self, command: Command) -> Result<Vec<Effect>, AppError> {
-        let command = match caller().filter(|_| audit_entry_of(&command).is_some()) {
-            Some(token_name) => Command::By {
+        let command = match caller() {
+            Some(token_name) if audit_entry_of(&command).is_some() => Command::By {
                 who: token_name,
                 command: Box::new(command),
             },
-            None => command,
+            _ => command,
         };
         self.append(command::encode(&[command])).await
     }
@@ -89,8 +90,8 @@ impl App {
         self.append(entry).await.map(drop)
     }
 
-    /// Proposes a change of the group of coordinators, which ends this log. Always returns an
-    /// error: [`AppError::Stopping`] after a success.
+    /// Proposes a change of the group of coordinators, which ends this log and so the main loop.
+    /// Therefore even a success returns an error: [`AppError::Stopping`].
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), AppError> {
         self.append(change.encode()).await.map(drop)
     }
@@ -134,9 +135,10 @@ impl App {
         self.wait_for_answer(answer).await
     }
 
-    /// Waits for the answer to an input, or for the end of the main loop. An input that is sent
-    /// while the loop ends can stay in the closed queue forever, together with the sender of its
-    /// answer.
+    /// Waits for the answer to an input, or for the end of the main loop.
+    ///
+    /// Waiting only for the answer could hang. An input that is sent while the loop ends can stay
+    /// in the closed queue forever, so its reply channel is neither used nor dropped.
     async fn wait_for_answer<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, AppError> {
         match self.unless_ended(&mut answer).await {
             Ok(answer) => answer.map_err(|_| AppError::Stopping),
@@ -173,8 +175,10 @@ impl App {
     }
 
     /// Like [`App::snapshot`], but only with the sweep that `name` selects (see
-    /// [`Cluster::excerpt`]). If `name` selects no sweep, the whole state is copied, so that a
-    /// lookup of `name` in the copy gives the same error.
+    /// [`Cluster::excerpt`]).
+    ///
+    /// If `name` selects no sweep, the whole state is copied. The caller's own lookup of `name`
+    /// then fails with the same error as in the real state.
     pub(crate) async fn snapshot_of(&self, name: &str) -> Result<Cluster, AppError> {
         let name = name.to_owned();
         self.read(move |view| match selector::sweep(view.cluster, &name) {

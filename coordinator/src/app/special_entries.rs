@@ -18,6 +18,7 @@ pub(super) const MEMBERSHIP_PREFIX: [u8; 2] = [0xFD, 0xFF];
 /// log with the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipChange {
+    /// The generation of the new group. Each change raises it by one.
     pub(crate) generation: u64,
     /// Addresses of all coordinators in the new group, by node id.
     pub(crate) addresses: BTreeMap<u64, String>,
@@ -48,10 +49,10 @@ pub(crate) enum RunsEntry {
 #[derive(Clone, Debug)]
 pub(crate) struct RunsEntries {
     entries: mpsc::UnboundedSender<RunsEntry>,
-    /// Index of the last entry.
+    /// Log index of the last change of the runs database.
     last: Arc<AtomicU64>,
-    /// The log has been opened. A restored snapshot means that entries are missing only if it is
-    /// restored after the log was opened.
+    /// The log has been opened. A snapshot that is restored before that is this coordinator's own.
+    /// A later one comes from the leader, and means that entries were skipped.
     is_open: Arc<AtomicBool>,
 }
 
@@ -67,11 +68,12 @@ impl RunsEntries {
         (runs_entries, receiver)
     }
 
-    /// Index of the last entry.
+    /// Log index of the last change of the runs database.
     pub(super) fn last(&self) -> u64 {
         self.last.load(Ordering::Relaxed)
     }
 
+    /// Records that the log has been opened.
     pub(super) fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
@@ -82,6 +84,7 @@ impl RunsEntries {
         let _ = self.entries.send(RunsEntry::Change { index, data });
     }
 
+    /// Records that a snapshot has replaced the state.
     pub(super) fn restored(&self) {
         if self.is_open.load(Ordering::Relaxed) {
             let _ = self.entries.send(RunsEntry::Skipped);

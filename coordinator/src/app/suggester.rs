@@ -26,14 +26,16 @@ enum SamplerRequest {
     Learn(LogIndex, Event),
     /// See [`leader::Action::Suggest`].
     Suggest {
+        /// The number of the trial that gets the first suggestion.
         first: u32,
         count: u32,
+        /// The last log index that the sampler must know.
         seen: LogIndex,
     },
 }
 
 struct SuggesterHandle {
-    jobs: Sender<SamplerRequest>,
+    requests: Sender<SamplerRequest>,
     thread: JoinHandle<()>,
 }
 
@@ -44,7 +46,7 @@ pub(super) struct Suggesters {
     inputs: mpsc::WeakSender<Input>,
     handles: BTreeMap<SweepId, SuggesterHandle>,
     /// Threads that get no more requests. Each thread ends after its current request.
-    ending: Vec<JoinHandle<()>>,
+    stopping_threads: Vec<JoinHandle<()>>,
 }
 
 impl Suggesters {
@@ -52,29 +54,31 @@ impl Suggesters {
         Suggesters {
             inputs,
             handles: BTreeMap::new(),
-            ending: Vec::new(),
+            stopping_threads: Vec::new(),
         }
     }
 
     /// Ends all samplers, because this coordinator does not lead.
     pub(super) fn clear(&mut self) {
-        let old = std::mem::take(&mut self.handles);
-        self.ending
-            .extend(old.into_values().map(|handle| handle.thread));
+        let handles = std::mem::take(&mut self.handles);
+        self.stopping_threads
+            .extend(handles.into_values().map(|handle| handle.thread));
     }
 
     /// Ends the sampler of a sweep. The next request for suggestions creates the sampler again.
     pub(super) fn remove(&mut self, sweep: SweepId) {
-        self.ending.retain(|thread| !thread.is_finished());
-        self.ending
-            .extend(self.handles.remove(&sweep).map(|handle| handle.thread));
+        self.stopping_threads.retain(|thread| !thread.is_finished());
+        if let Some(handle) = self.handles.remove(&sweep) {
+            self.stopping_threads.push(handle.thread);
+        }
     }
 
     pub(super) fn learn(&self, sweep: SweepId, index: LogIndex, event: Event) {
         self.send(sweep, SamplerRequest::Learn(index, event));
     }
 
-    /// Asks for suggestions. The main loop gets them as [`leader::Input::Suggested`].
+    /// Asks for `count` suggestions, with the arguments of [`leader::Action::Suggest`]. The main
+    /// loop gets them as [`leader::Input::Suggested`].
     pub(super) fn suggest(
         &mut self,
         cluster: &Cluster,
@@ -89,22 +93,25 @@ impl Suggesters {
         self.send(sweep, SamplerRequest::Suggest { first, count, seen });
     }
 
-    fn send(&self, sweep: SweepId, job: SamplerRequest) {
+    fn send(&self, sweep: SweepId, request: SamplerRequest) {
         if let Some(handle) = self.handles.get(&sweep) {
             // Sending fails only if the thread has ended because of a panic. The sweep's search has
             // then ended, too.
-            let _ = handle.jobs.send(job);
+            let _ = handle.requests.send(request);
         }
     }
 
     fn start(&mut self, sweep: SweepId, cluster: Cluster) {
-        let (jobs, queue) = channel();
+        let (requests, queue) = channel();
         let inputs = self.inputs.clone();
         let thread = std::thread::Builder::new()
             .name("sampler".into())
             .spawn(move || run_sampler(sweep, cluster, &queue, &inputs));
         match thread {
-            Ok(thread) => drop(self.handles.insert(sweep, SuggesterHandle { jobs, thread })),
+            Ok(thread) => drop(
+                self.handles
+                    .insert(sweep, SuggesterHandle { requests, thread }),
+            ),
             Err(error) => tracing::error!(
                 sweep = sweep.0, %error,
                 "cannot start the thread of a sampler: its sweep gets no trials until the coordinator is restarted"
@@ -112,13 +119,14 @@ impl Suggesters {
         }
     }
 
-    /// Ends all threads after their current jobs. The main loop's queue must be closed or drained.
+    /// Ends all threads after their current requests. The main loop's queue must be closed or
+    /// drained, or a thread could wait forever to send its suggestions.
     pub(super) fn stop(self) {
         let threads: Vec<_> = self
             .handles
             .into_values()
             .map(|handle| handle.thread)
-            .chain(self.ending)
+            .chain(self.stopping_threads)
             .collect();
         for thread in threads {
             if thread.join().is_err() {
@@ -126,6 +134,19 @@ impl Suggesters {
             }
         }
     }
+}
+
+/// The sampler of one sweep, on that sweep's thread.
+struct Sampler {
+    suggester: Suggester,
+    /// The log index of the state from which the sampler was rebuilt. The sampler already knows
+    /// all events up to this index.
+    rebuilt_at: LogIndex,
+}
+
+/// Runs `work`. Returns `None` if `work` panics.
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(work)).ok()
 }
 
 /// The thread of a sampler. `cluster` includes all events up to its last applied index.
@@ -136,34 +157,35 @@ fn run_sampler(
     inputs: &mpsc::WeakSender<Input>,
 ) {
     // `sampler` becomes `None` after a panic, because its state may then be invalid.
-    let sampler = catch_unwind(AssertUnwindSafe(|| {
+    let mut sampler = catch_panic(|| {
         let mut suggester = Suggester::new();
         suggester.rebuild_sweep(&cluster, sweep);
-        (suggester, cluster.applied())
-    }));
-
+        Sampler {
+            suggester,
+            rebuilt_at: cluster.applied(),
+        }
+    });
     drop(cluster);
-    let mut sampler = sampler.ok();
-    while let Ok(job) = queue.recv() {
-        let (first, count, seen) = match job {
+
+    while let Ok(request) = queue.recv() {
+        let (first, count, seen) = match request {
             SamplerRequest::Learn(index, event) => {
-                if let Some((mut suggester, rebuilt)) = sampler.take() {
-                    sampler = catch_unwind(AssertUnwindSafe(|| {
-                        if index > rebuilt {
-                            suggester.learn(sweep, index, &event);
+                if let Some(mut current) = sampler.take() {
+                    sampler = catch_panic(|| {
+                        if index > current.rebuilt_at {
+                            current.suggester.learn(sweep, index, &event);
                         }
-                        (suggester, rebuilt)
-                    }))
-                    .ok();
+                        current
+                    });
                 }
                 continue;
             }
             SamplerRequest::Suggest { first, count, seen } => (first, count, seen),
         };
 
-        let suggestions = sampler.as_ref().and_then(|(suggester, _)| {
-            catch_unwind(AssertUnwindSafe(|| suggester.suggest(sweep, first, count))).ok()
-        });
+        let suggestions = sampler
+            .as_ref()
+            .and_then(|sampler| catch_panic(|| sampler.suggester.suggest(sweep, first, count)));
         if suggestions.is_none() {
             sampler = None;
         }

@@ -6,25 +6,27 @@ use std::time::Instant;
 use bonfire_consensus::{Batch, DiskLog, LogError, LogStore, SnapshotFile};
 use prometheus_client::metrics::histogram::Histogram;
 
+/// A [`DiskLog`] that times its appends.
 pub(super) struct TimedLog {
     pub(super) log: DiskLog,
     /// Records the duration of each append (one write and one sync), in seconds.
     pub(super) seconds: Histogram,
-    pub(super) decoded: super::machine::Decoded,
+    /// Where a decoded snapshot is left for the main loop.
+    pub(super) predecoded: super::machine::PredecodedSnapshot,
 }
 
 impl LogStore for TimedLog {
     fn append(&mut self, batches: &[Batch]) -> Result<(), LogError> {
-        let began = Instant::now();
+        let start = Instant::now();
         self.log.append(batches)?;
-        self.seconds.observe(began.elapsed().as_secs_f64());
+        self.seconds.observe(start.elapsed().as_secs_f64());
 
-        let newest = batches
+        let newest_snapshot = batches
             .iter()
             .rev()
             .find_map(|batch| batch.snapshot_index().zip(batch.snapshot_state()));
-        if let Some((index, state)) = newest {
-            self.decoded.prepare(index, state);
+        if let Some((index, state)) = newest_snapshot {
+            self.predecoded.prepare(index, state);
         }
         Ok(())
     }

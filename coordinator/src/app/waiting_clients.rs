@@ -1,4 +1,5 @@
-//! Clients that wait for a trial of an external sweep.
+//! Clients that wait for a trial of an external sweep. The trials of such a sweep do not run on
+//! workers: clients ask for them, and run them themselves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -14,26 +15,40 @@ use super::input::{AppError, Input};
 
 pub(super) type AskReply = oneshot::Sender<Result<AskDocument, AppError>>;
 
+/// Identifies a request for a trial. A client that repeats its request uses the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AskKey {
+    pub(super) sweep: SweepId,
+    /// The request id.
+    pub(super) request: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    /// A new number for each call of [`App::ask_trial`]. Tells a repeated request from the first.
+    client: u64,
+    reply: AskReply,
+}
+
 /// The waiting clients. The leader limits their number.
 #[derive(Debug, Default)]
 pub(super) struct WaitingClients {
-    /// By sweep and request id: the number of the client, and where to send the answer.
-    waiting: BTreeMap<(SweepId, u64), (u64, AskReply)>,
+    waiting: BTreeMap<AskKey, Waiter>,
 }
 
 impl WaitingClients {
     /// Adds a client. If the client repeats a request, the earlier request is no longer answered.
-    pub(super) fn add(&mut self, key: (SweepId, u64), client: u64, reply: AskReply) {
-        self.waiting.insert(key, (client, reply));
+    pub(super) fn add(&mut self, key: AskKey, client: u64, reply: AskReply) {
+        self.waiting.insert(key, Waiter { client, reply });
     }
 
     /// Removes a client that no longer waits. Returns false if the client already has its answer,
-    /// or another client has replaced it.
-    pub(super) fn remove(&mut self, key: (SweepId, u64), client: u64) -> bool {
+    /// or if a repetition of its request has replaced it.
+    pub(super) fn remove(&mut self, key: AskKey, client: u64) -> bool {
         let is_waiting = self
             .waiting
             .get(&key)
-            .is_some_and(|(waiting, _)| *waiting == client);
+            .is_some_and(|waiter| waiter.client == client);
         is_waiting && self.waiting.remove(&key).is_some()
     }
 
@@ -41,16 +56,16 @@ impl WaitingClients {
         &mut self,
         cluster: &Cluster,
         leader: &Leader,
-        key: (SweepId, u64),
+        key: AskKey,
         answer: Answer,
     ) {
-        let Some((_, reply)) = self.waiting.remove(&key) else {
+        let Some(Waiter { reply, .. }) = self.waiting.remove(&key) else {
             return;
         };
 
         let document = match answer {
-            // If the trial has just ended or was given to another client, this client gets another
-            // trial when it asks again.
+            // There is no document if the trial has just ended or was given to another client.
+            // This client then gets `Busy`, asks again, and gets another trial.
             Answer::Given { trial, attempt } => {
                 let id = AttemptId { trial, attempt };
                 view::ask_document(cluster, leader, id).ok_or(AppError::Busy)
@@ -72,8 +87,8 @@ impl WaitingClients {
     /// Tells all waiting clients that this coordinator does not lead, so that they ask the new
     /// leader.
     pub(super) fn reject_all(&mut self) {
-        for (_, reply) in std::mem::take(&mut self.waiting).into_values() {
-            let _ = reply.send(Err(AppError::NotLeader));
+        for waiter in std::mem::take(&mut self.waiting).into_values() {
+            let _ = waiter.reply.send(Err(AppError::NotLeader));
         }
     }
 }
@@ -82,7 +97,7 @@ impl WaitingClients {
 /// trial.
 struct CancelOnDrop<'a> {
     app: &'a App,
-    key: (SweepId, u64),
+    key: AskKey,
     client: u64,
 }
 
@@ -90,8 +105,8 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let key = self.key;
         let client = self.client;
-        // If this fails because the main loop is busy, the client gets a trial, which is given to
-        // another client after its time limit.
+        // If the main loop is busy, the cancellation is lost, and the client is still assigned a
+        // trial. That trial is given to another client after its time limit.
         let _ = self.app.try_send(Input::CancelAskTrial { key, client });
     }
 }
@@ -105,7 +120,10 @@ impl App {
     ) -> Result<AskDocument, AppError> {
         let (reply, answer) = oneshot::channel();
         let client = self.next_client.fetch_add(1, Ordering::Relaxed);
-        let key = (sweep, request_id);
+        let key = AskKey {
+            sweep,
+            request: request_id,
+        };
         self.try_send(Input::AskTrial { key, client, reply })?;
 
         let cancel_on_drop = CancelOnDrop {

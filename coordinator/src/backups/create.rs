@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_store::{AtomicFile, LocalBlobs};
 
-use super::BEHIND;
+use super::LAG_REASON_FILE;
 use super::files::{self, BLOBS, RUNS_FILES, TRACKER, TRIES_MAX};
 use super::gaps::Gaps;
 use crate::blobs::backup::{Backup, Replayed, drop_later_reports, replay};
@@ -28,10 +28,10 @@ const BLOB_PAUSE: Duration = Duration::from_millis(500);
 pub struct Created {
     pub gaps: Gaps,
     /// The other coordinators do not know yet that they must retain the backup's blobs in the
-    /// store.
+    /// object store.
     pub is_unannounced: bool,
-    /// Why the store could not be checked for missing files. A failed check is not a gap, because a
-    /// backup needs no credentials.
+    /// Why the object store could not be checked for missing files. This does not count among the
+    /// `gaps`, because a backup must work without credentials for the object store.
     pub store_problem: Option<String>,
     /// The sources of datasets that are read in place. No backup contains their files.
     pub in_place: BTreeSet<String>,
@@ -40,7 +40,7 @@ pub struct Created {
 /// Writes the backup, even if the backup is incomplete: it may be all that is left of a fleet.
 /// Blocks on disk I/O.
 ///
-/// - `scratch`: an empty folder on the disk of `data`, so that blobs can be linked.
+/// - `scratch`: an empty folder on the disk of `data`, so that blobs can be hard-linked.
 /// - `step`: receives each step as it begins, so that users can see what takes long.
 ///
 /// # Errors
@@ -60,12 +60,12 @@ pub async fn create_backup(
     let mut backup = Backup::begin(data)?;
 
     step("waiting for the lock of the database of runs, and copying it and the log");
-    let state = copy_moment(&backup, data, &copy)?;
+    let state = copy_snapshot(&backup, data, &copy)?;
     let references = state.references().map_err(io::Error::other)?;
-    let gets_more = has_others(data) && caught_up.is_ok();
+    let may_receive_more = has_others(data) && caught_up.is_ok();
 
     step("checking that no file is missing");
-    let mut missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
+    let mut missing = wait_for_blobs(data, &copy, &references, may_receive_more).await?;
 
     let mut store_problem = None;
     if let Some(address) = store_of(data) {
@@ -78,29 +78,28 @@ pub async fn create_backup(
     let mut gaps = Gaps::default();
     let tracker = copy.join(TRACKER);
     match caught_up {
-        // Merging reads all segments.
+        // Nothing is merged if a segment is missing, because merging reads all segments.
         Ok(reports) if reports.is_empty() || !missing.segments.is_empty() => {}
         Ok(reports) => {
             let blobs = LocalBlobs::open(&copy.join(BLOBS)).map_err(io::Error::other)?;
             merge(&tracker, &blobs, &state.cluster, reports).map_err(io::Error::other)?;
             drop_later_reports(&tracker, &state.cluster).map_err(io::Error::other)?;
         }
-        Err(behind) => {
-            gaps.add_behind(&behind.to_string());
-            fs::write(copy.join(BEHIND), behind.to_string())?;
+        Err(reason) => {
+            gaps.add_missed_changes(&reason.to_string());
+            fs::write(copy.join(LAG_REASON_FILE), reason.to_string())?;
         }
     }
 
-    let added = gaps.add_files(&state, &missing, "");
-    added.map_err(io::Error::other)?;
+    gaps.add_files(&state, &missing, "")
+        .map_err(io::Error::other)?;
 
     let library = state.cluster.library();
-    let versions = library
+    let in_place = library
         .datasets()
         .values()
         .flatten()
-        .filter_map(|version| library.version(*version));
-    let in_place = versions
+        .filter_map(|version| library.version(*version))
         .filter_map(|manifest| manifest.tree?.place.and(Some(manifest.source)))
         .collect();
     drop(state); // closes the database
@@ -121,7 +120,7 @@ pub async fn create_backup(
 
 /// Copies a consistent snapshot of `data` to the folder `copy`. Retries on failure, because the
 /// copy is unreadable if the log grew past the position that was being copied.
-fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed> {
+fn copy_snapshot(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed> {
     let mut tries = 1;
     loop {
         let copied = files::copy_files(backup, data, copy).and_then(|()| {
@@ -130,7 +129,7 @@ fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed
             Ok(state)
         });
         match copied {
-            // A coordinator that hangs keeps its lock.
+            // A coordinator that hangs keeps its lock, so another try would time out, too.
             Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
             Err(_) if tries < TRIES_MAX => tries += 1,
             result => return result,
@@ -139,18 +138,19 @@ fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed
     }
 }
 
-/// Returns the blobs that `copy` still lacks after waiting. `gets_more` says that the coordinator
-/// is in a group. A blob is acknowledged when a majority has it, so this coordinator may still be
-/// copying the blob.
+/// Returns the blobs that `copy` still lacks after waiting.
+///
+/// `may_receive_more` says that the coordinator is in a group. A blob is acknowledged when a
+/// majority has it, so this coordinator may still be copying the blob.
 async fn wait_for_blobs(
     data: &Path,
     copy: &Path,
     references: &References,
-    gets_more: bool,
+    may_receive_more: bool,
 ) -> io::Result<References> {
     let has_store = store_of(data).is_some();
-    let mut fewest = usize::MAX;
-    let mut since = Instant::now();
+    let mut fewest_missing = usize::MAX;
+    let mut last_progress = Instant::now();
     loop {
         let missing = references.missing_on_disk(has_store, |area, digest| {
             let folder = if area == Area::Blobs {
@@ -161,11 +161,11 @@ async fn wait_for_blobs(
             copy.join(folder).join(digest.hex()).exists()
         });
 
-        if missing.count() < fewest {
-            fewest = missing.count();
-            since = Instant::now();
+        if missing.count() < fewest_missing {
+            fewest_missing = missing.count();
+            last_progress = Instant::now();
         }
-        if fewest == 0 || !gets_more || since.elapsed() > BLOB_TIMEOUT {
+        if fewest_missing == 0 || !may_receive_more || last_progress.elapsed() > BLOB_TIMEOUT {
             return Ok(missing);
         }
         tokio::time::sleep(BLOB_PAUSE).await;

@@ -2,8 +2,8 @@
 //!
 //! While deletions are blocked, the log and the database of runs are copied as one consistent
 //! snapshot. Metrics and blobs are copied afterwards, so that the copy has everything that the log
-//! and the database refer to. Blobs are also linked beforehand, because a coordinator of an earlier
-//! version does not pause its deletions.
+//! and the database refer to. Blobs are also hard-linked beforehand, because a coordinator of an
+//! earlier version does not pause its deletions.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,12 +37,12 @@ pub(super) const RUNS_FILES: &str = "runs/files";
 const SPARE: &str = "spare.log";
 /// Extension of files that are written at a clean shutdown. These files would not match a copy that
 /// is made while the coordinator runs.
-const SHUTDOWN: &str = "note";
+const SHUTDOWN_EXTENSION: &str = "note";
 /// Extension of incomplete uploads.
-const UPLOAD: &str = "part";
+const UPLOAD_EXTENSION: &str = "part";
 /// Maximum number of attempts to copy a folder whose files change.
 pub(super) const TRIES_MAX: u32 = 10;
-const COMPRESSION: i32 = 1;
+const ZSTD_LEVEL: i32 = 1;
 
 pub(super) fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Result<()> {
     for folder in [LOG, TRACKER, BLOBS, RUNS_FILES] {
@@ -53,7 +53,8 @@ pub(super) fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Resul
     let journals = names(&data.join(TRACKER))?;
     backup.copy_runs_with(copy, || copy_growing(&data.join(LOG), &copy.join(LOG)))?;
     copy_growing(&data.join(TRACKER), &copy.join(TRACKER))?;
-    // A journal that is gone has become a segment, which the copy of the log may not know.
+    // A journal that is gone has become a segment. The copied log may not know that segment, so
+    // the backup would lack its metrics.
     if !journals.is_subset(&names(&copy.join(TRACKER))?) {
         return Err(keeps_changing(&data.join(TRACKER)));
     }
@@ -67,15 +68,17 @@ pub(super) fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Resul
 
 /// Adds the blobs that `copy` does not have yet.
 pub(super) fn link_all(data: &Path, copy: &Path) -> io::Result<()> {
-    let mut folders = [BLOBS, RUNS_FILES]
-        .into_iter()
-        .filter(|folder| data.join(folder).exists());
-    folders.try_for_each(|folder| link_blobs(&data.join(folder), &copy.join(folder)))
+    for folder in [BLOBS, RUNS_FILES] {
+        if data.join(folder).exists() {
+            link_blobs(&data.join(folder), &copy.join(folder))?;
+        }
+    }
+    Ok(())
 }
 
 /// Packs a folder into a file with a checksum.
 pub(super) fn write(copy: &Path, output: AtomicFile) -> io::Result<()> {
-    let mut encoder = zstd::Encoder::new(output, COMPRESSION)?;
+    let mut encoder = zstd::Encoder::new(output, ZSTD_LEVEL)?;
     encoder.include_checksum(true)?;
     let mut archive = tar::Builder::new(encoder);
     // Otherwise a file without blocks, as small files are on some file systems, becomes zeros.
@@ -92,8 +95,12 @@ fn names(folder: &Path) -> io::Result<BTreeSet<String>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let ending = name.rsplit('.').next().unwrap_or_default();
-        if entry.file_type()?.is_file() && name != SPARE && ending != SHUTDOWN && ending != UPLOAD {
+        let extension = name.rsplit('.').next().unwrap_or_default();
+        if entry.file_type()?.is_file()
+            && name != SPARE
+            && extension != SHUTDOWN_EXTENSION
+            && extension != UPLOAD_EXTENSION
+        {
             names.insert(name);
         }
     }
@@ -104,12 +111,13 @@ fn names(folder: &Path) -> io::Result<BTreeSet<String>> {
 /// otherwise.
 fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     for name in names(from)? {
-        let old = from.join(&name);
-        let new = to.join(&name);
-        if new.exists() {
+        let source = from.join(&name);
+        let target = to.join(&name);
+        if target.exists() {
             continue;
         }
-        let linked = fs::hard_link(&old, &new).or_else(|_| fs::copy(&old, &new).map(drop));
+        let linked =
+            fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop));
         match linked {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {} // a blob that was deleted meanwhile is not needed
@@ -122,8 +130,8 @@ fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
 /// meantime.
 fn copy_growing(from: &Path, to: &Path) -> io::Result<()> {
     for _ in 0..TRIES_MAX {
-        let found = names(from)?;
-        let copied = found
+        let names_before = names(from)?;
+        let copied = names_before
             .iter()
             .try_for_each(|name| fs::copy(from.join(name), to.join(name)).map(drop));
         let is_deleted = copied
@@ -131,7 +139,7 @@ fn copy_growing(from: &Path, to: &Path) -> io::Result<()> {
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         if !is_deleted {
             copied?;
-            if names(from)? == found {
+            if names(from)? == names_before {
                 return Ok(());
             }
         }

@@ -46,13 +46,15 @@ impl Gaps {
         Ok(())
     }
 
-    pub(super) fn add_behind(&mut self, reason: &str) {
+    /// Notes that the backed-up coordinator could not catch up with the other coordinators.
+    pub(super) fn add_missed_changes(&mut self, reason: &str) {
         self.lacks.push(format!(
             "the latest changes of the other coordinators, if there are any: at the backup, {reason}"
         ));
     }
 }
 
+/// The names of the models, datasets, checkpoints and so on to which `files` belong.
 fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError> {
     let cluster = &state.cluster;
     let library = state.cluster.library();
@@ -66,12 +68,14 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
             names.push(format!("file {path}"));
         }
     }
-
     names.sort_by_key(|name| !name.starts_with("file registered/"));
-    let mut check = |digests: Vec<Digest>, name: &dyn Fn() -> String| {
+
+    let mut name_if_lacking = |digests: Vec<Digest>, name: &dyn Fn() -> String| {
         let lacking: BTreeSet<&Digest> =
             digests.iter().filter(|d| files.blobs.contains(d)).collect();
-        names.extend((!lacking.is_empty()).then(name));
+        if !lacking.is_empty() {
+            names.push(name());
+        }
         for digest in lacking {
             unnamed.remove(digest);
         }
@@ -80,38 +84,38 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
     for (name, versions) in library.datasets() {
         for manifest in versions.iter().filter_map(|v| library.version(*v)) {
             let digests = manifest.files.iter().map(|file| file.blob.digest).collect();
-            check(digests, &|| {
+            name_if_lacking(digests, &|| {
                 format!("dataset {name}@{}", manifest.version.short())
             });
         }
     }
 
     for sweep in cluster.sweeps() {
-        check(sweep.spec.blobs(), &|| {
+        name_if_lacking(sweep.spec.blobs(), &|| {
             format!("files of the spec of {}", sweep.name)
         });
         for trial in sweep.trials() {
             let label = || sweep.label_of(trial.number);
             for checkpoint in &trial.checkpoints {
                 let digests = checkpoint.blobs().map(|blob| blob.digest).collect();
-                check(digests, &|| {
+                name_if_lacking(digests, &|| {
                     format!("checkpoint {}@{}", label(), checkpoint.step)
                 });
             }
             for set in sweep.outputs(trial.number) {
                 for (name, blob) in &set.files.entries {
-                    check(vec![blob.digest], &|| {
+                    name_if_lacking(vec![blob.digest], &|| {
                         format!("artifact {name} of {}", label())
                     });
                 }
                 let packed = set.files.blobs().skip(set.files.entries.len());
-                check(packed.map(|blob| blob.digest).collect(), &|| {
+                name_if_lacking(packed.map(|blob| blob.digest).collect(), &|| {
                     format!("artifacts of {}", label())
                 });
             }
             let artifacts = library.artifacts(sweep.id_of(trial.number));
             for (name, artifact) in artifacts.into_iter().flatten() {
-                check(vec![artifact.blob.digest], &|| {
+                name_if_lacking(vec![artifact.blob.digest], &|| {
                     format!("artifact {name} of {}", label())
                 });
             }

@@ -1,5 +1,8 @@
 //! Makes the copy of a data directory a consistent snapshot of the fleet, while a coordinator may
 //! be running in that directory. The caller copies the files.
+//!
+//! Blobs in an object store are not copied. Instead, the backup writes a list of the blobs that the
+//! object store must retain. A coordinator publishes this list by moving it to the object store.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,11 +23,12 @@ use crate::config::error::{RunError, StartError};
 use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
 
-/// How long to try to get a lock between two transactions or deletions of the coordinator, and the
-/// pause between two tries.
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
-const FREEZE_PAUSE: Duration = Duration::from_micros(200);
-/// How long to wait for a coordinator of a group to move a list of retained blobs to the store.
+/// How long to try to get a lock. The coordinator frees it only between two transactions or
+/// deletions.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two tries to get a lock.
+const LOCK_RETRY_PAUSE: Duration = Duration::from_micros(200);
+/// How long to wait for a coordinator of a group to publish a list of retained blobs.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
@@ -32,9 +36,9 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Backup {
     data: PathBuf,
-    /// The name of the backup's list of blobs, if the fleet has a store and the list is not written
-    /// yet.
-    name: Option<String>,
+    /// The name of the backup's list of retained blobs. `None` if the fleet has no object store,
+    /// and once the list is written.
+    list_name: Option<String>,
     _locks: Vec<File>,
 }
 
@@ -55,13 +59,13 @@ impl Backup {
             .filter_map(|dir| hold_deletions(dir).transpose());
         let backup = Backup {
             data: data.to_owned(),
-            name: store_of(data)
+            list_name: store_of(data)
                 .map(|_| retained_blobs::new_name())
                 .transpose()?,
             _locks: locks.collect::<io::Result<_>>()?,
         };
 
-        if let Some(name) = &backup.name {
+        if let Some(name) = &backup.list_name {
             retained_blobs::write(data, name, None).map_err(io::Error::other)?;
             backup.wait_until_published();
         }
@@ -84,45 +88,47 @@ impl Backup {
         }
 
         let reader = bonfire_records::open_reader(&from).map_err(io::Error::other)?;
-        let frozen = freeze(&from)?;
-        let begun = reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema");
-        begun.map_err(io::Error::other)?;
+        let write_lock = lock_database(&from)?;
+        reader
+            .execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")
+            .map_err(io::Error::other)?;
         copy_log()?;
-        drop(frozen);
+        drop(write_lock);
 
         let to = copy.join("runs").join(DATABASE);
-        let copied = reader.backup(
-            rusqlite::MAIN_DB,
-            to,
-            None::<fn(rusqlite::backup::Progress)>,
-        );
-        copied.map_err(io::Error::other)
+        reader
+            .backup(
+                rusqlite::MAIN_DB,
+                to,
+                None::<fn(rusqlite::backup::Progress)>,
+            )
+            .map_err(io::Error::other)
     }
 
-    /// Makes the store retain the blobs that the backup in `copy` refers to. Returns false if the
-    /// other coordinators cannot see that list yet.
+    /// Makes the object store retain the blobs that the backup in `copy` refers to. Returns false
+    /// if the other coordinators cannot see the list of these blobs yet.
     ///
     /// # Errors
     /// The list of the blobs cannot be written.
     pub(crate) fn finish(&mut self, copy: &Path, references: &References) -> io::Result<bool> {
-        let Some(name) = &self.name else {
+        let Some(name) = &self.list_name else {
             return Ok(true);
         };
         for data in [copy, &self.data] {
             retained_blobs::write(data, name, Some(references)).map_err(io::Error::other)?;
         }
-        self.name = None;
+        self.list_name = None;
         Ok(self.wait_until_published())
     }
 
     /// Returns whether every coordinator that deletes blobs can see the lists of retained blobs. A
     /// standalone coordinator always can, because it also looks in its data directory.
     fn wait_until_published(&self) -> bool {
-        let began = Instant::now();
+        let start = Instant::now();
         while is_joined(&self.data)
             && !retained_blobs::pending(&self.data).is_ok_and(|p| p.is_empty())
         {
-            if began.elapsed() > PUBLISH_TIMEOUT
+            if start.elapsed() > PUBLISH_TIMEOUT
                 || !self.data.join(crate::config::data_dir::ADDRESS).exists()
             {
                 return false;
@@ -136,7 +142,7 @@ impl Backup {
 impl Drop for Backup {
     /// A failed backup retains no blobs.
     fn drop(&mut self) {
-        if let Some(name) = &self.name {
+        if let Some(name) = &self.list_name {
             // If this write fails, all blobs are retained for an hour.
             let _ = retained_blobs::write(&self.data, name, Some(&References::default()));
         }
@@ -145,19 +151,19 @@ impl Drop for Backup {
 
 /// Blocks the deletion of blobs in a folder until the returned lock is dropped.
 fn hold_deletions(dir: &Path) -> io::Result<Option<File>> {
-    let began = Instant::now();
+    let start = Instant::now();
     loop {
         match LocalBlobs::hold_deletions(dir) {
             Ok(lock) => return Ok(lock),
-            Err(_) if began.elapsed() < FREEZE_TIMEOUT => std::thread::sleep(FREEZE_PAUSE),
-            Err(_) => return Err(stays_locked(dir)),
+            Err(_) if start.elapsed() < LOCK_TIMEOUT => std::thread::sleep(LOCK_RETRY_PAUSE),
+            Err(_) => return Err(lock_timeout_error(dir)),
         }
     }
 }
 
-fn stays_locked(path: &Path) -> io::Error {
+fn lock_timeout_error(path: &Path) -> io::Error {
     let path = path.display();
-    let seconds = FREEZE_TIMEOUT.as_secs();
+    let seconds = LOCK_TIMEOUT.as_secs();
     let text = format!(
         "{path} is still locked after {seconds} s: end the coordinator if it hangs, or wait until another backup has ended"
     );
@@ -165,9 +171,9 @@ fn stays_locked(path: &Path) -> io::Error {
 }
 
 /// Blocks other writers of a database until the returned connection is dropped.
-fn freeze(path: &Path) -> io::Result<Connection> {
+fn lock_database(path: &Path) -> io::Result<Connection> {
     let connection = Connection::open(path).map_err(io::Error::other)?;
-    let began = Instant::now();
+    let start = Instant::now();
     // SQLite's own pauses are too long to find a gap between the transactions of a busy
     // coordinator.
     connection
@@ -177,12 +183,12 @@ fn freeze(path: &Path) -> io::Result<Connection> {
     loop {
         match connection.execute_batch("BEGIN IMMEDIATE") {
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-                if began.elapsed() > FREEZE_TIMEOUT {
-                    return Err(stays_locked(path));
+                if start.elapsed() > LOCK_TIMEOUT {
+                    return Err(lock_timeout_error(path));
                 }
-                std::thread::sleep(FREEZE_PAUSE);
+                std::thread::sleep(LOCK_RETRY_PAUSE);
             }
-            begun => return begun.map(|()| connection).map_err(io::Error::other),
+            result => return result.map(|()| connection).map_err(io::Error::other),
         }
     }
 }
@@ -206,8 +212,9 @@ pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
     let (_, recovered) = DiskLog::open(&data.join("log")).map_err(StartError::Log)?;
     let (runs_entries, mut entries) = RunsEntries::new(Default::default());
     let mut machine = ClusterMachine::new(Some(runs_entries));
-    let replayed = recovered.replay(&mut machine);
-    let index = replayed.map_err(|e| RunError::Fatal(e.to_string()))?;
+    let index = recovered
+        .replay(&mut machine)
+        .map_err(|e| RunError::Fatal(e.to_string()))?;
     if let Some((index, error)) = machine.unreadable() {
         let error = error.to_string();
         return Err(RunError::Entry { index, error }.into());
@@ -222,13 +229,13 @@ pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
     Ok(Replayed { cluster, index, db })
 }
 
-/// Removes the reports of attempts that began after the end of the log, because a restored fleet
-/// reuses the numbers of these attempts.
+/// Removes the reports of attempts that the copied log does not know, because they began later. A
+/// restored fleet reuses the numbers of these attempts, and would take the reports for its own.
 pub(crate) fn drop_later_reports(
     dir: &Path,
     cluster: &Cluster,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let is_known = |batch: &&ReportBatch| {
+    let is_in_log = |batch: &&ReportBatch| {
         cluster.trial(batch.trial).is_some_and(|trial| {
             let mut attempts = trial.history.iter().map(|record| record.attempt);
             batch.attempt <= trial.attempt || attempts.any(|attempt| batch.attempt <= attempt)
@@ -240,11 +247,11 @@ pub(crate) fn drop_later_reports(
             continue;
         };
         let (_, batches) = Journal::open(dir, number)?;
-        let known: Vec<&ReportBatch> = batches.iter().filter(is_known).collect();
-        if known.len() < batches.len() {
+        let logged_batches: Vec<&ReportBatch> = batches.iter().filter(is_in_log).collect();
+        if logged_batches.len() < batches.len() {
             let mut journal = Journal::create(dir, number)?;
-            if !known.is_empty() {
-                journal.append(known)?;
+            if !logged_batches.is_empty() {
+                journal.append(logged_batches)?;
             }
         }
     }

@@ -1,6 +1,8 @@
-//! Garbage collection of blobs. Deletes blobs that nothing refers to any more, and after an hour
-//! also blobs that nothing ever referred to (orphans). Also deletes files that no run refers to, if
-//! they are older than an hour.
+//! Garbage collection of blobs. It deletes:
+//!
+//! - blobs that nothing refers to any more
+//! - blobs that nothing ever referred to (orphans), after an hour
+//! - artifacts that no MLflow run refers to, after an hour
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +31,8 @@ use crate::tracking::tracker::{Tracker, TrackerRequest};
 const MARKED_BLOBS_MAX: usize = 1_000;
 /// Maximum time between two searches for orphans.
 const ORPHAN_CHECK_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// While an upload may be in progress, orphans stay for at most this multiple of their usual age:
-/// by default three days, enough for 2 TiB at 100 Mbit/s.
+/// While an upload may be in progress, orphans stay longer, up to this multiple of `orphan_age`. By
+/// default that is three days, enough for 2 TiB at 100 Mbit/s.
 const UPLOAD_AGE_FACTOR: u32 = 72;
 /// Time before a failed deletion is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -86,8 +88,8 @@ impl Janitor {
     }
 
     async fn delete(&self, chunks: &[Digest]) {
-        // After this wait, any deployment whose blobs were checked before they were marked for
-        // deletion is in the database.
+        // A deployment may have checked its blobs just before they were marked for deletion. After
+        // this wait, such a deployment is in the database.
         self.blobs.checks.wait_for_all().await;
         let needed = loop {
             match self.users.runs.read(references::uncounted).await {
@@ -98,16 +100,20 @@ impl Janitor {
         };
 
         // Blobs that a deployment needs stay. They become orphans when nothing needs them any more.
-        let unused = chunks.iter().filter(|digest| !needed.contains(digest));
-        let chunks: &[Digest] = &unused.copied().collect::<Vec<_>>();
+        let unused: Vec<Digest> = chunks
+            .iter()
+            .filter(|digest| !needed.contains(digest))
+            .copied()
+            .collect();
 
         loop {
             let blobs = self.blobs.local.clone();
-            let all = chunks.to_vec();
-            let done = spawn_blocking(move || all.iter().try_for_each(|d| blobs.delete(*d))).await;
-            match done {
-                Ok(Ok(())) if self.delete_from_store(chunks).await => {
-                    self.metrics.blobs_deleted.inc_by(chunks.len() as u64);
+            let digests = unused.clone();
+            let result =
+                spawn_blocking(move || digests.iter().try_for_each(|d| blobs.delete(*d))).await;
+            match result {
+                Ok(Ok(())) if self.delete_from_store(&unused).await => {
+                    self.metrics.blobs_deleted.inc_by(unused.len() as u64);
                     return;
                 }
                 Ok(Ok(())) => {}
@@ -118,14 +124,16 @@ impl Janitor {
         }
     }
 
-    /// Returns whether the blobs are gone, or there is no store.
+    /// Returns true if the blobs are gone from the object store, or if there is no object store.
     async fn delete_from_store(&self, chunks: &[Digest]) -> bool {
         let Some(store) = &self.blobs.store else {
             return true;
         };
-        let deleted = store.delete_marked(&self.users, chunks).await;
-        let report = |fault: &StoreFault| store.report(&fault.to_string());
-        deleted.inspect_err(report).is_ok()
+        store
+            .delete_marked(&self.users, chunks)
+            .await
+            .inspect_err(|fault| store.report(&fault.to_string()))
+            .is_ok()
     }
 
     /// Regularly deletes orphans until the coordinator stops.
@@ -155,7 +163,7 @@ impl Janitor {
         if let Some(store) = &self.blobs.store {
             let now_ms = self.clock.milliseconds();
             match store
-                .clean_up(&self.users, now_ms, self.age_beyond_outputs())
+                .clean_up(&self.users, now_ms, self.orphan_age_with_uploads())
                 .await
             {
                 Ok(orphans) => self.mark_for_deletion(&orphans).await,
@@ -166,21 +174,24 @@ impl Janitor {
 
     /// The usual age of orphans, plus the duration of the oldest running upload of outputs. The
     /// uploading attempt may have ended, so the cluster state does not show the upload.
-    fn age_beyond_outputs(&self) -> Duration {
-        let longest = self.blobs.reservations.longest(std::time::Instant::now());
+    fn orphan_age_with_uploads(&self) -> Duration {
+        let longest = self
+            .blobs
+            .reservations
+            .oldest_upload_age(std::time::Instant::now());
         self.orphan_age.saturating_add(longest)
     }
 
     /// The time up to which uploads count as finished, in milliseconds since 1970. A newer file may
     /// belong to a model that is being registered.
-    pub(crate) fn uploads_finished(&self) -> i64 {
+    pub(crate) fn upload_cutoff_ms(&self) -> i64 {
         let age_ms = self.orphan_age.as_secs().saturating_mul(1_000);
         self.clock.milliseconds().saturating_sub_unsigned(age_ms)
     }
 
     /// Removes the files of deleted versions of registered models from the database.
     async fn remove_model_files(&self) -> Result<(), RunsError> {
-        let before = self.uploads_finished();
+        let before = self.upload_cutoff_ms();
         let unused = self
             .users
             .runs
@@ -203,15 +214,16 @@ impl Janitor {
             return Ok(()); // the coordinator stops
         };
         let blobs = self.blobs.local.clone();
-        let age = age_of_orphans(&cluster, system_time(), self.age_beyond_outputs());
+        let age = age_of_orphans(&cluster, system_time(), self.orphan_age_with_uploads());
         let used = References::read(cluster.clone(), &self.users.runs)
             .await
             .map_err(StoreFault::unavailable)?;
-        let found =
-            spawn_blocking(move || orphans(&blobs, &cluster, &used, SystemTime::now(), age)).await;
-        let orphans = found
-            .unwrap_or_else(|_| Ok(vec![]))
-            .map_err(StoreFault::unavailable)?;
+
+        let orphans =
+            spawn_blocking(move || orphans(&blobs, &cluster, &used, SystemTime::now(), age))
+                .await
+                .unwrap_or_else(|_| Ok(vec![]))
+                .map_err(StoreFault::unavailable)?;
         self.mark_for_deletion(&orphans).await;
         Ok(())
     }
@@ -263,21 +275,28 @@ pub(crate) async fn delete_orphans_as_follower(
     }
 }
 
-/// The age from which a blob that nothing refers to is an orphan. `usual` is that age while no
-/// trial runs.
+/// The age at which an unreferenced blob becomes an orphan. `usual` is the result while no trial
+/// runs.
 ///
 /// The upload of a large checkpoint takes hours, and nothing refers to its chunks before the upload
-/// is complete. An upload may have begun right after the last checkpoint of any running trial, so
-/// the age counts from that checkpoint.
+/// is complete. Any running trial may have begun an upload right after its last checkpoint. So the
+/// time since the earliest of these checkpoints is added to `usual`.
 pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) -> Duration {
-    let attempts = cluster.workers().flat_map(|worker| worker.attempts());
-    let begins = attempts.filter_map(|(_, id)| {
-        let sweep = cluster.sweep(id.trial.sweep)?;
-        let trial = cluster.current(id).filter(|_| !sweep.spec.is_server())?;
-        let written = trial.checkpoints.iter().map(|c| c.written);
-        written.chain([trial.history.last()?.started]).max()
-    });
-    let upload_ms = begins.min().map_or(0, |at| now.0.saturating_sub(at.0));
+    let earliest_upload_start = cluster
+        .workers()
+        .flat_map(|worker| worker.attempts())
+        .filter_map(|(_, id)| {
+            let sweep = cluster.sweep(id.trial.sweep)?;
+            let trial = cluster.current(id)?;
+            if sweep.spec.is_server() {
+                return None;
+            }
+            let written = trial.checkpoints.iter().map(|c| c.written);
+            written.chain([trial.history.last()?.started]).max()
+        })
+        .min();
+
+    let upload_ms = earliest_upload_start.map_or(0, |start| now.0.saturating_sub(start.0));
     let age = usual.saturating_add(Duration::from_millis(upload_ms));
     age.min(usual.saturating_mul(UPLOAD_AGE_FACTOR))
 }
@@ -296,14 +315,14 @@ fn orphans(
         let is_old = now
             .duration_since(listed.modified)
             .is_ok_and(|since| since >= age);
-        let is_known = used.has(Area::Blobs, &listed.digest)
+        let is_used_or_marked = used.has(Area::Blobs, &listed.digest)
             || cluster
                 .library()
                 .blobs()
                 .is_marked_for_deletion(&listed.digest);
         if listed.part && is_old {
             blobs.delete_part(listed.digest);
-        } else if is_old && !is_known && !listed.part {
+        } else if is_old && !is_used_or_marked && !listed.part {
             orphans.insert(listed.digest);
         }
     }

@@ -15,7 +15,7 @@ use crate::replication::replicator::{BlobStore, Replicator};
 use crate::tracking::runs::Runs;
 
 /// Minimum time between two checks.
-const PAUSE: Duration = Duration::from_secs(2);
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The pause between two checks is at least this many times as long as a check, which is slow if
 /// there are many blobs. The time for copying does not count: otherwise an hour of copying would
 /// delay the next check by two days.
@@ -32,14 +32,16 @@ pub(crate) struct BlobStores {
 
 /// Digests of blobs, and the paths at which to store them.
 type MissingBlobs = Vec<(Digest, PathBuf)>;
-type Missing = [(BlobStore, MissingBlobs); 2];
+type MissingByStore = [(BlobStore, MissingBlobs); 2];
 
 fn missing_from(
     store: &LocalBlobs,
     referenced_digests: impl Iterator<Item = Digest>,
 ) -> MissingBlobs {
-    let missing = referenced_digests.filter(|digest| store.size(*digest).is_none());
-    missing.map(|digest| (digest, store.path(digest))).collect()
+    referenced_digests
+        .filter(|digest| store.size(*digest).is_none())
+        .map(|digest| (digest, store.path(digest)))
+        .collect()
 }
 
 impl BlobStores {
@@ -55,7 +57,7 @@ impl BlobStores {
     ///
     /// # Errors
     /// The database of runs cannot be read.
-    pub(crate) async fn missing(&self, cluster: Cluster) -> Result<Missing, String> {
+    pub(crate) async fn missing(&self, cluster: Cluster) -> Result<MissingByStore, String> {
         let used = if self.has_object_store {
             let segments = cluster.library().segments().values();
             References {
@@ -63,16 +65,17 @@ impl BlobStores {
                 ..References::default()
             }
         } else {
-            let used = References::read(cluster, &self.runs).await;
-            used.map_err(|e| e.to_string())?
+            References::read(cluster, &self.runs)
+                .await
+                .map_err(|e| e.to_string())?
         };
 
         let blobs = self.blobs.clone();
         let files = self.runs.files().clone();
         let result = tokio::task::spawn_blocking(move || {
-            let of_fleet = used.segments.into_iter().chain(used.blobs);
+            let fleet_digests = used.segments.into_iter().chain(used.blobs);
             [
-                (BlobStore::Fleet, missing_from(&blobs, of_fleet)),
+                (BlobStore::Fleet, missing_from(&blobs, fleet_digests)),
                 (
                     BlobStore::Runs,
                     missing_from(&files, used.files.into_iter()),
@@ -83,15 +86,18 @@ impl BlobStores {
     }
 
     /// Like [`BlobStores::missing`], for the current state.
-    pub(crate) async fn missing_now(&self, app: &App) -> Result<Missing, String> {
+    pub(crate) async fn missing_now(&self, app: &App) -> Result<MissingByStore, String> {
         let cluster = app.snapshot().await.map_err(|e| e.to_string())?;
         self.missing(cluster).await
     }
 }
 
-/// Copies missing blobs. Returns the blobs that could not be copied, like
-/// [`Replicator::fetch_blobs`].
-pub(crate) async fn fetch(missing: Missing, replicator: &Replicator) -> Vec<(Digest, usize)> {
+/// Copies missing blobs. Returns each blob that could not be copied, with the number of peers that
+/// lack it, too. See [`Replicator::fetch_blobs`].
+pub(crate) async fn fetch(
+    missing: MissingByStore,
+    replicator: &Replicator,
+) -> Vec<(Digest, usize)> {
     let mut unavailable = Vec::new();
     for (store, missing) in missing {
         if !missing.is_empty() {
@@ -107,29 +113,33 @@ pub(crate) async fn fetch(missing: Missing, replicator: &Replicator) -> Vec<(Dig
 
 /// The digests of all missing blobs.
 pub(crate) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
-    let all = missing.iter().flat_map(|(_, missing)| missing);
-    all.map(|(digest, _)| *digest).collect()
+    missing
+        .iter()
+        .flat_map(|(_, blobs)| blobs)
+        .map(|(digest, _)| *digest)
+        .collect()
 }
 
 /// Regularly copies missing blobs. Never returns.
 ///
-/// - `has_had_all`: is set once this coordinator only lacks blobs that all other coordinators lack,
-///   too.
+/// Sets `has_caught_up` once no other coordinator has any of the blobs that are still missing.
 pub(crate) async fn fetch_missing_regularly(
     stores: BlobStores,
     app: App,
     replicator: Replicator,
-    has_had_all: Arc<AtomicBool>,
+    has_caught_up: Arc<AtomicBool>,
 ) {
     loop {
         let start = Instant::now();
         let missing = stores.missing_now(&app).await;
-        let pause = PAUSE.max(start.elapsed() * PAUSE_FACTOR);
+        let pause = CHECK_PAUSE_MIN.max(start.elapsed() * PAUSE_FACTOR);
         // Errors are ignored, because the next check tries again.
         if let Ok(missing) = missing {
             let unavailable = fetch(missing, &replicator).await;
-            let is_lost = |(_, lacking): &(Digest, usize)| *lacking == replicator.peer_count();
-            has_had_all.fetch_or(unavailable.iter().all(is_lost), Ordering::Relaxed);
+            let is_lost = |(_, peers_without_blob): &(Digest, usize)| {
+                *peers_without_blob == replicator.peer_count()
+            };
+            has_caught_up.fetch_or(unavailable.iter().all(is_lost), Ordering::Relaxed);
         }
         tokio::time::sleep(pause).await;
     }

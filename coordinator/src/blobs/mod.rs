@@ -24,13 +24,13 @@ use store::Store;
 /// The blobs of a leader, on its disk or in an object store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Blobs {
-    /// The blobs on the local disk. With a `store`, these are only the segments of metrics.
+    /// The blobs on the local disk. With an object store, these are only the segments of metrics.
     pub(crate) local: LocalBlobs,
     pub(crate) store: Option<Store>,
     pub(crate) checks: BlobChecks,
     pub(crate) reservations: reservations::Reservations,
-    manifests: packed_outputs::Manifests,
-    /// Holds the files of runs, unless there is a `store`.
+    manifests: packed_outputs::ManifestCache,
+    /// Holds the artifacts of MLflow runs, unless there is an object store.
     runs: Runs,
 }
 
@@ -53,17 +53,19 @@ impl Blobs {
             return missing.inspect_err(|fault| store.report(&fault.to_string()));
         }
         let local = self.local.clone();
-        let missing = tokio::task::spawn_blocking(move || local.missing(&blobs));
-        missing.await.map_err(StoreFault::unavailable)
+        tokio::task::spawn_blocking(move || local.missing(&blobs))
+            .await
+            .map_err(StoreFault::unavailable)
     }
 
     /// Reads a small file of a run, and checks its digest.
     pub(crate) async fn read_run_file(&self, digest: Digest) -> Result<Vec<u8>, StoreFault> {
         let Some(store) = &self.store else {
             let files = self.runs.files().clone();
-            let read = tokio::task::spawn_blocking(move || files.read(digest)).await;
-            let read = read.map_err(StoreFault::unavailable)?;
-            return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
+            return tokio::task::spawn_blocking(move || files.read(digest))
+                .await
+                .map_err(StoreFault::unavailable)?
+                .map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
         };
 
         let mut reader = store.read_file(digest).await?;
@@ -80,13 +82,13 @@ impl Blobs {
     }
 }
 
-/// Makes sure that a command is refused if one of its blobs was deleted after the check that the
-/// blob exists.
+/// Makes sure that a command is refused if one of its blobs is deleted after the blob's existence
+/// was checked.
 ///
 /// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a
-/// deletion, [`BlobChecks::wait_for_all`] waits for these guards before the main loop learns about
-/// the deletion. So a command with an outdated check is applied while its blobs are still marked
-/// for deletion, and is refused.
+/// deletion, [`BlobChecks::wait_for_all`] waits for these guards. Only then is the main loop told
+/// of the deletion. So a command with an outdated check is applied while its blobs are still marked
+/// for deletion, and a command that names a marked blob is refused.
 #[derive(Clone, Default)]
 pub(crate) struct BlobChecks(Arc<RwLock<()>>);
 

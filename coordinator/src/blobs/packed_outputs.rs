@@ -1,4 +1,5 @@
-//! Reads the outputs that are listed in manifests, and whose bytes are in chunks.
+//! Reads a trial's packed outputs. Such files are no blobs of their own: their bytes are in larger
+//! blobs (chunks), and a manifest says where each file is.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,9 +19,12 @@ const CACHED_FILES_MAX: usize = 500_000;
 /// A cache of the most recently read manifests, newest first. The files of each manifest are sorted
 /// by digest. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Manifests(Arc<Mutex<VecDeque<Cached>>>);
+pub(super) struct ManifestCache(Arc<Mutex<VecDeque<CachedManifest>>>);
 
-type Cached = (Digest, Arc<FileManifest>);
+struct CachedManifest {
+    digest: Digest,
+    manifest: Arc<FileManifest>,
+}
 
 impl Blobs {
     pub(crate) async fn manifest(&self, blob: BlobRef) -> io::Result<Arc<FileManifest>> {
@@ -30,13 +34,14 @@ impl Blobs {
 
         let bytes = self.read_span((blob.digest, 0..blob.bytes)).await?;
         let decode = move || {
-            let mut manifest =
-                FileManifest::decode(&bytes).filter(|_| Digest::of(&bytes) == blob.digest)?;
+            let mut manifest = FileManifest::decode(&bytes)?;
+            if Digest::of(&bytes) != blob.digest {
+                return None;
+            }
             manifest.files.sort_by_key(|file| file.content.digest);
             Some(Arc::new(manifest))
         };
-        let manifest = tokio::task::spawn_blocking(decode).await?;
-        let manifest = manifest.ok_or_else(|| {
+        let manifest = tokio::task::spawn_blocking(decode).await?.ok_or_else(|| {
             io::Error::other(format!(
                 "the list of files {} is damaged",
                 blob.digest.short()
@@ -48,11 +53,14 @@ impl Blobs {
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let mut files = 0;
-        cache.push_front((blob.digest, Arc::clone(&manifest)));
-        cache.retain(|(_, manifest)| {
-            files += manifest.files.len();
-            files <= CACHED_FILES_MAX
+        let mut file_count = 0;
+        cache.push_front(CachedManifest {
+            digest: blob.digest,
+            manifest: Arc::clone(&manifest),
+        });
+        cache.retain(|cached| {
+            file_count += cached.manifest.files.len();
+            file_count <= CACHED_FILES_MAX
         });
         Ok(manifest)
     }
@@ -63,9 +71,8 @@ impl Blobs {
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        Some(Arc::clone(
-            &cache.iter().find(|(known, _)| *known == digest)?.1,
-        ))
+        let cached = cache.iter().find(|cached| cached.digest == digest)?;
+        Some(Arc::clone(&cached.manifest))
     }
 
     /// Finds the file with this content in one of the manifests. Skips manifests that cannot be
@@ -79,19 +86,19 @@ impl Blobs {
         manifests.sort_by_cached_key(|blob| self.cached_manifest(blob.digest).is_none());
         for blob in manifests {
             if let Ok(manifest) = self.manifest(blob).await
-                && let Ok(at) = manifest
+                && let Ok(index) = manifest
                     .files
                     .binary_search_by_key(&content, |file| file.content.digest)
             {
-                let file = manifest.files[at].clone();
+                let file = manifest.files[index].clone();
                 return Some((manifest, file));
             }
         }
         None
     }
 
-    /// Reads a byte range of a blob without verifying it. The reader of the whole file must compare
-    /// its digest.
+    /// Reads a byte range of a blob without verifying it. A caller that assembles a whole file must
+    /// check the file's digest.
     pub(crate) async fn read_span(&self, (digest, range): Span) -> io::Result<Vec<u8>> {
         let Some(store) = &self.store else {
             let file = self.local.file(digest).map_err(io::Error::other)?;
@@ -112,8 +119,8 @@ impl Blobs {
 
         let mut reader = store.reader(Area::Blobs, copy, range);
         let mut bytes = Vec::new();
-        while let Some(more) = reader.next().await.map_err(io::Error::other)? {
-            bytes.extend_from_slice(&more);
+        while let Some(chunk) = reader.next().await.map_err(io::Error::other)? {
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes)
     }

@@ -1,5 +1,5 @@
-//! Decides from which locations the files of datasets may be read in place, and opens their buckets
-//! with the coordinator's credentials.
+//! Decides where datasets may be read in place, that is, from their original folder or bucket
+//! without an import. Opens such buckets with the coordinator's credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,19 +12,20 @@ use tokio::sync::Mutex;
 
 use crate::config::CoordinatorConfig;
 
-pub(crate) struct Places {
-    /// The allowed locations. `None` for the coordinator of a single command, which has only its
-    /// user's own permissions.
+pub(crate) struct InPlaceSources {
+    /// The allowed locations. `None` allows all. This is for a coordinator that runs inside a CLI
+    /// command, and so has only the permissions of its user.
     pub(crate) listed: Option<Vec<String>>,
+    /// The address of the fleet's own object store.
     store: Option<String>,
     data: PathBuf,
     buckets: Mutex<BTreeMap<String, Bucket>>,
 }
 
-impl Places {
+impl InPlaceSources {
     /// `data` is the data directory, with symbolic links resolved.
-    pub(crate) fn new(config: &CoordinatorConfig, data: &Path) -> Places {
-        Places {
+    pub(crate) fn new(config: &CoordinatorConfig, data: &Path) -> InPlaceSources {
+        InPlaceSources {
             listed: (!config.for_command).then(|| config.in_place.clone()),
             store: config
                 .store
@@ -35,21 +36,22 @@ impl Places {
         }
     }
 
-    /// Checks that a file, a folder or a prefix may be read in place. Local folders are compared
-    /// with the list on the machines that have them, since only those machines can resolve symbolic
-    /// links.
+    /// Checks that a file, a folder or a prefix in a bucket may be read in place.
+    ///
+    /// For a local folder, `listed` only needs to contain some local folder. The machine that has
+    /// the folder does the exact comparison, since only that machine can resolve symbolic links.
     pub(crate) fn check(&self, source: &str) -> Result<(), String> {
-        let is_folder = source.starts_with('/');
-        let overlaps = |one: &Path, other: &Path| one.starts_with(other) || other.starts_with(one);
+        let is_local_path = source.starts_with('/');
+        let overlaps = |a: &Path, b: &Path| a.starts_with(b) || b.starts_with(a);
         let is_listed = |place: &String| {
-            if is_folder {
+            if is_local_path {
                 place.starts_with('/')
             } else {
                 Path::new(source).starts_with(place)
             }
         };
 
-        let problem = if !is_folder
+        let problem = if !is_local_path
             && source
                 .split('/')
                 .skip(2)
@@ -61,13 +63,13 @@ impl Places {
         } else if self
             .store
             .as_ref()
-            .is_some_and(|store| overlaps(&within_cloud(source), &within_cloud(store)))
+            .is_some_and(|store| overlaps(&bucket_and_path(source), &bucket_and_path(store)))
         {
             "overlaps the fleet's own store: keep the files below a prefix of their own"
         } else if self
             .listed
             .as_ref()
-            .is_some_and(|all| !all.iter().any(is_listed))
+            .is_some_and(|allowed| !allowed.iter().any(is_listed))
         {
             "is below nothing that the coordinator's setting in_place lists: ask the operator to add it"
         } else {
@@ -82,12 +84,11 @@ impl Places {
     /// The bucket and the key of an address, if the address may be read.
     pub(crate) async fn open(&self, address: &str) -> Result<(Bucket, Key), String> {
         self.check(address)?;
-        let (name, key) = address.split_at(
-            address
-                .match_indices('/')
-                .nth(2)
-                .map_or(address.len(), |(at, _)| at),
-        );
+        let bucket_end = address
+            .match_indices('/')
+            .nth(2)
+            .map_or(address.len(), |(index, _)| index);
+        let (name, key) = address.split_at(bucket_end);
         let key = Key::parse(key).map_err(|error| error.to_string())?;
 
         let mut buckets = self.buckets.lock().await;
@@ -111,19 +112,13 @@ impl Places {
 
 /// The bucket and the path of an address, normalized: several schemes, and forms with an account,
 /// can name the same bucket.
-fn within_cloud(address: &str) -> PathBuf {
+fn bucket_and_path(address: &str) -> PathBuf {
     let Some((_, rest)) = address.split_once("://") else {
         return address.into();
     };
     let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-    Path::new(
-        &bucket
-            .split(['@', ':', '?', '#'])
-            .next()
-            .unwrap_or(bucket)
-            .to_ascii_lowercase(),
-    )
-    .join(path)
+    let name = bucket.split(['@', ':', '?', '#']).next().unwrap_or(bucket);
+    Path::new(&name.to_ascii_lowercase()).join(path)
 }
 
 #[cfg(test)]
@@ -135,7 +130,7 @@ mod tests {
         let mut config = CoordinatorConfig::new("/data");
         config.store = Some("s3://team/a/fleet".to_owned());
         config.in_place = ["s3://team/a/", "s3a://team"].map(str::to_owned).into();
-        let places = Places::new(&config, &config.data);
+        let places = InPlaceSources::new(&config, &config.data);
         for allowed in ["s3://team/a/b", "s3://team/a/fleet2/c", "s3a://team/c"] {
             assert_eq!(places.check(allowed), Ok(()));
         }

@@ -1,9 +1,10 @@
 //! The single list of the blobs that a fleet needs. Garbage collection, backups and replication
 //! between coordinators all use this list.
 //!
-//! References from the log are counted, and the counts must agree with [`Cluster::blob_uses`].
-//! References from the database of runs are read here. A backup copies this list, and retains the
-//! listed blobs for a time (`store/retained_blobs.rs`).
+//! The replicated state counts its references to each blob, and the counts must agree with
+//! [`Cluster::blob_uses`]. The database of runs keeps no counts, so this file reads its references.
+//! A backup copies the resulting list, and protects the listed blobs from deletion for a time
+//! (`store/retained_blobs.rs`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,7 +41,7 @@ pub(crate) struct BlobUsers {
     pub(crate) runs: Runs,
     /// The data directory, in which backups leave their lists of blobs to retain.
     pub(crate) data: Arc<Path>,
-    /// How long a backup keeps its blobs in a store.
+    /// How long a backup protects its blobs in an object store from deletion.
     pub(crate) backup_keep_ms: u64,
 }
 
@@ -49,8 +50,12 @@ impl References {
     pub(crate) fn of(cluster: &Cluster, db: &Connection) -> Result<References, RunsError> {
         let library = cluster.library();
         let segments: BTreeSet<Digest> = library.segments().values().map(|b| b.digest).collect();
-        let counted = library.blobs().referenced().map(|(digest, _)| *digest);
-        let mut blobs: BTreeSet<Digest> = counted.filter(|d| !segments.contains(d)).collect();
+        let mut blobs: BTreeSet<Digest> = library
+            .blobs()
+            .referenced()
+            .map(|(digest, _)| *digest)
+            .filter(|digest| !segments.contains(digest))
+            .collect();
         blobs.extend(uncounted(db)?);
         Ok(References {
             segments,
@@ -81,34 +86,34 @@ impl References {
         self.segments.len() + self.blobs.len() + self.files.len()
     }
 
-    /// The blobs that belong on the disk of a coordinator, and for which `is_there` is false.
+    /// The blobs that belong on the disk of a coordinator, and for which `exists` is false.
     pub(crate) fn missing_on_disk(
         &self,
         has_store: bool,
-        is_there: impl Fn(Area, Digest) -> bool,
+        exists: impl Fn(Area, Digest) -> bool,
     ) -> References {
         let segments = self.segments.iter().copied();
         let mut missing = References {
-            segments: segments.filter(|d| !is_there(Area::Blobs, *d)).collect(),
+            segments: segments.filter(|d| !exists(Area::Blobs, *d)).collect(),
             ..References::default()
         };
         for (area, digest) in self.storable() {
-            if !has_store && !is_there(area, digest) {
+            if !has_store && !exists(area, digest) {
                 missing.insert(area, digest);
             }
         }
         missing
     }
 
-    /// The blobs that belong in a store, if there is one.
+    /// The blobs that belong in the object store, if there is one: all but the segments.
     pub(crate) fn storable(&self) -> impl Iterator<Item = (Area, Digest)> {
         let blobs = self.blobs.iter().map(|digest| (Area::Blobs, *digest));
         blobs.chain(self.files.iter().map(|digest| (Area::Files, *digest)))
     }
 }
 
-/// The part of [`References::blobs`] that the log does not count. These blobs must stay even if the
-/// log marks them for deletion.
+/// The part of [`References::blobs`] that the replicated state does not count: the blobs of
+/// deployments. These blobs must stay even if the log marks them for deletion.
 pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
     let deployments = bonfire_records::deployments(db)?;
     Ok(deployments.iter().flat_map(of_deployment).collect())

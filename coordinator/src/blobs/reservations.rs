@@ -7,23 +7,28 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
 
-/// Outputs leave a tenth of the disk free for the log, metrics and checkpoints. This constant caps
-/// that tenth.
+/// Outputs leave a tenth of the disk free for the log, metrics and checkpoints, but no more than
+/// this many bytes.
 const SPARE_BYTES_MAX: u64 = 2 << 30;
 /// A reservation expires after a minute plus the time for its upload at this rate (100 Mbit/s), so
 /// that a dead worker does not hold the space.
 const BYTES_PER_SECOND_MIN: u64 = 12_500_000;
 
-/// The reserved bytes of each attempt, and when they were reserved. Cheap to clone.
+/// The reservation of each attempt. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Reservations(Arc<Mutex<BTreeMap<AttemptId, (u64, Instant)>>>);
+pub(crate) struct Reservations(Arc<Mutex<BTreeMap<AttemptId, Reservation>>>);
+
+struct Reservation {
+    bytes: u64,
+    reserved_at: Instant,
+}
 
 impl Reservations {
     /// Replaces the reservation of an attempt with as much of `bytes` as fits. Returns the largest
     /// number of bytes that would fit.
     ///
-    /// Bytes that have arrived count twice (as used and as reserved) until the outputs are
-    /// delivered. A worker that gets no space for that reason asks again later.
+    /// Until all outputs are delivered, the bytes that have arrived count twice: as used and as
+    /// reserved. If a worker gets no space because of this, it asks again later.
     pub(crate) fn reserve(
         &self,
         id: AttemptId,
@@ -32,37 +37,45 @@ impl Reservations {
         total: u64,
         now: Instant,
     ) -> u64 {
-        let mut all = self.valid(now);
-        all.remove(&id);
+        let mut reservations = self.unexpired(now);
+        reservations.remove(&id);
+
         let usable = free.saturating_sub(SPARE_BYTES_MAX.min(total / 10));
-        let room = all
+        let available = reservations
             .values()
-            .map(|(bytes, _)| *bytes)
+            .map(|reservation| reservation.bytes)
             .fold(usable, u64::saturating_sub);
-        all.extend((bytes > 0).then_some((id, (bytes.min(room), now))));
-        room
+        if bytes > 0 {
+            let reservation = Reservation {
+                bytes: bytes.min(available),
+                reserved_at: now,
+            };
+            reservations.insert(id, reservation);
+        }
+        available
     }
 
     pub(crate) fn release(&self, id: AttemptId, now: Instant) {
-        self.valid(now).remove(&id);
+        self.unexpired(now).remove(&id);
     }
 
-    /// How long the oldest upload has been running. Nothing refers to its blobs yet, but they must
-    /// not be treated as orphans.
-    pub(crate) fn longest(&self, now: Instant) -> Duration {
-        self.valid(now)
+    /// How long the oldest upload has been running. Nothing refers to its blobs yet, so garbage
+    /// collection must spare unreferenced blobs for this much longer.
+    pub(crate) fn oldest_upload_age(&self, now: Instant) -> Duration {
+        self.unexpired(now)
             .values()
-            .map(|(_, since)| now - *since)
+            .map(|reservation| now - reservation.reserved_at)
             .max()
             .unwrap_or_default()
     }
 
-    fn valid(&self, now: Instant) -> MutexGuard<'_, BTreeMap<AttemptId, (u64, Instant)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, (bytes, since)| {
-            (now - *since).as_secs() < 60 + *bytes / BYTES_PER_SECOND_MIN
+    fn unexpired(&self, now: Instant) -> MutexGuard<'_, BTreeMap<AttemptId, Reservation>> {
+        let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        reservations.retain(|_, reservation| {
+            let age = now - reservation.reserved_at;
+            age.as_secs() < 60 + reservation.bytes / BYTES_PER_SECOND_MIN
         });
-        all
+        reservations
     }
 }
 

@@ -1,5 +1,7 @@
 //! The data directory: its lock, the fleet's token, the address of the running coordinator, and the
 //! paths of all other data.
+//!
+//! If a fleet encrypts, its tokens also carry the *fingerprint* of its certificate authority.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -67,9 +69,11 @@ impl DataDir {
         &self.path
     }
 
-    /// An id for this directory's lock, valid until the machine restarts. A coordinator that finds
-    /// its own lock id in a store knows that the process which wrote the id has ended. `None` if
-    /// the system reports no boot id.
+    /// An id for this directory's lock, valid until the machine restarts. `None` if the system
+    /// reports no boot id.
+    ///
+    /// The leader writes this id to the object store. If a coordinator finds its own id there, the
+    /// writer held the same lock, and so has ended.
     pub(crate) fn lock_id(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let lock = self.ownership.lock_file().metadata().ok()?;
@@ -95,9 +99,9 @@ impl DataDir {
         )
     }
 
-    /// The fleet's token, with the given fingerprint. Creates the token if there is none. The token
-    /// file is written at most once, so that nobody can copy a token whose fingerprint is still
-    /// missing.
+    /// The fleet's token, with the given fingerprint. Creates the token if there is none. A new
+    /// token is written together with its fingerprint, so that nobody can copy a token that lacks
+    /// it.
     ///
     /// - `authority`: the fingerprint, if this coordinator encrypts.
     /// - `for_command`: the coordinator is part of a command. An existing token file is then left
@@ -121,8 +125,8 @@ impl DataDir {
         }
 
         if for_command {
-            // If creating the marker fails, the only effect is that other commands cannot use this
-            // coordinator.
+            // If this file cannot be created, the only effect is that other commands cannot use
+            // this coordinator.
             let _ = File::create(self.path.join(UNENCRYPTED));
         } else {
             write_token(&path, &token)?;
@@ -198,7 +202,7 @@ pub fn discover(data: &Path) -> Option<(String, Token)> {
 }
 
 /// Refuses a directory whose restore has not finished. Such a directory may lack files, and may
-/// still name the store of the fleet that was backed up.
+/// still name the object store of the fleet that was backed up.
 pub(crate) fn check_restore_finished(data: &Path) -> Result<(), StartError> {
     if data.join(RESTORING).exists() {
         let data = data.to_owned();

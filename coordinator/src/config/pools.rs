@@ -1,4 +1,5 @@
-//! The `[[pools]]` of a configuration file.
+//! The `[[pools]]` of a configuration file. A pool requests jobs from Slurm, from Kubernetes or
+//! through a command, and each job runs one worker.
 
 pub(crate) mod kinds;
 
@@ -16,19 +17,21 @@ use serde_json::Value;
 use super::ConfigError;
 use kinds::{Commands, Kind, Kubernetes, Slurm, check_template};
 
-/// Kubernetes allows 63 characters for the name of a job.
+/// Limits the name of a pool. It is part of each job's name, for which Kubernetes allows 63
+/// characters.
 const NAME_CHARS_MAX: usize = 32;
 const JOBS_MAX: usize = 10_000;
 const SLOTS_MAX: u16 = 1_024;
 const GPUS_MAX: u16 = 64;
-const IDLE_MS: u64 = 300_000;
+const IDLE_MS_DEFAULT: u64 = 300_000;
 /// Options of `sbatch` with which a job would not be one worker, or could not be found again.
 const REFUSED_OPTIONS: [&str; 5] = ["--array", "--wrap", "--wait", "--clusters", "--test-only"];
+/// The short forms of `--array`, `--wait` and `--clusters`.
 const REFUSED_LETTERS: [char; 3] = ['a', 'W', 'M'];
 /// Short options of `sbatch` without a value. Another option may follow them in the same word.
 const SWITCH_LETTERS: [char; 7] = ['h', 'H', 'O', 'Q', 's', 'v', 'V'];
 /// The flags of a worker that the pool sets itself.
-const OWN_FLAGS: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
+const FLAGS_SET_BY_POOL: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
 
 /// Where and how the leader asks for workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,16 +135,15 @@ impl RawPool {
                 .filter(|ms| *ms >= 1_000)
                 .ok_or("idle must be a time of at least 1s, such as \"5m\"")?
                 as u64,
-            None => IDLE_MS,
+            None => IDLE_MS_DEFAULT,
         };
 
         let (kind_name, kind) = self.take_kind(base)?;
         // Slurm nodes usually share a file system with the machine that submits jobs.
-        let own_binary = std::env::current_exe()
-            .ok()
-            .filter(|_| matches!(kind, Kind::Slurm(_)));
-        let binary =
-            own_binary.map_or_else(|| "bonfire".to_owned(), |path| path.display().to_string());
+        let binary = match std::env::current_exe() {
+            Ok(path) if matches!(kind, Kind::Slurm(_)) => path.display().to_string(),
+            _ => "bonfire".to_owned(),
+        };
         let worker = self
             .worker
             .unwrap_or_else(|| vec![binary, "worker".to_owned()]);
@@ -150,7 +152,7 @@ impl RawPool {
         }
 
         let flags = worker.iter().skip_while(|word| *word != "worker");
-        if let Some(flag) = find_option(flags, &OWN_FLAGS) {
+        if let Some(flag) = find_option(flags, &FLAGS_SET_BY_POOL) {
             return Err(format!(
                 "worker must not have {flag}, because the pool sets it"
             ));
@@ -173,7 +175,7 @@ impl RawPool {
 
     /// Takes the keys for the pool's kind, and refuses keys that belong to other kinds.
     fn take_kind(&mut self, base: &Path) -> Result<(&'static str, Kind), String> {
-        let kind = match self.kind.as_str() {
+        let (kind_name, kind) = match self.kind.as_str() {
             "slurm" => {
                 let options = self.options.take().unwrap_or_default();
                 check_options(&options)?;
@@ -197,8 +199,8 @@ impl RawPool {
                 )
             }
             "command" => {
-                let start = words("start", self.start.take())?;
-                let stop = words("stop", self.stop.take())?;
+                let start = command_words("start", self.start.take())?;
+                let stop = command_words("stop", self.stop.take())?;
                 ("command", Kind::Command(Commands { start, stop }))
             }
             other => {
@@ -208,7 +210,7 @@ impl RawPool {
             }
         };
 
-        let left = [
+        let unused_keys = [
             ("options", self.options.is_some()),
             ("setup", self.setup.is_some()),
             ("namespace", self.namespace.is_some()),
@@ -216,12 +218,11 @@ impl RawPool {
             ("start", self.start.is_some()),
             ("stop", self.stop.is_some()),
         ];
-        match left.iter().find(|(_, is_set)| *is_set) {
+        match unused_keys.iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) => Err(format!(
-                "{key} is not for pools of the kind {}: remove it",
-                kind.0
+                "{key} is not for pools of the kind {kind_name}: remove it"
             )),
-            None => Ok(kind),
+            None => Ok((kind_name, kind)),
         }
     }
 }
@@ -264,14 +265,11 @@ fn check_options(options: &[String]) -> Result<(), String> {
         ));
     }
 
-    let is_two = |option: &&String| {
-        option.starts_with('-')
-            && option
-                .split('=')
-                .next()
-                .is_some_and(|name| name.contains(' '))
+    let has_space_in_name = |option: &&String| {
+        let name = option.split('=').next().unwrap_or_default();
+        name.starts_with('-') && name.contains(' ')
     };
-    match options.iter().find(is_two) {
+    match options.iter().find(has_space_in_name) {
         Some(option) => Err(format!(
             "options: write {option:?} as --NAME=VALUE, or as two items"
         )),
@@ -309,20 +307,24 @@ fn read_template(template: Value, base: &Path) -> Result<Value, String> {
     let path = base.join(file);
     let text = std::fs::read_to_string(&path)
         .map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-    let pod = serde_saphyr::from_str::<Value>(&text).map_err(|e| e.to_string());
-    pod.and_then(|pod| check_template(&pod))
+    serde_saphyr::from_str::<Value>(&text)
+        .map_err(|e| e.to_string())
+        .and_then(|pod| check_template(&pod))
         .map_err(|problem| format!("{}: {problem}", path.display()))
 }
 
-fn words(key: &str, command: Option<Value>) -> Result<Vec<String>, String> {
+fn command_words(key: &str, command: Option<Value>) -> Result<Vec<String>, String> {
     let words = match command {
         Some(Value::String(line)) => Some(vec!["sh".to_owned(), "-c".to_owned(), line]),
         other => other.and_then(|list| serde_json::from_value(list).ok()),
     };
-    let words = words.filter(|words: &Vec<String>| !words.is_empty());
-    words.ok_or_else(|| {
-        format!("{key} must be a line for the shell, or a list with a program and its arguments")
-    })
+    words
+        .filter(|words: &Vec<String>| !words.is_empty())
+        .ok_or_else(|| {
+            format!(
+                "{key} must be a line for the shell, or a list with a program and its arguments"
+            )
+        })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The address of an object store, and the reasons why a store cannot be used.
+//! The address of an object store, and the reasons why an object store cannot be used.
 
 const SCHEMES: [&str; 7] = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss"];
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -17,7 +17,7 @@ pub(crate) enum FaultKind {
     Unavailable,
     /// Credentials, rights or the bucket are missing.
     Denied,
-    /// The prefix does not belong to this data directory.
+    /// The fleet's path in the bucket (its prefix) does not belong to this data directory.
     NotOurs,
     /// Bytes do not match their digest.
     Damaged,

@@ -1,4 +1,5 @@
-//! Calls [`bonfire_domain::admission`] with the manifests and the workers of this fleet.
+//! Admission: the check of a spec before it is accepted. This module collects the datasets'
+//! manifests and the workers of this fleet, and calls [`bonfire_domain::admission`] with them.
 
 use bonfire_domain::Digest;
 use bonfire_domain::admission::{Admitted, KnownData, Stage, Workers, data_files_problems};
@@ -22,7 +23,7 @@ pub(crate) async fn admit(
     stage: Stage,
     dataset: Option<Digest>,
 ) -> Result<Result<Admitted, Vec<Problem>>, AppError> {
-    let valid = spec
+    let validation_version = spec
         .data
         .as_ref()
         .and_then(|data| data.valid.as_deref())
@@ -30,20 +31,24 @@ pub(crate) async fn admit(
     let has_pools = !pools.documents().is_empty();
 
     let read = app.read_local(move |view| {
-        let text = |version: Option<Digest>| view.cluster.library().version_text(version?);
         let workers = view.cluster.workers().map(|worker| &worker.info);
-        let away = view
+        // Workers that were lost or have left count too, because they may come back.
+        let absent_workers = view
             .leader
             .iter()
-            .flat_map(|leader| leader.unreachable_workers(view.cluster));
-        let all: Vec<_> = workers.chain(away).collect();
-        let sizes = all.iter().map(|info| (info.memory, info.numerics.as_str()));
-        let gpus = all
+            .flat_map(|leader| leader.absent_workers(view.cluster));
+        let infos: Vec<_> = workers.chain(absent_workers).collect();
+        let sizes = infos
             .iter()
-            .filter_map(|w| smallest_gpu(&spec, &w.labels, w.memory, &w.slots));
+            .map(|info| (info.memory, info.numerics.as_str()));
+        let gpus = infos
+            .iter()
+            .filter_map(|info| smallest_gpu(&spec, &info.labels, info.memory, &info.slots));
         let workers = Workers::new(sizes, has_pools).with_gpus(gpus);
 
-        let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
+        let text = |version: Option<Digest>| view.cluster.library().version_text(version?);
+        let manifests =
+            [dataset, validation_version].map(|version| text(version).map(str::to_owned));
         let problems = data_files_problems(&spec, view.cluster.library());
         (spec, problems, manifests, workers)
     });
@@ -56,17 +61,17 @@ pub(crate) async fn admit(
     // The check runs on a blocking thread, because it takes seconds for a wide table.
     let admitted = spawn_blocking(move || {
         let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();
-        let [training, valid] = manifests.map(parse);
+        let [training, validation] = manifests.map(parse);
         let data = training
             .as_ref()
-            .map(|one| KnownData::of(one, valid.as_ref()));
+            .map(|training| KnownData::of(training, validation.as_ref()));
         bonfire_domain::admission::admit(&spec, &stage, data, &workers)
     });
 
     match admitted.await {
         Ok(admitted) => Ok(admitted),
-        // Only a spec that no client has checked can cause a panic, such as a spec with a batch
-        // size of zero.
+        // A spec with impossible values, such as a batch size of zero, can cause a panic. Clients
+        // refuse such specs, so this one has bypassed their check.
         Err(error) if error.is_panic() => {
             let message = "the spec has impossible values: check it with bonfire validate";
             Ok(Err(vec![Problem::at_path("", message)]))

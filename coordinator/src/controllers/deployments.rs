@@ -14,55 +14,57 @@ use crate::app::{App, AppError, View};
 use crate::tracking::runs::Runs;
 
 /// Pause after a reconcile pass that found nothing to do.
-const ROUND_PAUSE: Duration = Duration::from_millis(250);
+const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Runs until the coordinator stops or no longer leads. The servers keep running, and the next
 /// leader finds them.
 pub(crate) async fn run(app: App, runs: Runs, replicas: Replicas, stop: CancellationToken) {
-    let rounds = async {
+    let reconcile_loop = async {
         loop {
-            match round(&app, &runs, &replicas).await {
+            match reconcile(&app, &runs, &replicas).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "cannot look after the deployments now"),
             }
-            tokio::time::sleep(ROUND_PAUSE).await;
+            tokio::time::sleep(RECONCILE_PAUSE).await;
         }
     };
-    stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(reconcile_loop).await;
 }
 
 /// One reconcile pass: takes the next step of each deployment. Returns whether any step was taken.
-async fn round(
+async fn reconcile(
     app: &App,
     runs: &Runs,
     replicas: &Replicas,
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let stored = runs.read(bonfire_records::deployments).await?;
-    let names = |view: &View<'_>| {
-        let names = view
+    // The deployments that may have servers. One whose value stays `None` has been deleted.
+    let read_deployments = |view: &View<'_>| {
+        let desired: BTreeMap<String, Option<DesiredReplicas>> = view
             .leader
             .into_iter()
-            .flat_map(|leader| leader.deployments());
-        let all: BTreeMap<String, Option<DesiredReplicas>> =
-            names.map(|name| (name.clone(), None)).collect();
-        (all, view.is_for_command)
+            .flat_map(|leader| leader.deployments())
+            .map(|name| (name.clone(), None))
+            .collect();
+        (desired, view.is_for_command)
     };
-    let (mut all, is_for_command) = app.read_local(names).await?;
+    let (mut desired_by_name, is_for_command) = app.read_local(read_deployments).await?;
 
-    for one in stored {
-        match DesiredReplicas::read(&one.name, &one.spec) {
-            // The workers of a command such as `run` are only for that command's sweep.
-            Ok(wanted) if wanted.replicas == 0 || !is_for_command => {
-                all.insert(one.name, Some(wanted))
+    for deployment in stored {
+        match DesiredReplicas::read(&deployment.name, &deployment.spec) {
+            // The workers of a CLI command such as `bonfire run` are only for that command's sweep.
+            // So such a coordinator skips deployments that want servers.
+            Ok(desired) if desired.replicas == 0 || !is_for_command => {
+                desired_by_name.insert(deployment.name, Some(desired))
             }
-            _ => all.remove(&one.name),
+            _ => desired_by_name.remove(&deployment.name),
         };
     }
 
     let mut has_acted = false;
-    for (name, wanted) in all {
-        if let Some(command) = review(app, replicas, name, wanted).await?.command {
+    for (name, desired) in desired_by_name {
+        if let Some(command) = review(app, replicas, name, desired).await?.command {
             match app.propose(command).await {
                 Ok(_) => has_acted = true,
                 Err(AppError::Refused(refusal)) => tracing::debug!(%refusal, "a step is outdated"),
@@ -74,22 +76,20 @@ async fn round(
     Ok(has_acted)
 }
 
-/// Compares the servers of a deployment with its desired replicas.
+/// Compares the servers of a deployment with its desired replicas. `desired` is `None` for a
+/// deleted deployment.
 pub(crate) async fn review(
     app: &App,
     replicas: &Replicas,
     name: String,
-    wanted: Option<DesiredReplicas>,
+    desired: Option<DesiredReplicas>,
 ) -> Result<Review, AppError> {
     let replicas = replicas.clone();
-    let found = app.read_local(move |view| {
+    app.read_local(move |view| {
         let announced = replicas.announced(&name, view.time.now.0);
-        let time = view.time;
-        let cluster = view.cluster;
-        Some(
-            view.leader?
-                .review(time, cluster, &name, wanted.as_ref(), &announced),
-        )
-    });
-    found.await?.ok_or(AppError::NotLeader)
+        let leader = view.leader?;
+        Some(leader.review(view.time, view.cluster, &name, desired.as_ref(), &announced))
+    })
+    .await?
+    .ok_or(AppError::NotLeader)
 }

@@ -4,7 +4,7 @@
 //! the state at that entry. A coordinator that does not have the entry copies the state from
 //! another coordinator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
@@ -30,11 +30,10 @@ fn members_after_join(
     nodes: &Coordinators,
     request: &JoinRequest,
 ) -> Result<MembershipChange, String> {
-    let stays = |(_, address): &(&u64, &String)| {
-        **address != request.address && request.join.contains(*address)
-    };
-    let stay = nodes.addresses.iter().filter(stays);
-    let mut addresses: BTreeMap<u64, String> = stay.map(|(id, at)| (*id, at.clone())).collect();
+    let mut addresses = nodes.addresses.clone();
+    addresses.retain(|_, address| {
+        *address != request.address && request.join.contains(address.as_str())
+    });
 
     if !addresses.contains_key(&nodes.own_id) {
         let leader = nodes
@@ -64,7 +63,7 @@ fn members_after_join(
 /// The group after a coordinator is removed.
 fn members_after_removal(nodes: &Coordinators, address: &str) -> Result<MembershipChange, String> {
     let mut addresses = nodes.addresses.clone();
-    addresses.retain(|_, at| at != address);
+    addresses.retain(|_, member| member != address);
 
     if addresses.len() == nodes.addresses.len() {
         let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
@@ -110,7 +109,7 @@ pub(crate) async fn remove(
 
 /// Adds a coordinator. Must be called on the leader.
 ///
-/// - `missing_here`: blobs that the leader itself lacks.
+/// - `missing_here`: blobs that the leader itself lacks. The others need not have them either.
 ///
 /// # Errors
 /// Why the coordinator cannot be added now.
@@ -125,8 +124,10 @@ pub(crate) async fn add(
     apply_change(app, &Replicator::new(nodes, token), &change, missing_here).await
 }
 
-/// Proposes a change of the group, if a majority of the new group is running, and a majority of the
-/// coordinators that stay has all blobs.
+/// Proposes a change of the group, under two conditions:
+///
+/// - A majority of the new group is running.
+/// - Of the coordinators that stay, a majority has all blobs.
 async fn apply_change(
     app: &App,
     replicator: &Replicator,
@@ -135,11 +136,11 @@ async fn apply_change(
 ) -> Result<(), String> {
     let replicator = replicator.limited_to(&change.addresses);
     let unreachable = replicator.unreachable_peers().await;
-    let all = change.addresses.len();
-    let reachable = all - unreachable.len();
-    if reachable * 2 <= all {
+    let total = change.addresses.len();
+    let reachable = total - unreachable.len();
+    if reachable * 2 <= total {
         return Err(format!(
-            "only {reachable} of {all} coordinators would be running: start the others first"
+            "only {reachable} of {total} coordinators would be running: start the others first"
         ));
     }
 
@@ -150,8 +151,8 @@ async fn apply_change(
         );
     }
 
-    // `change_members` returns an error even after a success, because the log ends. Callers repeat
-    // the request until the group has changed.
+    // The result says nothing: a successful change ends the log, which is an error too. So callers
+    // repeat their request until they see that the group has changed.
     let _ = app.change_members(change).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Sends notifications to the URLs in specs when a sweep ends, fails or has a new best trial.
+//! Calls the webhook in a sweep's spec when the sweep ends, fails or has a new best trial.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bonfire_domain::cluster::{Revision, Sweep, SweepState, TrialState};
 use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
-use bonfire_proto::backoff::Pauses;
+use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_web::Client;
 use bytes::Bytes;
 use http::{Uri, header};
@@ -23,20 +23,28 @@ use crate::app::{App, AppError, View};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of attempts to deliver a notification, and the pauses between them.
 const ATTEMPTS: u32 = 6;
-const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
+const PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(16));
 /// Pause before the sweeps are read again if the main loop is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time for delivering the last notifications before the coordinator ends.
-const LAST_MAX: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const SIGNATURE_HEADER: &str = "x-bonfire-signature";
 
-/// The state of a sweep, and its best value.
-type SweepStatus = (SweepState, Option<f64>);
-type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
-/// The receiver and the content of a message.
-type Message = (Notify, Value);
+#[derive(Clone, Debug)]
+struct SweepStatus {
+    state: SweepState,
+    best_value: Option<f64>,
+}
 
-/// What has happened since an earlier revision.
+type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
+
+struct Message {
+    webhook: Notify,
+    body: Value,
+}
+
+/// What has happened since an earlier revision of the replicated state.
 struct Changes {
     revision: Revision,
     /// `None` for a deleted sweep.
@@ -52,18 +60,18 @@ pub(crate) fn client() -> Option<Client> {
 }
 
 /// Watches all sweeps until the coordinator stops. Events from before the call are not reported.
-pub(crate) async fn follow(app: App, stop: CancellationToken) {
+pub(crate) async fn run(app: App, stop: CancellationToken) {
     let Some(http) = client() else {
         return;
     };
 
     let mut changes = app.changes();
-    let mut seen = None;
+    let mut last_revision = None;
     let mut is_stopping = false;
     let mut statuses = Arc::new(SweepStatuses::new());
-    let sending = TaskTracker::new();
+    let deliveries = TaskTracker::new();
 
-    // Each sweep has its own queue, so that a slow receiver does not delay the messages of other
+    // Each sweep has its own queue, so that a slow webhook does not delay the messages of other
     // sweeps.
     let mut queues: BTreeMap<SweepId, mpsc::UnboundedSender<Message>> = BTreeMap::new();
 
@@ -72,12 +80,14 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
     loop {
         let before = Arc::clone(&statuses);
         // A local read, because the other coordinators may no longer answer during shutdown.
-        let read = app.read_local(move |view| compare(view, seen, &before));
-        match read.await {
-            Ok(found) => {
-                seen = Some(found.revision);
+        match app
+            .read_local(move |view| changes_since(view, last_revision, &before))
+            .await
+        {
+            Ok(update) => {
+                last_revision = Some(update.revision);
                 let statuses = Arc::make_mut(&mut statuses);
-                for (sweep, status) in found.statuses {
+                for (sweep, status) in update.statuses {
                     if let Some(status) = status {
                         statuses.insert(sweep, status);
                     } else {
@@ -86,10 +96,10 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
                     }
                 }
 
-                for (sweep, message) in found.messages {
+                for (sweep, message) in update.messages {
                     let queue = queues.entry(sweep).or_insert_with(|| {
                         let (sender, receiver) = mpsc::unbounded_channel();
-                        sending.spawn(deliver(http.clone(), receiver));
+                        deliveries.spawn(deliver(http.clone(), receiver));
                         sender
                     });
                     // Only fails if the task has panicked.
@@ -114,30 +124,35 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
     }
 
     drop(queues); // ends the tasks after their last messages
-    sending.close();
-    let _ = tokio::time::timeout(LAST_MAX, sending.wait()).await;
+    deliveries.close();
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, deliveries.wait()).await;
 }
 
 /// Sends the messages of a sweep in order. If several better trials are found while a message is
 /// being sent, only the last of these trials is reported.
 async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
-    let is_best = |(_, body): &Message| body["event"] == "best";
+    let is_best = |message: &Message| message.body["event"] == "best";
     let mut messages = Vec::new();
     while queue.recv_many(&mut messages, usize::MAX).await > 0 {
+        // Reversed, because `dedup_by` keeps the first of a run of duplicates.
         messages.reverse();
         messages.dedup_by(|earlier, later| is_best(earlier) && is_best(later));
-        for (notify, body) in messages.drain(..).rev() {
-            send(http.clone(), notify, body).await;
+        for message in messages.drain(..).rev() {
+            send(http.clone(), message.webhook, message.body).await;
         }
     }
 }
 
-/// The new statuses of sweeps whose spec asks for notifications, and the notifications about what
-/// has changed after `seen`.
-fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) -> Changes {
+/// Looks at the sweeps that have changed after `last_revision` and have a webhook. Returns their
+/// new statuses, and the notifications to send.
+fn changes_since(
+    view: &View<'_>,
+    last_revision: Option<Revision>,
+    previous: &SweepStatuses,
+) -> Changes {
     let mut statuses = Vec::new();
     let mut messages = Vec::new();
-    for id in view.cluster.changed_sweeps(seen) {
+    for id in view.cluster.changed_sweeps(last_revision) {
         let Some(sweep) = view.cluster.sweep(id) else {
             statuses.push((id, None));
             continue;
@@ -148,14 +163,18 @@ fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) ->
             continue;
         }
 
-        let status = (sweep.state.clone(), sweep.best.map(|(value, _)| value));
-        if seen.is_some() {
+        let status = SweepStatus {
+            state: sweep.state.clone(),
+            best_value: sweep.best.map(|(value, _)| value),
+        };
+        if last_revision.is_some() {
             for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
                 let row = view::sweep_row(sweep, view.time.wall);
-                messages.push((
-                    sweep.id,
-                    (notify.clone(), body(event, &row, last_error(sweep))),
-                ));
+                let message = Message {
+                    webhook: notify.clone(),
+                    body: body(event, &row, last_error(sweep)),
+                };
+                messages.push((sweep.id, message));
             }
         }
         statuses.push((id, Some(status)));
@@ -171,18 +190,21 @@ fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) ->
 /// The events that have happened between two statuses of a sweep.
 fn events(
     previous: Option<&SweepStatus>,
-    (state, best): &SweepStatus,
+    current: &SweepStatus,
 ) -> impl Iterator<Item = &'static str> + use<> {
-    let has_ended = state.is_terminal() && previous.map(|(state, _)| state) != Some(state);
-    let has_failed = has_ended && *state == SweepState::Failed;
-    let is_better = best.is_some() && previous.and_then(|(_, best)| *best) != *best;
-    let all = [
+    let has_ended = current.state.is_terminal()
+        && previous.is_none_or(|previous| previous.state != current.state);
+    let has_failed = has_ended && current.state == SweepState::Failed;
+    let previous_best = previous.and_then(|previous| previous.best_value);
+    let is_better = current.best_value.is_some() && current.best_value != previous_best;
+
+    [
         ("best", is_better),
         ("failed", has_failed),
         ("ended", has_ended),
-    ];
-    all.into_iter()
-        .filter_map(|(event, has_happened)| has_happened.then_some(event))
+    ]
+    .into_iter()
+    .filter_map(|(event, has_happened)| has_happened.then_some(event))
 }
 
 /// The content of a notification.
@@ -203,11 +225,12 @@ fn body(event: &str, row: &view::SweepRow, error: Option<String>) -> Value {
     })
 }
 
-/// Why the newest failed trial of an ended sweep has failed.
+/// The error of a sweep's newest failed trial. `None` until the sweep has ended.
 fn last_error(sweep: &Sweep) -> Option<String> {
     if !sweep.state.is_terminal() || sweep.count(TrialState::Failed) == 0 {
         return None;
     }
+
     let trials = sweep.trials();
     let failed = trials
         .iter()
@@ -223,19 +246,24 @@ fn last_error(sweep: &Sweep) -> Option<String> {
 /// The text of a notification, for a chat service.
 fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
     let mut text = row.sweep.clone();
-    text.extend(row.owner.iter().map(|owner| format!(" of {owner}")));
+    if let Some(owner) = &row.owner {
+        text += &format!(" of {owner}");
+    }
     text += &match event {
         "best" => " has a new best trial".to_owned(),
         "failed" => " has failed".to_owned(),
         _ => format!(" has ended as {}", row.state),
     };
-    text.extend(row.reason.iter().map(|reason| format!(" ({reason})")));
-    text.extend(
-        row.best
-            .iter()
-            .map(|best| format!("\n{}: {} {}", best.trial, row.objective.metric, best.value)),
-    );
-    text.extend(error.map(|error| format!("\n{error}")));
+
+    if let Some(reason) = &row.reason {
+        text += &format!(" ({reason})");
+    }
+    if let Some(best) = &row.best {
+        text += &format!("\n{}: {} {}", best.trial, row.objective.metric, best.value);
+    }
+    if let Some(error) = error {
+        text += &format!("\n{error}");
+    }
     text
 }
 
@@ -248,8 +276,8 @@ fn sign(key: &str, body: &[u8]) -> String {
 
 /// Sends a notification. Tries again if that fails.
 pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
-    // Slack reads `<!channel>` and `<URL|words>` as markup, and the text may quote what a program
-    // has printed.
+    // The text may quote what a program has printed. It is escaped, because Slack reads
+    // `<!channel>` and `<URL|words>` as markup.
     if let Some(Value::String(text)) = body.get_mut("text") {
         *text = text
             .replace('&', "&amp;")
@@ -321,14 +349,15 @@ mod tests {
 
     #[test]
     fn each_event_is_reported_once() {
-        let running = |best| (SweepState::Running, best);
+        let status = |state, best_value| SweepStatus { state, best_value };
+        let running = |best| status(SweepState::Running, best);
         check(None, running(None), &[]);
         check(Some(running(None)), running(Some(0.5)), &["best"]);
         check(Some(running(Some(0.5))), running(Some(0.5)), &[]);
-        let failed = (SweepState::Failed, None);
+        let failed = status(SweepState::Failed, None);
         check(Some(running(None)), failed.clone(), &["failed", "ended"]);
         check(Some(failed.clone()), failed, &[]);
-        let done = (SweepState::Completed, Some(0.7));
+        let done = status(SweepState::Completed, Some(0.7));
         check(Some(running(Some(0.5))), done, &["best", "ended"]);
     }
 
@@ -349,7 +378,8 @@ mod tests {
         let (queue, messages) = mpsc::unbounded_channel();
         for (event, best) in [("best", 3), ("best", 2), ("ended", 2), ("best", 1)] {
             let body = json!({ "event": event, "best": best });
-            queue.send((notify.clone(), body)).unwrap();
+            let webhook = notify.clone();
+            queue.send(Message { webhook, body }).unwrap();
         }
         drop(queue);
         deliver(client().unwrap(), messages).await;

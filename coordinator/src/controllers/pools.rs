@@ -1,5 +1,8 @@
-//! Carries out what the leader's pools decide ([`bonfire_domain::leader::pool`]): stores the tokens
-//! of jobs, and runs the cluster's programs.
+//! Carries out what the leader's pools decide ([`bonfire_domain::leader::pool`]).
+//!
+//! A pool asks a cluster, such as Slurm or Kubernetes, for *jobs*. Each job runs one worker, and
+//! has its own access token. This module stores these tokens, and runs programs such as `sbatch`.
+//! The stored tokens also tell a new leader which jobs exist; it *adopts* these jobs.
 
 mod command;
 mod kubernetes;
@@ -33,7 +36,7 @@ use crate::replication::replicator::Replicator;
 use site::Site;
 
 /// Time between two reconcile passes of the pools.
-const ROUND: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two checks for jobs that other coordinators have stored. In a group of
 /// coordinators, a new leader also waits this long before its first pass.
 const ADOPT_PAUSE: Duration = Duration::from_secs(3);
@@ -54,26 +57,24 @@ pub(crate) struct Channels {
 #[derive(Debug)]
 enum Control {
     Resume(String),
-    /// End all jobs. The sender is dropped once the pools' documents show the release.
+    /// End all jobs. The sender is dropped as a signal, once the pools' documents are updated.
     Release(tokio::sync::oneshot::Sender<()>),
 }
 
 impl PoolsHandle {
     pub(crate) fn new(configs: &[PoolConfig]) -> (PoolsHandle, Channels) {
-        let first = Pools::new(configs.iter().map(|config| config.settings.clone()), 0);
-        let (sender, documents) = watch::channel(first.documents(Now(0)));
+        let initial = Pools::new(configs.iter().map(|config| config.settings.clone()), 0);
+        let (sender, documents) = watch::channel(initial.documents(Now(0)));
         let (controls, receiver) = mpsc::channel(16);
         let channels = Channels {
             documents: sender,
             controls: receiver,
         };
-        (
-            PoolsHandle {
-                documents,
-                controls,
-            },
-            channels,
-        )
+        let handle = PoolsHandle {
+            documents,
+            controls,
+        };
+        (handle, channels)
     }
 
     pub(crate) fn documents(&self) -> Vec<PoolDocument> {
@@ -104,8 +105,12 @@ impl PoolsHandle {
             let _ = documents.wait_for(is_empty).await;
         };
         let _ = tokio::time::timeout(timeout, released).await;
-        let jobs = self.documents().into_iter().flat_map(|pool| pool.jobs);
-        jobs.map(|job| job.job).collect()
+
+        self.documents()
+            .into_iter()
+            .flat_map(|pool| pool.jobs)
+            .map(|job| job.job)
+            .collect()
     }
 }
 
@@ -136,62 +141,64 @@ pub(crate) async fn run(
 
     let seed = getrandom::u64().unwrap_or(system_time().0);
     let site = |config| Arc::new(Site::new(config, &parts));
-    let driver = Driver {
+    let controller = PoolController {
         pools: Pools::new(configs.iter().map(|config| config.settings.clone()), seed),
         sites: configs.into_iter().map(site).collect(),
         parts,
         calls: JoinSet::new(),
         inherited: BTreeSet::new(),
-        began: Instant::now(),
+        started_at: Instant::now(),
     };
-    stop.run_until_cancelled(driver.run(channels)).await;
+    stop.run_until_cancelled(controller.run(channels)).await;
 }
 
-struct Driver {
+struct PoolController {
     pools: Pools,
     sites: Vec<Arc<Site>>,
     parts: PoolsParts,
     /// Pending requests to clusters, each with the index of its pool.
     calls: JoinSet<(usize, Reply)>,
-    /// Jobs that came with a copy of a data directory. These jobs may still work for the original
-    /// fleet.
+    /// Jobs that were already stored when this data directory was copied from another one. They may
+    /// still work for the original fleet, so they are not stopped.
     inherited: BTreeSet<String>,
-    began: Instant,
+    started_at: Instant,
 }
 
-impl Driver {
+impl PoolController {
     async fn run(mut self, mut channels: Channels) {
         if self.parts.nodes.is_some() {
             tokio::time::sleep(ADOPT_PAUSE).await;
         }
 
-        let mut rounds = tokio::time::interval(ROUND);
-        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut adopted: Option<Instant> = None;
+        let mut ticks = tokio::time::interval(RECONCILE_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut last_adoption: Option<Instant> = None;
         loop {
-            rounds.tick().await;
-            if adopted.is_none_or(|at| at.elapsed() >= ADOPT_PAUSE) && self.adopt().await {
-                adopted = Some(Instant::now());
+            ticks.tick().await;
+            if last_adoption.is_none_or(|time| time.elapsed() >= ADOPT_PAUSE) && self.adopt().await
+            {
+                last_adoption = Some(Instant::now());
             }
 
-            let mut waiting = Vec::new();
+            // These senders are dropped at the end of the pass, after the documents are published.
+            let mut release_waiters = Vec::new();
             while let Ok(control) = channels.controls.try_recv() {
                 match control {
                     Control::Resume(name) => self.pools.resume(&name),
                     Control::Release(sender) => {
                         self.pools.release();
-                        waiting.push(sender);
+                        release_waiters.push(sender);
                     }
                 }
             }
 
             while let Some(Ok((pool, reply))) = self.calls.try_join_next() {
-                self.receive(pool, reply);
+                self.handle_reply(pool, reply);
             }
 
             // Decide only after the stored jobs are adopted, or the pools would request these jobs
             // again.
-            if adopted.is_some() {
+            if last_adoption.is_some() {
                 self.decide().await;
             }
 
@@ -202,7 +209,7 @@ impl Driver {
     }
 
     fn now(&self) -> Now {
-        Now(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Now(u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Adopts the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs the
@@ -220,7 +227,7 @@ impl Driver {
         true
     }
 
-    fn receive(&mut self, pool: usize, reply: Reply) {
+    fn handle_reply(&mut self, pool: usize, reply: Reply) {
         if let Reply::Listed(Ok(jobs)) = &reply {
             for (job, state) in jobs {
                 if let JobState::Evicted(eviction) = state {
@@ -241,15 +248,17 @@ impl Driver {
     async fn decide(&mut self) {
         let app = &self.parts.app;
         let read = app.read(|view| {
-            let connected = view.cluster.workers().filter(|w| view.is_connected(w.id()));
-            let jobs = connected.filter_map(|worker| worker.info.labels.get(JOB_LABEL).cloned());
-            Some((
-                view.leader?.situation(view.cluster),
-                jobs.collect::<Vec<_>>(),
-            ))
+            let connected_jobs: Vec<_> = view
+                .cluster
+                .workers()
+                .filter(|worker| view.is_connected(worker.id()))
+                .filter_map(|worker| worker.info.labels.get(JOB_LABEL).cloned())
+                .collect();
+            let situation = view.leader?.situation(view.cluster);
+            Some((situation, connected_jobs))
         });
 
-        let Ok(Some((situation, connected))) = read.await else {
+        let Ok(Some((situation, connected_jobs))) = read.await else {
             return;
         };
 
@@ -262,13 +271,15 @@ impl Driver {
             });
         }
 
+        // An inherited job belongs to this fleet once its worker has connected here.
         let mut changes = JobChanges::default();
-        let mut starting = Vec::new();
-        let own = connected
-            .into_iter()
-            .filter(|job| self.inherited.remove(job));
-        changes.joined.extend(own);
+        for job in connected_jobs {
+            if self.inherited.remove(&job) {
+                changes.joined.insert(job);
+            }
+        }
 
+        let mut starting = Vec::new();
         for (pool, request) in decision.requests {
             let site = self.sites[pool].clone();
             match request {
@@ -281,18 +292,12 @@ impl Driver {
                         job,
                         "this job is left alone, because it was started from another copy of the data directory: if that fleet has ended, stop the job yourself"
                     );
-                    let last_lines = String::new();
-                    let result = Ok(());
-                    self.calls.spawn(async move {
-                        (
-                            pool,
-                            Reply::Stopped {
-                                job,
-                                last_lines,
-                                result,
-                            },
-                        )
-                    });
+                    let reply = Reply::Stopped {
+                        job,
+                        last_lines: String::new(),
+                        result: Ok(()),
+                    };
+                    self.calls.spawn(async move { (pool, reply) });
                 }
                 Request::Stop { job, has_failed } => {
                     self.calls
@@ -307,7 +312,7 @@ impl Driver {
             }
         }
 
-        let tokens = self.store(changes).await;
+        let tokens = self.store_tokens(changes).await;
         for (number, (pool, job)) in starting.into_iter().enumerate() {
             let site = self.sites[pool].clone();
             let token = tokens
@@ -322,8 +327,8 @@ impl Driver {
     }
 
     /// Stores changes of the jobs' tokens, and returns the new tokens. If a token cannot be
-    /// revoked, its job is adopted again, and forgotten later.
-    async fn store(&self, changes: JobChanges) -> Result<Vec<Token>, String> {
+    /// revoked, it stays stored. Its job is then adopted again, and the revocation is retried.
+    async fn store_tokens(&self, changes: JobChanges) -> Result<Vec<Token>, String> {
         if changes.created.is_empty() && changes.joined.is_empty() && changes.gone.is_empty() {
             return Ok(Vec::new());
         }
@@ -332,10 +337,11 @@ impl Driver {
         let stored = spawn_blocking(move || jobs::store(&data, &changes, system_time())).await;
         let stored = stored.map_err(|e| e.to_string())?;
         let stored = stored.map_err(|e| format!("its token cannot be stored: {e}"))?;
-        let (tokens, named): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
+        let (tokens, token_records): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
 
-        if let Some(replicator) = self.parts.replicator.as_ref().filter(|_| !named.is_empty())
-            && !replicator.copy_tokens(&named).await
+        if let Some(replicator) = &self.parts.replicator
+            && !token_records.is_empty()
+            && !replicator.copy_tokens(&token_records).await
         {
             return Err("too few of the coordinators respond to store its token".to_owned());
         }

@@ -1,5 +1,5 @@
-//! The running servers of deployed models. Each server reports every second, so nothing is stored
-//! on disk.
+//! The running servers (replicas) of deployed models. Each server reports to the leader every
+//! second. So a new leader soon knows all servers, and nothing is stored on disk.
 
 mod route;
 mod silence;
@@ -12,7 +12,7 @@ use bonfire_domain::leader::deployment::{Announced, SILENCE_MS_MAX};
 
 pub(crate) use self::route::Route;
 use self::route::Traffic;
-use self::silence::Silences;
+use self::silence::HangDetector;
 
 /// A running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,92 +22,119 @@ pub(crate) struct Replica {
     /// The token that the server expects in requests.
     pub(crate) token: String,
     pub(crate) version: String,
-    /// The trial as which the server runs.
+    /// Each server runs as a trial. This is that trial's name.
     pub(crate) trial: String,
     /// The server is shutting down, and must get no more requests.
     pub(crate) leaves: bool,
-    /// The trial's attempt at the time of the report. The next attempt is not ready until it has
-    /// reported, too.
+    /// The trial's attempt at the time of the report. If the server restarts, the new attempt is
+    /// not ready until it has sent its own report.
     pub(crate) attempt: Option<AttemptId>,
-    /// This attempt has reported more than once. A server that dies right after its start must not
-    /// replace a working server.
+    /// This attempt has reported more than once. Only then does it count as ready, because a server
+    /// that dies right after its start must not replace a working server.
     pub(crate) is_steady: bool,
 }
 
-/// Servers by deployment and address, with the time of the last report in milliseconds.
-type ReplicasByDeployment = BTreeMap<String, BTreeMap<String, (Replica, u64)>>;
+/// The last report of a server.
+#[derive(Clone)]
+struct Report {
+    replica: Replica,
+    /// In milliseconds.
+    received_at: u64,
+}
+
+impl Report {
+    fn is_current(&self, now: u64) -> bool {
+        self.received_at + SILENCE_MS_MAX > now
+    }
+}
+
+/// The last reports, by deployment and then by the server's address.
+type ReportsByDeployment = BTreeMap<String, BTreeMap<String, Report>>;
 
 /// The running servers of all deployments. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Replicas {
-    all: Arc<Mutex<ReplicasByDeployment>>,
+    reports: Arc<Mutex<ReportsByDeployment>>,
     /// The request statistics, by deployment.
     traffic: Arc<Mutex<BTreeMap<String, Traffic>>>,
-    silences: Arc<Mutex<Silences>>,
+    hang_detector: Arc<Mutex<HangDetector>>,
     /// When this coordinator began to receive reports.
-    since: u64,
+    listening_since: u64,
 }
 
 impl Replicas {
-    pub(crate) fn new(since: u64) -> Replicas {
+    pub(crate) fn new(listening_since: u64) -> Replicas {
         Replicas {
-            all: Default::default(),
+            reports: Default::default(),
             traffic: Default::default(),
-            silences: Default::default(),
-            since,
+            hang_detector: Default::default(),
+            listening_since,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ReplicasByDeployment> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, ReportsByDeployment> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn silences(&self) -> MutexGuard<'_, Silences> {
-        self.silences.lock().unwrap_or_else(PoisonError::into_inner)
+    fn hang_detector(&self) -> MutexGuard<'_, HangDetector> {
+        self.hang_detector
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Which servers of a deployment are ready, and which servers hang.
     pub(crate) fn announced(&self, deployment: &str, now: u64) -> Announced {
-        let running = self.running(deployment, now).into_iter();
-        let steady = running.filter(|replica| replica.is_steady);
+        let attempts = self
+            .running(deployment, now)
+            .into_iter()
+            .filter(|replica| replica.is_steady)
+            .filter_map(|replica| replica.attempt)
+            .collect();
         Announced {
-            attempts: steady.filter_map(|replica| replica.attempt).collect(),
-            hanging: self.silences().hanging(now),
-            is_complete: self.since + SILENCE_MS_MAX <= now,
+            attempts,
+            hanging: self.hang_detector().hanging(now),
+            is_complete: self.listening_since + SILENCE_MS_MAX <= now,
         }
     }
 
     /// Records the report of a server.
     pub(crate) fn update(&self, deployment: &str, mut replica: Replica, now: u64) {
         if let Some(attempt) = replica.attempt {
-            self.silences().hear(attempt, replica.leaves);
+            self.hang_detector().record_report(attempt, replica.leaves);
         }
 
-        let mut replicas = self.lock();
-        let replicas = replicas.entry(deployment.to_owned()).or_default();
-        replicas.retain(|_, (_, at)| *at + SILENCE_MS_MAX > now);
-        let before = replicas.get(&replica.address);
-        replica.is_steady = before.is_some_and(|(before, _)| before.attempt == replica.attempt);
+        let mut by_deployment = self.lock();
+        let reports = by_deployment.entry(deployment.to_owned()).or_default();
+        reports.retain(|_, report| report.is_current(now));
+        replica.is_steady = reports
+            .get(&replica.address)
+            .is_some_and(|previous| previous.replica.attempt == replica.attempt);
 
         if replica.leaves {
-            drop(replicas.remove(&replica.address));
+            reports.remove(&replica.address);
         } else {
-            drop(replicas.insert(replica.address.clone(), (replica, now)));
+            let address = replica.address.clone();
+            let report = Report {
+                replica,
+                received_at: now,
+            };
+            reports.insert(address, report);
         }
     }
 
     /// Removes a server that does not respond.
     pub(crate) fn remove(&self, deployment: &str, address: &str) {
-        if let Some(replicas) = self.lock().get_mut(deployment) {
-            replicas.remove(address);
+        if let Some(reports) = self.lock().get_mut(deployment) {
+            reports.remove(address);
         }
     }
 
     /// Chooses the next server for a request. `None` if the request should wait for the servers
     /// that already have it, or if all servers have been tried.
     pub(crate) fn next(&self, route: &mut Route, now: u64) -> Option<Replica> {
-        let heard = self.heard(&route.deployment, now);
+        let reports = self.current_reports(&route.deployment, now);
         self.with_traffic(&route.deployment.clone(), |traffic| {
-            traffic.next(route, heard, now)
+            traffic.next(route, reports, now)
         })
     }
 
@@ -119,25 +146,27 @@ impl Replicas {
     }
 
     fn with_traffic<T>(&self, deployment: &str, change: impl FnOnce(&mut Traffic) -> T) -> T {
-        let mut all = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
-        change(all.entry(deployment.to_owned()).or_default())
+        let mut by_deployment = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        change(by_deployment.entry(deployment.to_owned()).or_default())
     }
 
     /// The running servers of a deployment.
     pub(crate) fn running(&self, deployment: &str, now: u64) -> Vec<Replica> {
-        let heard = self.heard(deployment, now).into_iter();
-        heard.map(|(replica, _)| replica).collect()
+        self.current_reports(deployment, now)
+            .into_iter()
+            .map(|report| report.replica)
+            .collect()
     }
 
-    /// The running servers of a deployment, each with the time of its last report.
-    fn heard(&self, deployment: &str, now: u64) -> Vec<(Replica, u64)> {
-        let replicas = self.lock();
-        let replicas = replicas
+    /// The last report of each running server of a deployment.
+    fn current_reports(&self, deployment: &str, now: u64) -> Vec<Report> {
+        self.lock()
             .get(deployment)
             .into_iter()
-            .flat_map(BTreeMap::values);
-        let current = replicas.filter(|(_, at)| *at + SILENCE_MS_MAX > now);
-        current.cloned().collect()
+            .flat_map(BTreeMap::values)
+            .filter(|report| report.is_current(now))
+            .cloned()
+            .collect()
     }
 }
 

@@ -29,32 +29,37 @@ use crate::observe::clock::Clock;
 use crate::tracking::runs::Runs;
 
 /// Pause after a reconcile pass that found nothing to do.
-const ROUND_PAUSE: Duration = Duration::from_millis(250);
+const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// A deployment as it was read from the database at one moment.
 #[derive(Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredDeployment {
     pub(crate) deployment: Deployment,
     pub(crate) retrainings: Vec<Retraining>,
+    /// The version of the model that this deployment serves.
     served: Option<i64>,
+    /// Some deployment of this model names no alias or version, and so serves the newest version.
     is_newest_served: bool,
     pub(crate) rollout: Option<retraining::Rollout>,
 }
 
-impl Stored {
-    pub(crate) fn read(db: &Connection, deployment: Deployment) -> Result<Stored, RunsError> {
+impl StoredDeployment {
+    pub(crate) fn read(
+        db: &Connection,
+        deployment: Deployment,
+    ) -> Result<StoredDeployment, RunsError> {
         let rollout = match bonfire_records::rollout(db, &deployment.model) {
             Err(RunsError::Refused(_)) => None,
-            found => Some(found?),
+            result => Some(result?),
         };
 
         let serves_newest =
-            |one: &Deployment| one.model == deployment.model && one.spec.selector().is_none();
+            |other: &Deployment| other.model == deployment.model && other.spec.selector().is_none();
         let is_newest_served = bonfire_records::deployments(db)?.iter().any(serves_newest);
 
-        Ok(Stored {
+        Ok(StoredDeployment {
             is_newest_served,
             retrainings: Retraining::read_all(&deployment.retrainings),
             served: deployment.version(db)?,
@@ -85,24 +90,27 @@ impl Stored {
         &self,
         runs: &Runs,
         retraining: Retraining,
-        with: Option<RetrainEffect>,
+        effect: Option<RetrainEffect>,
     ) -> Result<bool, RunsError> {
         let deployment = &self.deployment.name;
         let number = retraining.number;
         let state = retraining.state;
         let reason = retraining.reason.clone();
-        let is_in_vain = retraining.has_ended() && !retraining.replaced;
+        let ended_without_replacing = retraining.has_ended() && !retraining.replaced;
 
-        let all = retraining.after(&self.retrainings);
+        let retrainings = retraining.after(&self.retrainings);
         let write = ServingWrite::Retrain {
             deployment: deployment.clone(),
             revision: self.deployment.revision,
-            retrainings: all.iter().map(|one| json!(one)).collect(),
-            with: with.map(Box::new),
+            retrainings: retrainings
+                .iter()
+                .map(|retraining| json!(retraining))
+                .collect(),
+            with: effect.map(Box::new),
         };
         let is_stored = runs.write(Write::Serving(write)).await? != WriteResult::Nothing;
 
-        if is_stored && is_in_vain {
+        if is_stored && ended_without_replacing {
             tracing::warn!(
                 deployment,
                 number,
@@ -116,12 +124,14 @@ impl Stored {
     }
 }
 
-/// The sweep of the retraining that is still training. This is the value of the key `retraining` in
-/// a deployment's document.
+/// The sweep of the latest retraining, while that retraining is still training. A deployment's
+/// document shows it under the key `retraining`.
 pub(crate) fn current_sweep(deployment: &Deployment) -> Option<String> {
     let last = Retraining::read_all(&deployment.retrainings).pop()?;
-    let is_training = !last.has_ended() && last.version.is_none();
-    last.sweep.filter(|_| is_training)
+    if last.has_ended() || last.version.is_some() {
+        return None;
+    }
+    last.sweep
 }
 
 /// The handles of the leader that retraining needs.
@@ -136,45 +146,45 @@ impl Retrainer {
     /// Runs until the coordinator stops or no longer leads. The next leader continues from the
     /// stored records.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let rounds = async {
-            let mut is_first = true;
+        let reconcile_loop = async {
+            let mut is_first_pass = true;
             loop {
-                match self.round(is_first).await {
+                match self.reconcile(is_first_pass).await {
                     Ok(true) => continue,
-                    Ok(false) => is_first = false,
+                    Ok(false) => is_first_pass = false,
                     Err(error) => tracing::debug!(%error, "cannot look after the retrainings now"),
                 }
-                tokio::time::sleep(ROUND_PAUSE).await;
+                tokio::time::sleep(RECONCILE_PAUSE).await;
             }
         };
-        stop.run_until_cancelled(rounds).await;
+        stop.run_until_cancelled(reconcile_loop).await;
     }
 
     /// One reconcile pass: takes the next step of each deployment. Returns whether any step was
     /// taken.
     ///
-    /// - `adopts`: whether to adopt searches that an earlier version of bonfire has started.
-    ///   Searches that appear after the first passes belong to a running command of that version.
-    async fn round(&self, adopts: bool) -> Outcome<bool> {
-        // The workers of a command such as `run` are only for that command's sweep.
+    /// - `should_adopt`: whether to create records for the retrainings that an earlier version of
+    ///   bonfire has started. That version only stored the sweep's name. This is only done at the
+    ///   start: a name that appears later comes from an old CLI that still runs that retraining.
+    async fn reconcile(&self, should_adopt: bool) -> Outcome<bool> {
+        // The workers of a CLI command such as `bonfire run` are only for that command's sweep, so
+        // such a coordinator does not retrain.
         if self.app.read_local(|view| view.is_for_command).await? {
             return Ok(false);
         }
 
-        let read = self.runs.read(|db| {
-            let mut all = bonfire_records::deployments(db)?;
-            all.retain(|one| !one.retrainings.is_empty() || !one.retraining.is_empty());
-            all.into_iter().map(|one| Stored::read(db, one)).collect()
-        });
-        let all: Vec<Stored> = read.await?;
+        let deployments = self.runs.read(read_deployments_with_retrainings).await?;
 
         let mut has_acted = false;
-        for stored in all {
+        for stored in deployments {
             let sweep = &stored.deployment.retraining;
-            let wanted = stored.wanted("command", self.clock.milliseconds());
-            has_acted |= match wanted.filter(|_| adopts && !sweep.is_empty()) {
-                Some(wanted) => stored.write(&self.runs, wanted.adopt(sweep), None).await?,
-                None => self.advance(&stored).await?,
+            has_acted |= match stored.wanted("command", self.clock.milliseconds()) {
+                Some(retraining) if should_adopt && !sweep.is_empty() => {
+                    stored
+                        .write(&self.runs, retraining.adopt(sweep), None)
+                        .await?
+                }
+                _ => self.advance(&stored).await?,
             };
         }
 
@@ -182,7 +192,7 @@ impl Retrainer {
     }
 
     /// Takes the next step of one deployment. Returns whether a step was taken.
-    async fn advance(&self, stored: &Stored) -> Outcome<bool> {
+    async fn advance(&self, stored: &StoredDeployment) -> Outcome<bool> {
         let Some(last) = stored.retrainings.last() else {
             return Ok(false);
         };
@@ -195,7 +205,7 @@ impl Retrainer {
         let time = self.clock.milliseconds();
         let model = stored.deployment.model.clone();
 
-        let (retraining, with) = match step {
+        let (retraining, effect) = match step {
             None => return Ok(has_removed),
             Some(RetrainingStep::Resume(command)) => {
                 return Ok(self.propose(command).await?.is_ok());
@@ -213,19 +223,20 @@ impl Retrainer {
             }
         };
 
-        Ok(match stored.write(&self.runs, retraining, with).await {
+        Ok(match stored.write(&self.runs, retraining, effect).await {
             Err(RunsError::Refused(refusal)) => {
                 let ended = last.end(refusal.message, time);
                 stored.write(&self.runs, ended, None).await?
             }
-            written => written?,
+            result => result?,
         })
     }
 
-    /// Returns the command that removes a finished job, and the next step of the latest retraining.
+    /// Returns the command that removes the sweep of a retraining task that is no longer needed,
+    /// and the next step of the latest retraining.
     async fn decide(
         &self,
-        stored: Stored,
+        stored: StoredDeployment,
     ) -> Result<(Option<Command>, Option<RetrainingStep>), AppError> {
         let spec = Retrain::read(stored.deployment.retrain.as_ref()).spec;
         let origin = Origin {
@@ -234,41 +245,47 @@ impl Retrainer {
             system: format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         };
 
-        let decided = self.app.read_local(move |view| {
-            let now = DeploymentSituation {
-                cluster: view.cluster,
-                name: &stored.deployment.name,
-                deployment: &stored.deployment.spec,
-                spec: spec.as_deref(),
-                served: stored.served,
-                is_newest_served: stored.is_newest_served,
-                rollout: stored.rollout.as_ref(),
-                origin: &origin,
-                at: view.time.wall,
-            };
-            let all = &stored.retrainings;
-            let removal = all.iter().find_map(|one| remove_job(one, &now));
-            (removal, all.last().and_then(|last| decide(last, &now)))
-        });
-        decided.await
+        self.app
+            .read_local(move |view| {
+                let situation = DeploymentSituation {
+                    cluster: view.cluster,
+                    name: &stored.deployment.name,
+                    deployment: &stored.deployment.spec,
+                    spec: spec.as_deref(),
+                    served: stored.served,
+                    is_newest_served: stored.is_newest_served,
+                    rollout: stored.rollout.as_ref(),
+                    origin: &origin,
+                    at: view.time.wall,
+                };
+
+                let retrainings = &stored.retrainings;
+                let removal = retrainings
+                    .iter()
+                    .find_map(|retraining| remove_job(retraining, &situation));
+                let step = retrainings.last().and_then(|last| decide(last, &situation));
+                (removal, step)
+            })
+            .await
     }
 
-    /// Admits and proposes a search, a refit or a job. The inner error says why it is refused.
+    /// Admits and proposes a sweep of a retraining: its search, its refit or one of its tasks. The
+    /// inner error says why the sweep is refused.
     ///
-    /// The submitted spec is admitted as a change of the spec that the user has applied. So a
-    /// problem that only the newest rows cause, such as a new class with a single row, does not
-    /// block a retraining whose trials can run.
+    /// The spec is checked as a change of the spec that the user has applied, not as a new spec. So
+    /// a problem that only the newest rows cause does not block a retraining whose trials can run.
+    /// An example is a new class with a single row.
     async fn submit(
         &self,
         command: Command,
-        stored: &Stored,
+        stored: &StoredDeployment,
     ) -> Result<Result<(), String>, AppError> {
-        let applied = Retrain::read(stored.deployment.retrain.as_ref()).spec;
+        let applied_spec = Retrain::read(stored.deployment.retrain.as_ref()).spec;
         if let Command::SubmitSweep { spec, dataset, .. } = &command
             && let Ok(spec) = Spec::from_canonical(spec)
-            && let Some(Ok(applied)) = applied.as_deref().map(Spec::from_canonical)
+            && let Some(Ok(applied_spec)) = applied_spec.as_deref().map(Spec::from_canonical)
         {
-            let stage = Stage::Changed(Arc::new(applied));
+            let stage = Stage::Changed(Arc::new(applied_spec));
             if let Err(problems) = admit(&self.app, &self.pools, spec, stage, *dataset).await? {
                 return Ok(Err(describe(&problems)));
             }
@@ -290,14 +307,27 @@ impl Retrainer {
     }
 }
 
+fn read_deployments_with_retrainings(db: &Connection) -> Result<Vec<StoredDeployment>, RunsError> {
+    bonfire_records::deployments(db)?
+        .into_iter()
+        .filter(|deployment| {
+            !deployment.retrainings.is_empty() || !deployment.retraining.is_empty()
+        })
+        .map(|deployment| StoredDeployment::read(db, deployment))
+        .collect()
+}
+
 fn register(model: String, package: Package, time: i64) -> RetrainEffect {
-    let tags = package.tags.into_iter();
     RetrainEffect::Register(ModelWrite::CreateVersion {
         name: model,
         source: package.source,
         run: package.run,
         description: String::new(),
-        tags: tags.map(|(key, value)| Pair { key, value }).collect(),
+        tags: package
+            .tags
+            .into_iter()
+            .map(|(key, value)| Pair { key, value })
+            .collect(),
         time,
     })
 }

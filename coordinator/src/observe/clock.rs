@@ -1,13 +1,14 @@
 //! The coordinator's clock, with which time limits are measured.
 //!
 //! Time in which no coordinator runs must not count towards these limits. So after a start, the
-//! clock continues from the last stored time, and is behind the system clock. The leader then logs
-//! the difference ([`Command::ShiftTimes`]). That command shifts the clock, and also the times from
-//! which the limits of running sweeps and attempts are measured. Other stored times, such as the
-//! start times that users see, do not change. The leader also logs a shift if the system clock was
-//! changed.
+//! clock continues from the last stored time, and is behind the system clock. The leader then
+//! writes the difference to the Raft log ([`Command::ShiftTimes`]). That command shifts the clock.
+//! It also shifts the start times of the limits of running sweeps and attempts. Other stored times,
+//! such as the start times that users see, do not change. The leader does the same if the system
+//! clock was changed.
 //!
-//! Deadlines of external trials are not shifted if clients need no running coordinator, see
+//! A coordinator that runs inside a CLI command does not shift the deadlines of external trials,
+//! because their clients can open the data directory without it. See
 //! [`LeaderConfig::outages_move_deadlines`](bonfire_domain::LeaderConfig::outages_move_deadlines).
 //!
 //! [`Command::ShiftTimes`]: bonfire_domain::messages::command::Command::ShiftTimes
@@ -83,9 +84,10 @@ impl Clock {
     }
 }
 
-/// The time with which the main loop measures how long workers are silent. Time in which the
-/// process was suspended, for example by Ctrl-Z, is left out: the workers' messages from that time
-/// have arrived, but are not read yet.
+/// The time with which the main loop measures how long workers are silent.
+///
+/// Time in which the process was suspended, for example by Ctrl-Z, is left out. The workers were
+/// not silent in that time: their messages have arrived, but are not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct LoopTime {
     now: Now,
@@ -95,7 +97,7 @@ pub(crate) struct LoopTime {
 
 impl LoopTime {
     /// Leaves out the time since the last iteration. `time`: what the clock shows.
-    pub(crate) fn leave_out(&mut self, time: Time) {
+    pub(crate) fn skip_elapsed(&mut self, time: Time) {
         self.last = time.now;
     }
 

@@ -9,13 +9,15 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 /// A notice is shown for this long after it was last set.
-const NOTICE_SHOWN: Duration = Duration::from_secs(30);
+const NOTICE_LIFETIME: Duration = Duration::from_secs(30);
 
 /// A part of the coordinator that can have a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Component {
+    /// The Raft log.
     Log,
     Leadership,
+    /// The storage of metrics.
     Tracker,
     Shutdown,
 }
@@ -29,12 +31,17 @@ pub(crate) enum Notice {
     Store,
 }
 
+#[derive(Debug)]
+struct NoticeRecord {
+    last_set: Instant,
+    text: String,
+}
+
 /// The current problem of each component, and the recent notices. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
     problems: Arc<RwLock<BTreeMap<Component, String>>>,
-    /// The notices, each with the time at which it was last set.
-    notices: Arc<RwLock<BTreeMap<Notice, (Instant, String)>>>,
+    notices: Arc<RwLock<BTreeMap<Notice, NoticeRecord>>>,
     /// How often [`Notice::Store`] was set.
     store_failures: Arc<AtomicU64>,
 }
@@ -68,16 +75,23 @@ impl Health {
         if notice == Notice::Store {
             self.store_failures.fetch_add(1, Ordering::Relaxed);
         }
+
         let mut notices = self.notices.write().unwrap_or_else(|e| e.into_inner());
-        let earlier = notices.insert(notice, (Instant::now(), text.into()));
-        earlier.is_none_or(|(set, _)| set.elapsed() >= NOTICE_SHOWN)
+        let record = NoticeRecord {
+            last_set: Instant::now(),
+            text: text.into(),
+        };
+        notices
+            .insert(notice, record)
+            .is_none_or(|previous| previous.last_set.elapsed() >= NOTICE_LIFETIME)
     }
 
     /// Whether a notice is shown now.
     pub(crate) fn has_notice(&self, notice: Notice) -> bool {
         let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
-        let found = notices.get(&notice);
-        found.is_some_and(|(set, _)| set.elapsed() < NOTICE_SHOWN)
+        notices
+            .get(&notice)
+            .is_some_and(|record| record.last_set.elapsed() < NOTICE_LIFETIME)
     }
 
     pub(crate) fn store_failures(&self) -> u64 {
@@ -87,10 +101,11 @@ impl Health {
     /// The notices that are shown at this time.
     pub(crate) fn notices(&self, now: Instant) -> Vec<String> {
         let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
-        let recent = notices
+        notices
             .values()
-            .filter(|(set, _)| now.duration_since(*set) < NOTICE_SHOWN);
-        recent.map(|(_, text)| text.clone()).collect()
+            .filter(|record| now.duration_since(record.last_set) < NOTICE_LIFETIME)
+            .map(|record| record.text.clone())
+            .collect()
     }
 
     // The lock is used even after a panic of its last owner, because the map is always complete.
@@ -114,7 +129,7 @@ mod tests {
         assert!(health.set_notice(Notice::Connections, "too many"));
         assert!(health.is_ready());
         assert_eq!(health.notices(before), ["too many"]);
-        assert!(health.notices(Instant::now() + NOTICE_SHOWN).is_empty());
+        assert!(health.notices(Instant::now() + NOTICE_LIFETIME).is_empty());
     }
 
     #[test]

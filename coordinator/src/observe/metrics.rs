@@ -1,4 +1,4 @@
-//! Counters and gauges for Prometheus. Labels only have few different values.
+//! Counters and gauges for Prometheus. All labels have a low cardinality.
 
 mod gpus;
 
@@ -41,7 +41,8 @@ pub(crate) struct Metrics {
     applied_index: Gauge<i64>,
     workers: Gauge<i64>,
     workers_connected: Gauge<i64>,
-    set_aside: Family<SetAside, Gauge<i64>>,
+    /// The holds of workers and GPUs.
+    set_aside: Family<HoldLabels, Gauge<i64>>,
     sweeps: Family<StateLabel, Gauge<i64>>,
     trials: Family<StateLabel, Gauge<i64>>,
     sweeps_waiting: Gauge<i64>,
@@ -52,13 +53,13 @@ pub(crate) struct Metrics {
     store_failing: Gauge<i64>,
     store_failures: Counter,
     uptime: Gauge<f64, AtomicU64>,
-    drift: Family<ModelColumn, Gauge<f64, AtomicU64>>,
-    failed_checks: Family<DatasetCheck, Gauge<i64>>,
+    drift: Family<DriftLabels, Gauge<f64, AtomicU64>>,
+    failed_checks: Family<DatasetCheckLabels, Gauge<i64>>,
 }
 
 /// A worker or one of its GPUs that gets no trials.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct SetAside {
+struct HoldLabels {
     worker: String,
     /// Empty for the whole worker.
     device: String,
@@ -67,14 +68,14 @@ struct SetAside {
 
 /// A check of a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct DatasetCheck {
+struct DatasetCheckLabels {
     dataset: String,
     check: String,
 }
 
 /// An input column of a served model, or its predictions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ModelColumn {
+struct DriftLabels {
     model: String,
     version: i64,
     column: String,
@@ -93,7 +94,7 @@ struct UserLabel {
 
 /// Values that are computed when Prometheus asks for the metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Levels {
+pub(crate) struct GaugeValues {
     /// `None` if the file system does not report its free space.
     pub(crate) disk_free_bytes: Option<f64>,
     /// The Raft term. Each election begins a new term.
@@ -108,6 +109,7 @@ pub(crate) struct Levels {
     pub(crate) sweeps: Vec<(&'static str, u64)>,
     pub(crate) trials: Vec<(&'static str, u64)>,
     pub(crate) sweeps_waiting: usize,
+    /// The use of GPUs, by user. `None` stands for the fleet's own token.
     pub(crate) gpus: BTreeMap<Option<String>, UserGpus>,
     pub(crate) machines: Vec<MachineDocument>,
     pub(crate) ready: bool,
@@ -116,7 +118,7 @@ pub(crate) struct Levels {
     pub(crate) uptime_seconds: f64,
     /// Model, version, column and population stability index in the last hour.
     pub(crate) drift: Vec<(String, i64, String, f64)>,
-    /// Dataset, check and number of rows that fail it, for the newest versions.
+    /// Dataset, check, and the number of rows that fail the check in the dataset's newest version.
     pub(crate) failed_checks: Vec<(String, String, u64)>,
 }
 
@@ -131,118 +133,118 @@ impl Metrics {
 
         Metrics {
             fsync,
-            disk_free: add(to, "disk_free_bytes", "Free space for the data directory"),
-            elections: add(
+            disk_free: register(to, "disk_free_bytes", "Free space for the data directory"),
+            elections: register(
                 to,
                 "elections",
                 "Elections of a leader among the coordinators",
             ),
-            coordinators: add(to, "coordinators", "Coordinators of the fleet"),
-            coordinators_missing: add(
+            coordinators: register(to, "coordinators", "Coordinators of the fleet"),
+            coordinators_missing: register(
                 to,
                 "coordinators_missing",
                 "Coordinators that do not answer the leader",
             ),
-            connections: add(to, "connections", "Connections accepted"),
-            connections_refused: add(
+            connections: register(to, "connections", "Connections accepted"),
+            connections_refused: register(
                 to,
                 "connections_refused",
                 "Connections closed because there were too many",
             ),
-            applied: add(
+            applied: register(
                 to,
                 "log_entries_applied",
                 "Entries of the replicated log applied",
             ),
-            refused: add(to, "commands_refused", "Commands that changed nothing"),
-            orders: add(to, "orders", "Orders sent to workers"),
-            orders_dropped: add(
+            refused: register(to, "commands_refused", "Commands that changed nothing"),
+            orders: register(to, "orders", "Orders sent to workers"),
+            orders_dropped: register(
                 to,
                 "orders_dropped",
                 "Orders dropped because a worker's queue was full",
             ),
-            report_batches: add(to, "report_batches", "Report batches stored"),
-            report_batches_fenced: add(
+            report_batches: register(to, "report_batches", "Report batches stored"),
+            report_batches_fenced: register(
                 to,
                 "report_batches_fenced",
                 "Report batches ignored because they belong to outdated attempts",
             ),
-            report_points: add(to, "report_points", "Metric points stored"),
-            blob_received: add(to, "blob_received_bytes", "Bytes of blobs stored"),
-            blob_sent: add(to, "blob_sent_bytes", "Bytes of blobs served"),
-            blobs_deleted: add(to, "blobs_deleted", "Blobs deleted"),
-            applied_index: add(
+            report_points: register(to, "report_points", "Metric points stored"),
+            blob_received: register(to, "blob_received_bytes", "Bytes of blobs stored"),
+            blob_sent: register(to, "blob_sent_bytes", "Bytes of blobs served"),
+            blobs_deleted: register(to, "blobs_deleted", "Blobs deleted"),
+            applied_index: register(
                 to,
                 "log_applied_index",
                 "Last index of the replicated log applied",
             ),
-            workers: add(to, "workers", "Workers that joined"),
-            workers_connected: add(
+            workers: register(to, "workers", "Workers that joined"),
+            workers_connected: register(
                 to,
                 "workers_connected",
                 "Workers with an open control stream",
             ),
-            set_aside: add(
+            set_aside: register(
                 to,
                 "set_aside",
                 "Reasons for which a worker or one of its GPUs gets no trials",
             ),
-            ready: add(to, "ready", "1 if the coordinator can do its work"),
-            store_failing: add(
+            ready: register(to, "ready", "1 if the coordinator can do its work"),
+            store_failing: register(
                 to,
                 "store_failing",
                 "1 if a request to the object store has failed in the last 30 seconds",
             ),
-            store_failures: add(
+            store_failures: register(
                 to,
                 "store_failures",
                 "Requests to the object store that have failed after their retries",
             ),
-            sweeps: add(to, "sweeps", "Sweeps by state"),
-            trials: add(to, "trials", "Trials by state"),
-            sweeps_waiting: add(
+            sweeps: register(to, "sweeps", "Sweeps by state"),
+            trials: register(to, "trials", "Trials by state"),
+            sweeps_waiting: register(
                 to,
                 "sweeps_waiting",
                 "Running sweeps of which no trial has a worker",
             ),
-            gpus_used: add(to, "gpus_used", "GPUs that the trials of a user have"),
-            gpu_hours: add(
+            gpus_used: register(to, "gpus_used", "GPUs that the trials of a user have"),
+            gpu_hours: register(
                 to,
                 "gpu_hours",
                 "Hours for which the trials of a user have had a GPU",
             ),
             gpus: GpuGauges::new(to),
-            drift: add(
+            drift: register(
                 to,
                 "model_drift",
                 "Population stability index of a served model's column in the last hour",
             ),
-            failed_checks: add(
+            failed_checks: register(
                 to,
                 "dataset_failed_rows",
                 "Rows read for a dataset's newest version for which a check does not hold",
             ),
-            uptime: add(to, "uptime_seconds", "Time since the coordinator started"),
+            uptime: register(to, "uptime_seconds", "Time since the coordinator started"),
             registry,
         }
     }
 
     /// The metrics in text format.
-    pub(crate) fn render(&self, levels: Levels) -> String {
+    pub(crate) fn render(&self, values: GaugeValues) -> String {
         let to_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.disk_free
-            .set(levels.disk_free_bytes.unwrap_or(f64::NAN));
-        self.elections.inner().store(levels.term, Ordering::Relaxed);
-        self.coordinators.set(to_i64(levels.coordinators));
+            .set(values.disk_free_bytes.unwrap_or(f64::NAN));
+        self.elections.inner().store(values.term, Ordering::Relaxed);
+        self.coordinators.set(to_i64(values.coordinators));
         self.coordinators_missing
-            .set(to_i64(levels.coordinators_missing));
-        self.applied_index.set(levels.applied_index.cast_signed());
-        self.workers.set(to_i64(levels.workers));
-        self.workers_connected.set(to_i64(levels.workers_connected));
-        self.set_aside.clear();
+            .set(to_i64(values.coordinators_missing));
+        self.applied_index.set(values.applied_index.cast_signed());
+        self.workers.set(to_i64(values.workers));
+        self.workers_connected.set(to_i64(values.workers_connected));
 
-        for (worker, device, state) in &levels.set_aside {
-            let labels = SetAside {
+        self.set_aside.clear();
+        for (worker, device, state) in &values.set_aside {
+            let labels = HoldLabels {
                 worker: escape_label(worker),
                 device: escape_label(device),
                 state,
@@ -250,20 +252,20 @@ impl Metrics {
             self.set_aside.get_or_create(&labels).inc();
         }
 
-        for (state, n) in &levels.sweeps {
+        for (state, n) in &values.sweeps {
             self.sweeps
                 .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
 
-        for (state, n) in &levels.trials {
+        for (state, n) in &values.trials {
             self.trials
                 .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
 
-        self.sweeps_waiting.set(to_i64(levels.sweeps_waiting));
-        for (user, gpus) in levels.gpus {
+        self.sweeps_waiting.set(to_i64(values.sweeps_waiting));
+        for (user, gpus) in values.gpus {
             let user = UserLabel {
                 user: escape_label(&user.unwrap_or_default()),
             };
@@ -272,17 +274,17 @@ impl Metrics {
             hours.inner().store(gpus.hours.to_bits(), Ordering::Relaxed);
         }
 
-        self.gpus.set(&levels.machines);
-        self.ready.set(i64::from(levels.ready));
-        self.store_failing.set(i64::from(levels.store_failing));
+        self.gpus.set(&values.machines);
+        self.ready.set(i64::from(values.ready));
+        self.store_failing.set(i64::from(values.store_failing));
         let store_failures = self.store_failures.inner();
-        store_failures.store(levels.store_failures, Ordering::Relaxed);
-        self.uptime.set(levels.uptime_seconds);
+        store_failures.store(values.store_failures, Ordering::Relaxed);
+        self.uptime.set(values.uptime_seconds);
 
         // Removes models that are no longer served.
         self.drift.clear();
-        for (model, version, column, psi) in levels.drift {
-            let column = ModelColumn {
+        for (model, version, column, psi) in values.drift {
+            let column = DriftLabels {
                 model: escape_label(&model),
                 version,
                 column: escape_label(&column),
@@ -291,10 +293,10 @@ impl Metrics {
         }
 
         self.failed_checks.clear();
-        for (dataset, check, rows) in levels.failed_checks {
+        for (dataset, check, rows) in values.failed_checks {
             let dataset = escape_label(&dataset);
             let check = escape_label(&check);
-            let check = DatasetCheck { dataset, check };
+            let check = DatasetCheckLabels { dataset, check };
             let rows = i64::try_from(rows).unwrap_or(i64::MAX);
             self.failed_checks.get_or_create(&check).set(rows);
         }
@@ -306,8 +308,8 @@ impl Metrics {
     }
 }
 
-/// Creates a metric with its default value.
-fn add<M: Metric + Clone + Default>(to: &mut Registry, name: &str, help: &str) -> M {
+/// Creates a metric with its default value, and adds it to the registry `to`.
+fn register<M: Metric + Clone + Default>(to: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     to.register(name, help, metric.clone());
     metric
@@ -320,11 +322,11 @@ mod tests {
     #[test]
     fn labels_are_escaped() {
         let name = || "\"a\\b\"\r\nc".to_owned();
-        let text = Metrics::new().render(Levels {
+        let text = Metrics::new().render(GaugeValues {
             drift: vec![(name(), 1, name(), 0.5)],
             failed_checks: vec![(name(), name(), 2)],
             gpus: [(Some(name()), UserGpus::default())].into(),
-            ..Levels::default()
+            ..GaugeValues::default()
         });
         for label in ["model", "column", "dataset", "check", "user"] {
             let expected = format!(r#"{label}="\"a\\b\"\nc""#);
@@ -337,10 +339,10 @@ mod tests {
         let metrics = Metrics::new();
         metrics.blob_sent.inc_by(3);
         let trials = vec![("running", 2)];
-        let text = metrics.render(Levels {
+        let text = metrics.render(GaugeValues {
             trials,
             gpus: [(None, UserGpus::default())].into(),
-            ..Levels::default()
+            ..GaugeValues::default()
         });
         assert!(text.contains("bonfire_blob_sent_bytes_total 3"), "{text}");
         assert!(

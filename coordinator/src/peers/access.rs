@@ -1,5 +1,7 @@
 //! Keeps the data for access control in sync on all coordinators: named tokens, the fleet's own
-//! token, and the names in certificates.
+//! token, and the host names in certificates.
+//!
+//! A *rotation* replaces the fleet's own token. Its record also has the replaced tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,24 +22,24 @@ use super::interface::PeerServer;
 use super::requests::{PeerError, get_json, post_json};
 use crate::access::tokens::rotation::{Rotation, adopt};
 use crate::access::tokens::{self, Tokens, TokensError, system_time};
-use crate::replication::replicator::NAMED_TOKENS;
+use crate::replication::replicator::NAMED_TOKENS_PATH;
 use crate::server::disk::Disk;
 
-const ROTATION: &str = "/v1/peers/rotation";
+const ROTATION_PATH: &str = "/v1/peers/rotation";
 /// Time between two exchanges. Exchanges must be repeated, because `bonfire token` changes files
 /// without telling the coordinator.
-const PAUSE: Duration = Duration::from_secs(2);
-/// A problem is logged once, when it has occurred this many times in a row. Tokens differ for a
-/// moment after each replacement.
-const FAILURES_LOGGED: u32 = 3;
-const OTHER_TOKEN: &str = "the fleet's token differs there: copy the file token from the data directory of the coordinator that has the \
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// A problem is logged once, when it has occurred this many times in a row. A single failure is
+/// normal, because tokens differ for a moment after each rotation.
+const FAILURES_BEFORE_WARNING: u32 = 3;
+const TOKEN_MISMATCH_MESSAGE: &str = "the fleet's token differs there: copy the file token from the data directory of the coordinator that has the \
                            right one to those of the others";
 
 /// The routes that the other coordinators use for the exchange.
 pub(super) fn routes<S>(tokens: Tokens) -> Router<S> {
     Router::new()
-        .route(NAMED_TOKENS, get(named_tokens).post(receive_tokens))
-        .route(ROTATION, post(receive_rotation))
+        .route(NAMED_TOKENS_PATH, get(named_tokens).post(receive_tokens))
+        .route(ROTATION_PATH, post(receive_rotation))
         .with_state(tokens)
 }
 
@@ -78,7 +80,8 @@ async fn store(
 
 /// What is known about another coordinator.
 #[derive(Default)]
-struct Other {
+struct PeerState {
+    /// The host names and IP addresses that the coordinator has reported for certificates.
     names: BTreeSet<String>,
     /// Number of exchanges in a row that had a problem.
     failures: u32,
@@ -86,11 +89,12 @@ struct Other {
 
 /// Regularly exchanges tokens and names with the other coordinators. Never returns.
 pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>) {
-    let mut others: BTreeMap<String, Other> = BTreeMap::new();
+    let mut others: BTreeMap<String, PeerState> = BTreeMap::new();
     loop {
         let nodes = peer_server.nodes();
         let token = disk.tokens.fleet();
-        others.retain(|known, _| nodes.others().any(|(_, address)| address == known));
+        others.retain(|peer, _| nodes.others().any(|(_, address)| address == peer));
+
         let mut exchanges = JoinSet::new();
         for address in nodes.others().map(|(_, address)| address.clone()) {
             let tokens = disk.tokens.clone();
@@ -98,15 +102,17 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
         }
 
         while let Some(Ok((result, address))) = exchanges.join_next().await {
-            let other = others.entry(address.clone()).or_default();
+            let peer = others.entry(address.clone()).or_default();
             match result {
                 Ok(names) => {
-                    other.failures = 0;
-                    other.names = names.unwrap_or(std::mem::take(&mut other.names));
+                    peer.failures = 0;
+                    if let Some(names) = names {
+                        peer.names = names;
+                    }
                 }
                 Err(problem) => {
-                    other.failures = other.failures.saturating_add(1);
-                    if other.failures == FAILURES_LOGGED {
+                    peer.failures = peer.failures.saturating_add(1);
+                    if peer.failures == FAILURES_BEFORE_WARNING {
                         tracing::warn!("cannot exchange tokens with {address}: {problem}");
                     }
                 }
@@ -116,20 +122,20 @@ pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>)
                 let hosts = nodes
                     .addresses
                     .values()
-                    .map(|at| address::host(at).to_owned());
-                let reported = others.values().flat_map(|other| other.names.clone());
+                    .map(|member| address::host(member).to_owned());
+                let reported = others.values().flat_map(|peer| peer.names.clone());
                 encryption.set_other_names(hosts.chain(reported).collect());
             }
         }
 
         // Wake up early if the fleet's token is replaced, so that the new token is sent at once.
-        let _ = tokio::time::timeout(PAUSE, disk.tokens.clone().wait_replaced(token)).await;
+        let _ =
+            tokio::time::timeout(EXCHANGE_INTERVAL, disk.tokens.clone().wait_replaced(token)).await;
     }
 }
 
-/// Copies the named tokens of another coordinator, or sends that coordinator the fleet's token if
-/// it has an older token. Returns the coordinator's names for certificates, if it has reported
-/// them.
+/// Copies the named tokens of another coordinator. If it refuses the fleet's token, sends it the
+/// rotation instead. Returns its host names for certificates; `None` if it is unreachable.
 ///
 /// # Errors
 /// Any problem except that the coordinator is unreachable.
@@ -141,27 +147,30 @@ async fn exchange(address: &str, tokens: &Tokens) -> Result<Option<BTreeSet<Stri
             send_rotation(address, tokens).await?;
             // Only the next exchange shows whether the peer has adopted the token. Older versions
             // do not adopt it.
-            return Err(OTHER_TOKEN.to_owned());
+            return Err(TOKEN_MISMATCH_MESSAGE.to_owned());
         }
         Err(PeerError::Failed(_)) => return Ok(None),
     };
 
-    if let Ok(named) = get_json(address, &token, NAMED_TOKENS).await {
+    if let Ok(received) = get_json(address, &token, NAMED_TOKENS_PATH).await {
         let data = tokens.data().to_owned();
-        let merged = spawn_blocking(move || tokens::merge(&data, named)).await;
-        let merged = merged.map_err(|e| e.to_string())?;
-        merged.map_err(|e| e.to_string())?;
+        spawn_blocking(move || tokens::merge(&data, received))
+            .await
+            .map_err(|e| e.to_string())?
+            .map_err(|e| e.to_string())?;
     }
     Ok(Some(status.names))
 }
 
+/// Sends the fleet's new token to a coordinator that still has an old one. Tries each replaced
+/// token to authenticate the request.
 async fn send_rotation(address: &str, tokens: &Tokens) -> Result<(), String> {
     let rotation = Rotation::read(tokens.data()).map_err(|e| e.to_string())?;
     let authority = tokens.fleet().authority().map(str::to_owned);
     for secret in &rotation.replaced {
         let token = Token::parse(secret).map_err(|e| e.to_string())?;
         let token = token.with_authority(authority.clone());
-        match post_json(address, &token, ROTATION, &rotation).await {
+        match post_json(address, &token, ROTATION_PATH, &rotation).await {
             Ok(()) => break,
             Err(PeerError::OtherToken) => {}
             Err(PeerError::Failed(reason)) => return Err(reason),

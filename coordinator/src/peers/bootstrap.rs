@@ -1,5 +1,8 @@
 //! How coordinators find each other at their first start. Each coordinator queries all addresses in
 //! its `--join` list. The coordinators form a group when all addresses respond with the same list.
+//!
+//! The *generation* of a group rises with each change of its members, see
+//! [`super::first_snapshot`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -68,8 +71,8 @@ pub(crate) struct AuthorityFiles {
     pub(crate) time: Option<String>,
 }
 
-/// Prepares a new data directory: stores the given token, and the certificate authority of the
-/// fleet, which other coordinators send.
+/// Prepares a new data directory: stores the token from the configuration. If the fleet encrypts,
+/// also waits for another coordinator to send the certificate authority, and stores that.
 pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError> {
     let (data, Some(token)) = (&config.data, &config.token) else {
         return Ok(());
@@ -80,7 +83,7 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
     }
 
     let mut authority = None;
-    let mut logged = String::new();
+    let mut last_logged = String::new();
     while config.encrypts() && token.authority().is_some() && authority.is_none() {
         let mut problems = Vec::new();
         for address in &config.join {
@@ -90,7 +93,7 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
             }
         }
         if authority.is_none() {
-            log_problems(&problems, &mut logged);
+            log_problems(&problems, &mut last_logged);
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -108,9 +111,11 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
     write_token(&data.join(TOKEN), token)
 }
 
-/// Reads the stored group. If there is none, or with `anew`, creates a new node id. The other
-/// coordinators are then found by [`join_group`].
-pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartError> {
+/// Reads the stored group. If there is none, stores a group without members and with a new node id
+/// for this coordinator. The members are then found by [`join_group`].
+///
+/// - `anew`: discard the stored group and start a new one, as with `--anew`.
+pub(crate) fn read_or_start_group(data: &Path, anew: bool) -> Result<Coordinators, StartError> {
     let path = data.join(FILE);
     let mut generation = u64::from(has_log(data));
     match std::fs::read(&path) {
@@ -139,62 +144,71 @@ pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartE
     Ok(nodes)
 }
 
-/// Waits until this coordinator belongs to a group. Returns whether the group is new and began with
-/// the state of one of its coordinators.
+/// Waits until this coordinator belongs to a group. Returns true if it has only now entered the
+/// group, and the group's log begins with an existing state.
 pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<bool, RunError> {
     let current = peer_server.nodes();
     if !current.addresses.is_empty() {
         return Ok(false);
     }
 
-    let mut logged = String::new();
+    let mut last_logged = String::new();
     loop {
         let token = disk.tokens.fleet();
         let store = disk.store.as_ref().map(|store| store.record().address);
-        let mut round = Round::request_all(peer_server, &token, store).await?;
-        if let Some((nodes, from)) = round.decide(&current, peer_server, &token).await? {
-            round.adopt_store(
+        let mut discovery = Discovery::request_all(peer_server, &token, store).await?;
+        if let Some(JoinPlan { nodes, from }) =
+            discovery.decide(&current, peer_server, &token).await?
+        {
+            discovery.adopt_store(
                 disk.store.as_ref(),
                 from.as_ref().or(nodes.addresses.values().next()),
             )?;
 
-            let from = from.filter(|_| !peer_server.has_state());
+            let from = if peer_server.has_state() { None } else { from };
             let entered = match nodes.generation {
                 0 => store_nodes(disk.data.path(), &nodes).map_err(|e| e.to_string()),
                 _ => enter_generation(disk, &nodes, from.as_deref()).await,
             };
             match entered {
                 Ok(()) => {
-                    let has_state = nodes.generation > 0;
+                    let begins_with_state = nodes.generation > 0;
                     peer_server.set_nodes(nodes);
-                    return Ok(has_state);
+                    return Ok(begins_with_state);
                 }
-                Err(problem) => round.problems.push(problem),
+                Err(problem) => discovery.problems.push(problem),
             }
         }
 
-        log_problems(&round.problems, &mut logged);
+        log_problems(&discovery.problems, &mut last_logged);
         tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// Logs why this coordinator cannot join the group yet, unless the same problems were logged last
 /// time.
-fn log_problems(problems: &[String], logged: &mut String) {
+fn log_problems(problems: &[String], last_logged: &mut String) {
     let problems = problems.join(", ");
-    if !problems.is_empty() && problems != *logged {
+    if !problems.is_empty() && problems != *last_logged {
         tracing::info!("cannot join the other coordinators yet: {problems}");
-        *logged = problems;
+        *last_logged = problems;
     }
+}
+
+/// A group that this coordinator can enter.
+struct JoinPlan {
+    nodes: Coordinators,
+    /// The address of a coordinator from which to copy the state.
+    from: Option<String>,
 }
 
 /// The responses of all addresses to one round of requests.
 #[derive(Default)]
-struct Round {
+struct Discovery {
     /// Addresses of coordinators that have no group yet, by node id.
     waiting: BTreeMap<u64, String>,
-    /// Addresses of the coordinators in `waiting` that have a log, each with the generation that
-    /// would begin with that coordinator's state.
+    /// The coordinators in `waiting` that have a log, and so could give the group its first state.
+    /// Each has its address and the generation that would then begin.
     sources: Vec<(String, u64)>,
     /// Address and status of a coordinator that belongs to a group. If there are several groups,
     /// the coordinator is from the newest group.
@@ -205,7 +219,7 @@ struct Round {
     problems: Vec<String>,
 }
 
-impl Round {
+impl Discovery {
     /// Adopts the id under which the coordinator at `from` owns the object store, so that the whole
     /// group uses the same id.
     fn adopt_store(&self, own: Option<&Attachment>, from: Option<&String>) -> Result<(), RunError> {
@@ -217,6 +231,8 @@ impl Round {
         }
     }
 
+    /// Asks each address in the `--join` list for its status.
+    ///
     /// - `store`: the address of this coordinator's object store.
     ///
     /// # Errors
@@ -226,66 +242,68 @@ impl Round {
         peer_server: &PeerServer,
         token: &Token,
         store: Option<String>,
-    ) -> Result<Round, RunError> {
-        let mut round = Round::default();
-        let mut responded = BTreeMap::new();
+    ) -> Result<Discovery, RunError> {
+        let mut discovery = Discovery::default();
+        let mut address_by_id = BTreeMap::new();
         let join: BTreeSet<String> = peer_server.join().iter().cloned().collect();
         for address in peer_server.join() {
             let status = match get_json::<PeerStatus>(address, token, "/v1/peers").await {
                 Ok(status) => status,
                 Err(reason) => {
-                    round.problems.push(format!("{address} ({reason})"));
+                    discovery.problems.push(format!("{address} ({reason})"));
                     continue;
                 }
             };
 
-            if let Some(first) = responded.insert(status.id, address) {
+            if let Some(first) = address_by_id.insert(status.id, address) {
                 return Err(RunError::NamedTwice(first.clone(), address.clone()));
             }
 
             let other_store = status.store.as_ref().map(|record| record.address.as_str());
             if other_store != store.as_deref() {
                 let other_store = other_store.unwrap_or("its data directory");
-                round.problems.push(format!(
+                discovery.problems.push(format!(
                     "{address} (it keeps files in {other_store}: start all with the same store)"
                 ));
                 continue;
             }
 
-            round
-                .stores
-                .extend(status.store.clone().map(|record| (address.clone(), record)));
-            let newest = round.running.as_ref().map(|(_, newest)| newest.generation);
+            if let Some(record) = &status.store {
+                discovery.stores.insert(address.clone(), record.clone());
+            }
+
+            let newest = discovery
+                .running
+                .as_ref()
+                .map(|(_, newest)| newest.generation);
             if !status.addresses.is_empty() {
                 if newest.is_none_or(|newest| newest < status.generation) {
-                    round.running = Some((address.clone(), status));
+                    discovery.running = Some((address.clone(), status));
                 }
             } else if status.join == join {
-                let source = status
-                    .has_state
-                    .then(|| (address.clone(), status.generation));
-                round.sources.extend(source);
-                round.waiting.insert(status.id, address.clone());
+                if status.has_state {
+                    discovery.sources.push((address.clone(), status.generation));
+                }
+                discovery.waiting.insert(status.id, address.clone());
             } else {
                 let other_join: Vec<String> = status.join.into_iter().collect();
                 let other_join = other_join.join(",");
-                round.problems.push(format!(
+                discovery.problems.push(format!(
                     "{address} (it was started with --join {other_join}: start all with the same list)"
                 ));
             }
         }
 
-        Ok(round)
+        Ok(discovery)
     }
 
-    /// Decides whether there is a group to enter. Returns the group, and the address of a
-    /// coordinator from which to copy the state.
+    /// Decides whether there is a group to enter.
     async fn decide(
         &mut self,
         current: &Coordinators,
         peer_server: &PeerServer,
         token: &Token,
-    ) -> Result<Option<(Coordinators, Option<String>)>, RunError> {
+    ) -> Result<Option<JoinPlan>, RunError> {
         let nodes = |addresses, generation| Coordinators {
             own_id: current.own_id,
             addresses,
@@ -296,7 +314,8 @@ impl Round {
         if let Some((address, status)) = &self.running {
             if status.addresses.contains_key(&current.own_id) {
                 let nodes = nodes(status.addresses.clone(), status.generation);
-                return Ok(Some((nodes, Some(address.clone()))));
+                let from = Some(address.clone());
+                return Ok(Some(JoinPlan { nodes, from }));
             }
 
             if peer_server.has_state() {
@@ -338,20 +357,19 @@ impl Round {
             return Err(RunError::NotInJoinList);
         }
 
-        if let [(one, _), (other, _), ..] = self.sources.as_slice() {
+        if let [(first, _), (second, _), ..] = self.sources.as_slice() {
             let text = format!(
-                "{one} and {other} belong to different fleets: start all coordinators except one with a new data directory"
+                "{first} and {second} belong to different fleets: start all coordinators except one with a new data directory"
             );
             return Err(RunError::Fatal(text));
         }
 
         let source = self.sources.first().cloned();
         let generation = source.as_ref().map_or(0, |(_, generation)| *generation);
-        let addresses = self.waiting.clone();
-        Ok(Some((
-            nodes(addresses, generation),
-            source.map(|(at, _)| at),
-        )))
+        Ok(Some(JoinPlan {
+            nodes: nodes(self.waiting.clone(), generation),
+            from: source.map(|(address, _)| address),
+        }))
     }
 }
 

@@ -18,31 +18,31 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Why a coordinator may lack changes of its group.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Behind {
+pub(crate) enum CatchUpError {
     #[error("this coordinator is stopped")]
     Stopped,
     #[error("this coordinator does not reach a majority of the coordinators")]
     NoMajority,
     #[error("this coordinator does not catch up with the others")]
-    Slow,
+    TooSlow,
     #[error("this coordinator does not answer")]
-    Silent,
+    Unresponsive,
 }
 
 /// Waits until this coordinator has caught up, and returns the metrics and log lines in the
-/// journals of the other coordinators. These reports are not in the Raft log, and each report is
-/// only guaranteed to be on a majority.
+/// journals of the other coordinators. These reports are not in the Raft log. Each is only
+/// guaranteed to be on a majority, so this coordinator may lack some.
 ///
 /// # Errors
 /// It cannot be shown that the data directory has all changes up to this call.
-pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, Behind> {
+pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, CatchUpError> {
     if !has_others(data) {
         return Ok(Vec::new());
     }
     let deadline = Instant::now() + TIMEOUT;
     loop {
         // The group is read before each try, because it may change.
-        let (nodes, token) = read_group(data).ok_or(Behind::Stopped)?;
+        let (nodes, token) = read_group(data).ok_or(CatchUpError::Stopped)?;
         match try_once(&nodes, &token, deadline).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
             result => return result,
@@ -70,50 +70,56 @@ async fn try_once(
     nodes: &Coordinators,
     token: &Token,
     deadline: Instant,
-) -> Result<Vec<ReportBatch>, Behind> {
+) -> Result<Vec<ReportBatch>, CatchUpError> {
     let mut reports = Vec::new();
     let mut responding = 1;
-    let mut target = 0;
+    let mut target_index = 0;
     for (_, address) in nodes.others() {
         let Some(mut status) = status_of(address, token).await else {
             continue;
         };
         if status.generation > nodes.generation {
-            return Err(Behind::Slow);
+            return Err(CatchUpError::TooSlow);
         }
 
-        // A leader of an earlier version would damage its journals by reading them.
+        // Earlier versions report no `applied`. They are not asked for reports, because such a
+        // leader would damage its journals by reading them.
         if status.applied.is_some() {
-            let Some(theirs) = reports_of(address, token).await else {
+            let Some(peer_reports) = reports_of(address, token).await else {
                 continue;
             };
-            reports.extend(theirs);
-            // Read the status again: reports that have left the peer's journals by now are in a
-            // segment, and the peer's log records that segment at or before the applied index.
-            let Some(later) = status_of(address, token).await else {
+            reports.extend(peer_reports);
+            // Reports may just have moved from the peer's journals into a segment, which its log
+            // records. Read the status again, so that `target_index` includes that log entry.
+            let Some(new_status) = status_of(address, token).await else {
                 continue;
             };
-            status = later;
+            status = new_status;
         }
 
         if status.generation == nodes.generation {
             responding += 1;
-            target = target.max(status.applied.unwrap_or(0));
+            target_index = target_index.max(status.applied.unwrap_or(0));
         }
     }
 
     if responding * 2 <= nodes.addresses.len() {
-        return Err(Behind::NoMajority);
+        return Err(CatchUpError::NoMajority);
     }
 
-    let own = nodes.addresses.get(&nodes.own_id).ok_or(Behind::Stopped)?;
+    let own_address = nodes
+        .addresses
+        .get(&nodes.own_id)
+        .ok_or(CatchUpError::Stopped)?;
     loop {
-        let status = status_of(own, token).await.ok_or(Behind::Silent)?;
-        if status.applied.is_none_or(|applied| applied >= target) {
+        let status = status_of(own_address, token)
+            .await
+            .ok_or(CatchUpError::Unresponsive)?;
+        if status.applied.is_none_or(|applied| applied >= target_index) {
             return Ok(reports);
         }
         if Instant::now() >= deadline {
-            return Err(Behind::Slow);
+            return Err(CatchUpError::TooSlow);
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -124,6 +130,7 @@ async fn status_of(address: &str, token: &Token) -> Option<PeerStatus> {
 }
 
 async fn reports_of(address: &str, token: &Token) -> Option<Vec<ReportBatch>> {
-    let body = tokio::time::timeout(TIMEOUT, get_bytes(address, token, "/v1/peers/reports"));
-    postcard::from_bytes(&body.await.ok()?.ok()?).ok()
+    let request = get_bytes(address, token, "/v1/peers/reports");
+    let body = tokio::time::timeout(TIMEOUT, request).await.ok()?.ok()?;
+    postcard::from_bytes(&body).ok()
 }

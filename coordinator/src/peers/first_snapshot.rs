@@ -25,9 +25,9 @@ use crate::replication::group::{Coordinators, store_nodes};
 use crate::server::disk::Disk;
 
 /// The file with the generation, the last log index, and the state.
-const FILE: &str = "beginning";
+const STATE_FILE: &str = "beginning";
 /// The directory with the log of the next generation, until that log replaces the current log.
-const NEXT: &str = "log.next";
+const NEXT_LOG: &str = "log.next";
 
 /// Stores the state at the end of this coordinator's log. Returns the change of the group that has
 /// ended the log, if there is one.
@@ -44,16 +44,16 @@ pub(super) async fn save(
     let (_, last) = disk.runs.progress();
     let (runs_entries, mut entries) = RunsEntries::new(last);
     let data = disk.data.path().to_path_buf();
-    // The database may be ahead of the log, as in backups of earlier versions. The new log must
-    // begin after the database's last entry, or the database would skip new entries with the
-    // indexes in between.
-    let in_database = disk.runs.last_entry().await.map_err(StartError::Runs)?;
+    // The runs database may be ahead of the log, as in backups of earlier versions. It skips all
+    // entries up to the last index that it has stored. So the new log must begin after that index.
+    let last_in_database = disk.runs.last_entry().await.map_err(StartError::Runs)?;
 
     let change = tokio::task::spawn_blocking(move || -> Result<_, StartError> {
         let (_, recovered) = DiskLog::open(&data.join(LOG)).map_err(StartError::Log)?;
         let mut machine = ClusterMachine::new(Some(runs_entries));
-        let replayed = recovered.replay(&mut machine);
-        let last = replayed.map_err(|e| RunError::Fatal(e.to_string()))?;
+        let last = recovered
+            .replay(&mut machine)
+            .map_err(|e| RunError::Fatal(e.to_string()))?;
         if let Some((index, error)) = machine.unreadable() {
             let error = error.to_string();
             return Err(RunError::Entry { index, error }.into());
@@ -62,14 +62,16 @@ pub(super) async fn save(
         let last_change = machine.change();
         let mut bytes = BytesMut::new();
         bytes.put_u64(last_change.map_or(generation, |(_, change)| change.generation));
-        bytes.put_u64(last_change.map_or(last.max(in_database), |(index, _)| index));
+        bytes.put_u64(last_change.map_or(last.max(last_in_database), |(index, _)| index));
         bytes.put_slice(&machine.capture()());
-        write_private(&data.join(FILE), &bytes)?;
+        write_private(&data.join(STATE_FILE), &bytes)?;
         Ok(last_change.map(|(_, change)| change.clone()))
-    });
-    let change = change.await.map_err(|_| RunError::Panicked)??;
+    })
+    .await
+    .map_err(|_| RunError::Panicked)??;
 
-    // The next log does not contain these entries, so the database must have them.
+    // Replaying has collected the log's changes of the runs database. The next log will not contain
+    // them, so they are applied now.
     while let Ok(RunsEntry::Change { index, data }) = entries.try_recv() {
         disk.runs.apply_entry(index, &data).await;
     }
@@ -81,7 +83,7 @@ pub(super) async fn save(
 /// Reads the state with which a generation began: 8 bytes with the last log index, then the encoded
 /// cluster. Blocks on the disk.
 pub(super) fn read(data: &Path, generation: u64) -> Result<Bytes, StartError> {
-    let path = data.join(FILE);
+    let path = data.join(STATE_FILE);
     let mut bytes = Bytes::from(fs::read(&path).map_err(|e| io_error(&path, e))?);
     if bytes.len() < 16 || bytes.get_u64() != generation {
         let text = format!(
@@ -99,15 +101,17 @@ async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), Stri
     let data = disk.data.path();
     let token = &disk.tokens.fleet();
     runs_follower::copy_database(&disk.runs, from, token).await?;
+
     let authority: AuthorityFiles = get_json(from, token, "/v1/peers/authority").await?;
     if let Some(time) = authority.time {
         write_private(&data.join(TIME), time.as_bytes()).map_err(|e| e.to_string())?;
     }
+
     let state = get_bytes(from, token, &format!("/v1/peers/state/{generation}")).await?;
     let mut bytes = BytesMut::new();
     bytes.put_u64(generation);
     bytes.put_slice(&state);
-    write_private(&data.join(FILE), &bytes).map_err(|e| e.to_string())
+    write_private(&data.join(STATE_FILE), &bytes).map_err(|e| e.to_string())
 }
 
 /// Enters a new generation. A crash leaves this coordinator in either the old or the new
@@ -124,20 +128,21 @@ pub(super) async fn enter_generation(
     from: Option<&str>,
 ) -> Result<(), String> {
     if let Some(from) = from {
-        let fetched = fetch_from(disk, from, nodes.generation).await;
-        fetched.map_err(|e| format!("{from} ({e})"))?;
+        fetch_from(disk, from, nodes.generation)
+            .await
+            .map_err(|e| format!("{from} ({e})"))?;
     }
 
     let data = disk.data.path().to_path_buf();
     let nodes = nodes.clone();
-    let entered = tokio::task::spawn_blocking(move || {
+    let result = tokio::task::spawn_blocking(move || {
         let mut state = read(&data, nodes.generation)?;
         let index = state.get_u64();
         let voters: Vec<u64> = nodes.addresses.keys().copied().collect();
 
         // A previous try may have left the directory behind.
-        let _ = fs::remove_dir_all(data.join(NEXT));
-        let (mut log, _) = DiskLog::open(&data.join(NEXT)).map_err(StartError::Log)?;
+        let _ = fs::remove_dir_all(data.join(NEXT_LOG));
+        let (mut log, _) = DiskLog::open(&data.join(NEXT_LOG)).map_err(StartError::Log)?;
         let snapshot = SnapshotFile::beginning(index, &voters, state.to_vec());
         log.store_snapshot(&snapshot).map_err(StartError::Log)?;
         drop(log);
@@ -148,9 +153,10 @@ pub(super) async fn enter_generation(
         };
         store_nodes(&data, &nodes)?;
         replace_log(&data, nodes)
-    });
-    let entered = entered.await.map_err(|e| e.to_string())?;
-    entered.map(drop).map_err(|e| e.to_string())
+    })
+    .await
+    .map_err(|e| e.to_string())?;
+    result.map(drop).map_err(|e| e.to_string())
 }
 
 /// Replaces the current log by the log of the next generation, if that log is complete. Returns the
@@ -161,7 +167,7 @@ pub(super) fn replace_log(
 ) -> Result<Coordinators, StartError> {
     if nodes.has_next_log {
         let log = data.join(LOG);
-        let next = data.join(NEXT);
+        let next = data.join(NEXT_LOG);
         if next.exists() {
             if log.exists() {
                 fs::remove_dir_all(&log).map_err(|e| io_error(&log, e))?;

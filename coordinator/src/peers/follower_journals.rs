@@ -1,4 +1,5 @@
-//! Stores copies of the leader's reports while this coordinator is a follower.
+//! Stores copies of the leader's reports (metrics and log lines) while this coordinator is a
+//! follower. A journal is *sealed* once its reports are packed into a segment.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,8 +21,10 @@ struct JournalsInner {
 
 #[derive(Default)]
 struct JournalState {
-    /// This coordinator leads or begins to lead, so its tracker uses the journals.
+    /// Copies are refused. This coordinator leads or begins to lead, so its own tracker (the
+    /// storage of metrics) writes the journals.
     is_closed: bool,
+    /// The journal to which the last copies were appended.
     open: Option<Journal>,
 }
 
@@ -49,8 +52,8 @@ impl FollowerJournals {
         };
     }
 
-    /// Appends reports to a journal. Returns false if the reports do not come from the current
-    /// leader. Blocks on the disk.
+    /// Appends reports to the journal `number`. Returns false if the journals are closed, or the
+    /// reports do not come from the current leader. Blocks on the disk.
     ///
     /// - `replaces_all`: this journal replaces all other journals.
     /// - `cluster`: shows which journals already have a segment. Such journals are deleted.
@@ -71,15 +74,22 @@ impl FollowerJournals {
         }
 
         let dir = &self.0.dir;
-        if replaces_all || state.open.as_ref().is_none_or(|j| j.number() != number) {
+        if replaces_all
+            || state
+                .open
+                .as_ref()
+                .is_none_or(|journal| journal.number() != number)
+        {
             state.open = None;
             std::fs::create_dir_all(dir).map_err(|e| StoreError::io("create", dir, e))?;
             let exists = journals(dir)?.contains(&number);
             let journal = if exists && !replaces_all {
-                Journal::open(dir, number)?.0
+                let (journal, _) = Journal::open(dir, number)?;
+                journal
             } else {
                 Journal::create(dir, number)?
             };
+
             for other in journals(dir)? {
                 let is_sealed = cluster.library().segments().contains_key(&other);
                 if other != number && (replaces_all || is_sealed) {
@@ -89,7 +99,8 @@ impl FollowerJournals {
             state.open = Some(journal);
         }
 
-        if let Some(journal) = state.open.as_mut().filter(|_| !batches.is_empty())
+        if let Some(journal) = &mut state.open
+            && !batches.is_empty()
             && let Err(error) = journal.append(batches)
         {
             // An incomplete record may be left at the end of the journal. Opening the journal again
@@ -119,7 +130,7 @@ impl FollowerJournals {
         let copy = tempfile::tempdir_in(dir.parent().unwrap_or(dir)).map_err(fail)?;
         for entry in std::fs::read_dir(dir).map_err(fail)? {
             let name = entry.map_err(fail)?.file_name();
-            // A journal that is gone has become a segment.
+            // `NotFound` is no error: a journal that is gone has become a segment.
             if journal::parse_name(&name.to_string_lossy()).is_some()
                 && let Err(error) = std::fs::copy(dir.join(&name), copy.path().join(&name))
                 && error.kind() != std::io::ErrorKind::NotFound

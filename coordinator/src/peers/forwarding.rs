@@ -12,25 +12,27 @@ use crate::server::accept::answer_once;
 
 /// Timeout for connecting to the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the last responses of a leader that has handed over.
-const LAST_RESPONSES: Duration = Duration::from_millis(250);
+/// After a change of the leader, connections to the old leader stay open this long for its last
+/// responses.
+const DRAIN_TIME: Duration = Duration::from_millis(250);
 
-/// Forwards a connection to the leader, whose address is `to`. If there is no leader, answers one
-/// request.
+/// Forwards a connection to the leader. If no leader can be reached, answers one request itself.
 pub(super) async fn forward(
     mut client: TcpStream,
-    to: Option<String>,
+    leader_address: Option<String>,
     limits: Limits,
     encryption: Option<Encryption>,
 ) {
-    let connected = match to {
-        Some(to) => {
-            let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
-            connected.ok().and_then(Result::ok)
+    let connection = match leader_address {
+        Some(leader_address) => {
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(leader_address))
+                .await
+                .ok()
+                .and_then(Result::ok)
         }
         None => None,
     };
-    let Some(mut leader) = connected else {
+    let Some(mut leader) = connection else {
         answer_once(client, &limits, encryption, without_leader).await;
         return;
     };
@@ -40,14 +42,15 @@ pub(super) async fn forward(
     let _ = tokio::io::copy_bidirectional(&mut client, &mut leader).await;
 }
 
-/// Waits until connections to the leader with this node id should be closed, because another
-/// coordinator has become the leader. An old leader that hangs closes no connections itself. It is
-/// not enough that no leader is known: this coordinator may only have missed some heartbeats.
+/// Waits until another coordinator has replaced the leader `id`. The caller then closes its
+/// connection to the old leader, because a leader that hangs closes no connections itself.
+///
+/// Keeps waiting while no leader is known: this coordinator may only have missed some heartbeats.
 pub(super) async fn wait_until_replaced(id: Option<u64>, mut leader: watch::Receiver<Option<u64>>) {
-    let replaced = leader.wait_for(|now| id.is_some() && now.is_some() && *now != id);
+    let replaced = leader.wait_for(|current| id.is_some() && current.is_some() && *current != id);
     // An error means that this coordinator is no longer a follower.
     drop(replaced.await);
-    tokio::time::sleep(LAST_RESPONSES).await;
+    tokio::time::sleep(DRAIN_TIME).await;
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The HTTP interface between coordinators: Raft messages, copies of blobs, metrics and runs, and
-//! each coordinator's status. The interface listens on the port for workers and clients plus one.
+//! each coordinator's status. Its port is one above the port for workers and clients.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -39,10 +39,10 @@ use crate::config::error::StartError;
 use crate::controllers::membership::{self, JoinRequest};
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
-use crate::replication::group::{Coordinators, peer_port};
+use crate::replication::chunks::{ChunkError, PartialMessages};
+use crate::replication::group::{Coordinators, peer_socket_address};
 use crate::replication::messages::split_messages;
-use crate::replication::pieces::{PartialMessages, PieceError};
-use crate::replication::replicator::{FILES_PATH, REACHES_STORE};
+use crate::replication::replicator::{FILES_PATH, REACHES_STORE_PATH};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
 use crate::server::disk::Disk;
@@ -53,16 +53,16 @@ use crate::tracking::runs::{DATABASE, Runs, copy_runs};
 const BODY_BYTES_MAX: usize = 512 << 20;
 
 /// The folder in the data directory with temporary copies of the database of runs.
-const COPIES: &str = "copies";
+const COPIES_FOLDER: &str = "copies";
 
 /// The node id of the current leader, as far as this coordinator knows it.
 type LeaderWatch = watch::Receiver<Option<u64>>;
 
 /// Answers requests of the other coordinators. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct PeerServer(Arc<PeersInner>);
+pub(crate) struct PeerServer(Arc<PeerServerInner>);
 
-struct PeersInner {
+struct PeerServerInner {
     /// The `--join` list that this coordinator was started with.
     join: Vec<String>,
     /// The data directory had a log before this coordinator joined a group.
@@ -74,14 +74,16 @@ struct PeersInner {
     tokens: Tokens,
     encryption: Option<Encryption>,
     journals: FollowerJournals,
-    pieces: Mutex<PartialMessages>,
-    /// Whether the last reports could be stored. Of several errors in a row, only the first is
-    /// logged.
-    stores_reports: AtomicBool,
+    partial_messages: Mutex<PartialMessages>,
+    /// Whether the last copy of reports from the leader could be stored. Used to log only the first
+    /// of several errors in a row.
+    were_last_reports_stored: AtomicBool,
     runs: Runs,
     stores: BlobStores,
     object_store: Option<Attachment>,
+    /// Serves the fleet's blobs: datasets, checkpoints and segments.
     blobs: BlobState,
+    /// Serves the artifacts of runs.
     files: BlobState,
 }
 
@@ -102,10 +104,10 @@ impl PeerServer {
             is_full: Arc::default(),
             replicator: None,
         };
-        PeerServer(Arc::new(PeersInner {
+        PeerServer(Arc::new(PeerServerInner {
             journals: FollowerJournals::new(disk.data.tracker()),
-            pieces: Mutex::default(),
-            stores_reports: AtomicBool::new(true),
+            partial_messages: Mutex::default(),
+            were_last_reports_stored: AtomicBool::new(true),
             runs: disk.runs.clone(),
             stores: disk.blob_stores(),
             object_store: disk.store.clone(),
@@ -122,19 +124,20 @@ impl PeerServer {
     }
 
     pub(super) fn nodes(&self) -> Coordinators {
-        let nodes = self.0.nodes.read();
-        nodes.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .nodes
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(super) fn set_nodes(&self, nodes: Coordinators) {
-        let stored = self.0.nodes.write();
-        *stored.unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.0.nodes.write().unwrap_or_else(PoisonError::into_inner) = nodes;
     }
 
     /// Sets the handle to the main loop, or `None` while there is none.
     pub(super) fn set_app(&self, app: Option<(App, LeaderWatch)>) {
-        let stored = self.0.app.write();
-        *stored.unwrap_or_else(PoisonError::into_inner) = app;
+        *self.0.app.write().unwrap_or_else(PoisonError::into_inner) = app;
     }
 
     pub(super) fn has_state(&self) -> bool {
@@ -150,8 +153,7 @@ impl PeerServer {
     }
 
     fn app(&self) -> Option<App> {
-        let app = self.0.app.read();
-        let app = app.unwrap_or_else(PoisonError::into_inner);
+        let app = self.0.app.read().unwrap_or_else(PoisonError::into_inner);
         app.as_ref().map(|(app, _)| app.clone())
     }
 
@@ -162,9 +164,8 @@ impl PeerServer {
     }
 
     /// Whether the given coordinator is the leader, as far as this coordinator knows.
-    fn follows(&self, node: u64) -> bool {
-        let app = self.0.app.read();
-        let app = app.unwrap_or_else(PoisonError::into_inner);
+    fn is_leader(&self, node: u64) -> bool {
+        let app = self.0.app.read().unwrap_or_else(PoisonError::into_inner);
         app.as_ref()
             .is_some_and(|(_, leader)| *leader.borrow() == Some(node))
     }
@@ -178,9 +179,9 @@ pub(super) async fn listen(
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) -> Result<JoinHandle<()>, StartError> {
-    let listener = bind(peer_port(config.listen)).await?;
+    let listener = bind(peer_socket_address(config.listen)).await?;
     // Delete the temporary copies that a crash has left behind.
-    let _ = std::fs::remove_dir_all(disk.data.path().join(COPIES));
+    let _ = std::fs::remove_dir_all(disk.data.path().join(COPIES_FOLDER));
 
     let router = Router::new()
         .route("/v1/peers", get(status))
@@ -188,14 +189,14 @@ pub(super) async fn listen(
         .merge(access::routes(disk.tokens.clone()))
         .route("/v1/peers/reports", get(reports))
         .route("/v1/peers/runs", get(runs))
-        .route(REACHES_STORE, get(reaches_store))
+        .route(REACHES_STORE_PATH, get(reaches_store))
         .route("/v1/peers/state/{generation}", get(state))
         .route("/v1/peers/join", post(join))
         .route("/v1/peers/whole", post(has_all_blobs))
         .route("/v1/peers/{from}/log/{generation}", post(receive_messages))
         .route(
             "/v1/peers/{from}/log/{generation}/pieces",
-            post(receive_piece),
+            post(receive_chunk),
         )
         .route(
             "/v1/peers/{from}/reports/{journal}/{kind}",
@@ -220,7 +221,7 @@ pub(super) async fn listen(
     Ok(tokio::spawn(serving))
 }
 
-/// Refuses named tokens. Coordinators use the fleet's own token.
+/// Refuses named tokens. Coordinators use the fleet's own token, for which `caller` is `None`.
 async fn coordinators_only(request: Request, next: Next) -> Response {
     match caller() {
         None => next.run(request).await,
@@ -272,6 +273,7 @@ async fn receive_messages(
     let Some(app) = peer_server.app() else {
         return StatusCode::SERVICE_UNAVAILABLE;
     };
+
     for message in split_messages(body) {
         // If the main loop is busy, the message is dropped, and Raft sends it again.
         let _ = app.try_send(Input::Peer { from, message });
@@ -279,7 +281,7 @@ async fn receive_messages(
     StatusCode::NO_CONTENT
 }
 
-async fn receive_piece(
+async fn receive_chunk(
     State(peer_server): State<PeerServer>,
     Path((from, generation)): Path<(u64, u64)>,
     body: Bytes,
@@ -288,19 +290,19 @@ async fn receive_piece(
         return StatusCode::FORBIDDEN;
     }
 
-    let added = {
-        let pieces = peer_server.0.pieces.lock();
-        pieces
-            .unwrap_or_else(PoisonError::into_inner)
-            .add(from, body)
-    };
+    let added = peer_server
+        .0
+        .partial_messages
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .add(from, body);
 
     match (added, peer_server.app()) {
-        (Err(error @ PieceError::TooLarge(_)), _) => {
+        (Err(error @ ChunkError::TooLarge(_)), _) => {
             tracing::error!(%error, "cannot take the state of the leader: delete sweeps that you no longer need");
             StatusCode::PAYLOAD_TOO_LARGE
         }
-        (Err(PieceError::OutOfOrder), _) => StatusCode::CONFLICT,
+        (Err(ChunkError::OutOfOrder), _) => StatusCode::CONFLICT,
         (Ok(_), None) => StatusCode::SERVICE_UNAVAILABLE,
         (Ok(None), _) => StatusCode::NO_CONTENT,
         (Ok(Some(message)), Some(app)) => {
@@ -321,25 +323,26 @@ async fn reports(State(peer_server): State<PeerServer>) -> Result<Vec<u8>, Statu
     let cluster = cluster(&peer_server)
         .await
         .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-    let read = tokio::task::spawn_blocking(move || peer_server.journals().all(&cluster)).await;
-    let read = read.ok().and_then(Result::ok);
-    let body = read.and_then(|all| postcard::to_stdvec(&all).ok());
-    body.ok_or(StatusCode::INTERNAL_SERVER_ERROR)
+    tokio::task::spawn_blocking(move || peer_server.journals().all(&cluster))
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .and_then(|batches| postcard::to_stdvec(&batches).ok())
+        .ok_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Adds a new coordinator to the group, if this coordinator is the leader. A follower ignores the
 /// request.
 async fn join(State(peer_server): State<PeerServer>, Json(request): Json<JoinRequest>) -> Response {
     let nodes = peer_server.nodes();
-    let Some(app) = peer_server
-        .app()
-        .filter(|_| peer_server.follows(nodes.own_id))
-    else {
-        return StatusCode::NO_CONTENT.into_response();
+    let app = match peer_server.app() {
+        Some(app) if peer_server.is_leader(nodes.own_id) => app,
+        _ => return StatusCode::NO_CONTENT.into_response(),
     };
-    let Ok(missing_here) = missing(&peer_server).await else {
+    let Ok(missing_here) = missing_blobs(&peer_server).await else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
+
     let token = &peer_server.0.tokens.fleet();
     match membership::add(&app, &nodes, token, &request, &missing_here).await {
         Ok(()) => StatusCode::ACCEPTED.into_response(),
@@ -359,18 +362,18 @@ async fn state(State(peer_server): State<PeerServer>, Path(generation): Path<u64
 }
 
 /// Blobs that are in use but missing on this coordinator.
-async fn missing(peer_server: &PeerServer) -> Result<Vec<Digest>, String> {
+async fn missing_blobs(peer_server: &PeerServer) -> Result<Vec<Digest>, String> {
     let cluster = cluster(peer_server).await.ok_or("the log is not open")?;
     Ok(digests(&peer_server.0.stores.missing(cluster).await?))
 }
 
-/// Whether this coordinator has all blobs that the leader has. The request lists the blobs that the
-/// leader lacks.
+/// Whether this coordinator has all blobs in use, apart from those that the leader lacks too. The
+/// request's body lists the latter.
 async fn has_all_blobs(State(peer_server): State<PeerServer>, body: Bytes) -> StatusCode {
     let Ok(missing_on_leader) = postcard::from_bytes::<BTreeSet<Digest>>(&body) else {
         return StatusCode::BAD_REQUEST;
     };
-    match missing(&peer_server).await {
+    match missing_blobs(&peer_server).await {
         Ok(missing) if missing.iter().all(|d| missing_on_leader.contains(d)) => {
             StatusCode::NO_CONTENT
         }
@@ -385,35 +388,39 @@ async fn runs(State(peer_server): State<PeerServer>) -> Result<Body, StatusCode>
     }
     peer_server.0.runs.catch_up().await;
 
-    let copied = tokio::task::spawn_blocking(move || {
-        let PeersInner { data, runs, .. } = &*peer_server.0;
-        let folder = create_temporary_folder(data)?;
-        let from = runs.path().parent().unwrap_or(data);
-        let copied = copy_runs(from, &folder).map_err(std::io::Error::other);
-        let opened = copied.and_then(|()| std::fs::File::open(folder.join(DATABASE)));
-        // The open file can still be read after it is deleted.
-        let _ = std::fs::remove_dir_all(&folder);
-        opened
-    });
-
-    let file = copied
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+    let file = tokio::task::spawn_blocking(move || {
+        open_runs_copy(&peer_server.0.data, &peer_server.0.runs)
+    })
+    .await
+    .ok()
+    .and_then(Result::ok)
+    .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
     let stream = ReaderStream::new(tokio::fs::File::from_std(file));
     Ok(Body::from_stream(stream))
+}
+
+/// Copies the database of runs to a temporary file, and opens that file. Blocks on the disk.
+fn open_runs_copy(data: &std::path::Path, runs: &Runs) -> std::io::Result<std::fs::File> {
+    let folder = create_temporary_folder(data)?;
+    let from = runs.path().parent().unwrap_or(data);
+    let file = copy_runs(from, &folder)
+        .map_err(std::io::Error::other)
+        .and_then(|()| std::fs::File::open(folder.join(DATABASE)));
+    // The open file can still be read after it is deleted.
+    let _ = std::fs::remove_dir_all(&folder);
+    file
 }
 
 /// Creates a temporary folder in the data directory.
 fn create_temporary_folder(data: &std::path::Path) -> std::io::Result<PathBuf> {
     let number = getrandom::u64().map_err(|e| std::io::Error::other(e.to_string()))?;
-    let folder = data.join(COPIES).join(format!("{number:x}"));
+    let folder = data.join(COPIES_FOLDER).join(format!("{number:x}"));
     std::fs::create_dir_all(&folder)?;
     Ok(folder)
 }
 
-/// Stores a copy of reports for the leader.
+/// Stores a copy of the leader's reports. The `kind` "all" means that this journal replaces all
+/// other journals.
 async fn store_reports(
     State(peer_server): State<PeerServer>,
     Path((from, journal, kind)): Path<(u64, u64, String)>,
@@ -429,20 +436,27 @@ async fn store_reports(
     let replaces_all = kind == "all";
     let server = peer_server.clone();
     let append = move || {
-        let is_from_leader = || server.follows(from);
+        let is_from_leader = || server.is_leader(from);
         let journals = server.journals();
         journals.append(journal, replaces_all, &batches, &cluster, is_from_leader)
     };
 
     match tokio::task::spawn_blocking(append).await {
         Ok(Ok(true)) => {
-            peer_server.0.stores_reports.store(true, Ordering::Relaxed);
+            peer_server
+                .0
+                .were_last_reports_stored
+                .store(true, Ordering::Relaxed);
             StatusCode::NO_CONTENT
         }
         Ok(Ok(false)) => StatusCode::CONFLICT,
         Ok(Err(error)) => {
             // The error is logged only once, because the leader keeps sending the reports.
-            if peer_server.0.stores_reports.swap(false, Ordering::Relaxed) {
+            if peer_server
+                .0
+                .were_last_reports_stored
+                .swap(false, Ordering::Relaxed)
+            {
                 tracing::warn!(%error, "cannot store copies of metrics for the leader");
             }
             StatusCode::INSUFFICIENT_STORAGE

@@ -3,6 +3,8 @@
 //! One coordinator is the leader and serves requests. The followers store the log and forward
 //! connections to the leader. A coordinator that loses leadership closes everything and starts
 //! again as a follower.
+//!
+//! Each change of the group's members begins a new *generation*, which has a new log.
 
 mod access;
 mod bootstrap;
@@ -49,14 +51,14 @@ use crate::server::leader_services::{
 use crate::server::listen::{bind, log_listening};
 use crate::tracking::tracker::merge;
 
-pub(crate) use bootstrap::read_nodes;
+pub(crate) use bootstrap::read_or_start_group;
 pub(crate) use catch_up::catch_up;
 pub use catch_up::is_silent_member;
 use forwarding::{forward, wait_until_replaced};
 use interface::PeerServer;
 pub(crate) use start::start;
 
-const REMOVED: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
+const REMOVED_MESSAGE: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
                        to continue from a restored backup instead, stop the others and start it with --anew";
 /// How long a leader waits at shutdown for another coordinator to become the leader.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,7 +79,7 @@ struct Node {
     /// The group has just formed from the state of one coordinator, and the other coordinators may
     /// still be copying that coordinator's blobs.
     is_new_group: AtomicBool,
-    /// This coordinator has finished copying the blobs with which the group began.
+    /// This coordinator has finished copying the blobs with which the group began. Stays true.
     has_had_all_blobs: Arc<AtomicBool>,
 }
 
@@ -90,11 +92,13 @@ impl Node {
             () = shutdown.cancelled() => return Ok(()),
         }
 
-        let exchanging = access::exchange_regularly(self.peer_server.clone(), self.disk.clone());
-        let _exchanging = AbortOnDropHandle::new(tokio::spawn(exchanging));
-        let publishing =
-            crate::blobs::store::retained_blobs::publish_regularly(self.disk.store.clone());
-        let _publishing = AbortOnDropHandle::new(tokio::spawn(publishing));
+        let _token_exchange = spawn_owned(access::exchange_regularly(
+            self.peer_server.clone(),
+            self.disk.clone(),
+        ));
+        let _blob_list_publisher = spawn_owned(
+            crate::blobs::store::retained_blobs::publish_regularly(self.disk.store.clone()),
+        );
 
         loop {
             let nodes = self.peer_server.nodes();
@@ -104,21 +108,22 @@ impl Node {
             match result {
                 Err(RunError::Deposed) => tracing::info!("this coordinator is not the leader"),
                 Err(RunError::MembershipChanged) => {
-                    let saved = first_snapshot::save(&self.disk, nodes.generation).await;
-                    let change = saved
+                    let change = first_snapshot::save(&self.disk, nodes.generation)
+                        .await
                         .map_err(|e| RunError::Fatal(e.to_string()))?
                         .ok_or(RunError::Panicked)?;
-                    let entered = self.enter(change.generation, change.addresses, None).await;
-                    entered.map_err(RunError::Fatal)?;
+                    self.enter_generation(change.generation, change.addresses, None)
+                        .await
+                        .map_err(RunError::Fatal)?;
                 }
-                Ok(()) if !shutdown.is_cancelled() => {} // continues with the new token
+                Ok(()) if !shutdown.is_cancelled() => {} // the fleet's token was replaced
                 result => return result,
             }
         }
     }
 
     /// Enters a new generation of the group. `from`: as in [`first_snapshot::enter_generation`].
-    async fn enter(
+    async fn enter_generation(
         &self,
         generation: u64,
         addresses: BTreeMap<u64, String>,
@@ -131,24 +136,26 @@ impl Node {
             has_next_log: false,
         };
         if !nodes.addresses.contains_key(&nodes.own_id) {
-            return Err(REMOVED.to_owned());
+            return Err(REMOVED_MESSAGE.to_owned());
         }
+
         first_snapshot::enter_generation(&self.disk, &nodes, from).await?;
-        let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
-        tracing::info!("the coordinators are now {}", all.join(", "));
+        let addresses: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
+        tracing::info!("the coordinators are now {}", addresses.join(", "));
         self.peer_server.set_nodes(nodes);
         Ok(())
     }
 
     /// Opens the log. Waits while the disk is full.
     async fn open_log(&self) -> Result<(DiskLog, Recovered), RunError> {
-        let mut is_full = false;
+        let mut is_warning_logged = false;
         loop {
             let disk = Arc::clone(&self.disk);
             let opened = tokio::task::spawn_blocking(move || disk.open_log()).await;
             match opened.map_err(|_| RunError::Panicked)? {
                 Err(StartError::Log(error)) if error.is_full() => {
-                    if !std::mem::replace(&mut is_full, true) {
+                    if !is_warning_logged {
+                        is_warning_logged = true;
                         tracing::warn!(%error, "the disk is full: this coordinator waits until there is space");
                     }
                     tokio::time::sleep(FULL_DISK_PAUSE).await;
@@ -181,12 +188,12 @@ impl Node {
         // `peers` and `replicator` keep a copy of the token, so the role ends when the token is
         // replaced.
         let shutdown = &shutdown.child_token();
-        let replaced = self.disk.tokens.clone().wait_replaced(token.clone());
+        let token_replaced = self.disk.tokens.clone().wait_replaced(token.clone());
         let end_role = shutdown.clone();
-        let _replaced = AbortOnDropHandle::new(tokio::spawn(async move {
-            replaced.await;
+        let _token_watcher = spawn_owned(async move {
+            token_replaced.await;
             end_role.cancel();
-        }));
+        });
 
         let clock = Clock::start(self.disk.data.last_time());
         let health = Health::default();
@@ -197,14 +204,13 @@ impl Node {
         let (runs_stored, last_logged) = runs.progress();
         let (runs_entries, entries) = RunsEntries::new(last_logged);
         runs.replicate(None);
-        let applying = runs_follower::apply_entries(
+        let _runs_follower = spawn_owned(runs_follower::apply_entries(
             runs.clone(),
             entries,
             leader.clone(),
             nodes.clone(),
             token.clone(),
-        );
-        let _applying = AbortOnDropHandle::new(tokio::spawn(applying));
+        ));
 
         let RunningLoop {
             app,
@@ -238,43 +244,45 @@ impl Node {
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
         let file = self.disk.data.time_file();
-        let storing_time = tokio::spawn(store_time(clock.clone(), file, stop.clone()));
+        let time_writer = tokio::spawn(store_time(clock.clone(), file, stop.clone()));
 
         // This task sends ticks only until the leader's services send their own.
-        let ticking = AbortOnDropHandle::new(tokio::spawn(send_ticks(app.clone())));
-        let deleting = delete_orphans_as_follower(
+        let ticker = spawn_owned(send_ticks(app.clone()));
+        let orphan_deleter = spawn_owned(delete_orphans_as_follower(
             app.clone(),
             self.disk.blobs.clone(),
             self.disk.runs.clone(),
             self.config.limits.orphan_age(),
-        );
-        let deleting = AbortOnDropHandle::new(tokio::spawn(deleting));
+        ));
 
         let stores = self.disk.blob_stores();
         let has_had_all = Arc::clone(&self.has_had_all_blobs);
-        let fetching =
+        let fetch_missing =
             fetch_missing_regularly(stores, app.clone(), replicator.clone(), has_had_all);
-
         let database = runs.clone();
-        let fetching = AbortOnDropHandle::new(tokio::spawn(async move {
+        let blob_fetcher = spawn_owned(async move {
             // The database of runs refers to blobs too, so wait until the database is complete.
             while runs_follower::is_incomplete(&database) {
                 tokio::time::sleep(COPIES_CHECK_PAUSE).await;
             }
-            fetching.await;
-        }));
+            fetch_missing.await;
+        });
 
         let mut forwarded = JoinSet::new();
         let limits = &self.config.limits;
         let encryption = &self.disk.encryption;
-        // A forwarded connection has two sockets.
         let metrics = self.metrics.clone();
+        // A forwarded connection has two sockets.
         let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
 
-        let newer = no_leader::newer_generation(&self.peer_server, leader.clone(), token);
-        let mut newer = std::pin::pin!(newer);
+        let mut newer_generation = std::pin::pin!(no_leader::newer_generation(
+            &self.peer_server,
+            leader.clone(),
+            token
+        ));
         let mut newer_peer = None;
 
+        // As a follower, forward connections to the leader.
         let is_leading = loop {
             tokio::select! {
                 is_ready = &mut ready => match is_ready {
@@ -284,8 +292,8 @@ impl Node {
                     Err(_) => return main_loop_result(&mut end).await,
                 },
                 () = shutdown.cancelled() => break false,
-                found = &mut newer => {
-                    newer_peer = Some(found);
+                peer = &mut newer_generation => {
+                    newer_peer = Some(peer);
                     break false;
                 }
                 (client, permit) = acceptor.accept(&listener) => {
@@ -306,8 +314,9 @@ impl Node {
         };
 
         stop.cancel();
-        let _ = storing_time.await;
-        drop((forwarded, deleting, fetching));
+        let _ = time_writer.await;
+        drop((forwarded, orphan_deleter, blob_fetcher));
+
         if !is_leading {
             let _ = app.send(Input::Stop).await;
             main_loop_result(&mut end).await?;
@@ -316,23 +325,25 @@ impl Node {
                 return Ok(());
             };
             if !status.addresses.contains_key(&nodes.own_id) {
-                return Err(RunError::Fatal(REMOVED.to_owned()));
+                return Err(RunError::Fatal(REMOVED_MESSAGE.to_owned()));
             }
 
-            let entered = self.enter(status.generation, status.addresses, Some(&address));
-            if let Err(reason) = entered.await {
+            if let Err(reason) = self
+                .enter_generation(status.generation, status.addresses, Some(&address))
+                .await
+            {
                 tracing::warn!(reason, "cannot join the new group of coordinators yet");
             }
             return Err(RunError::Deposed);
         }
 
         tracing::info!("this coordinator leads");
-        let taken = tokio::select! {
-            taken = self.take_over(&app, replicator) => taken,
+        let takeover = tokio::select! {
+            result = self.take_over(&app, replicator) => result,
             // A leader must not serve without the data that it was still copying.
             () = shutdown.cancelled() => Err("it stops, or the fleet's token is replaced".to_owned()),
         };
-        if let Err(reason) = taken {
+        if let Err(reason) = takeover {
             // Another coordinator may be able to lead.
             tracing::warn!(reason, "this coordinator cannot lead");
             let _ = app.send(Input::Stop).await;
@@ -355,12 +366,17 @@ impl Node {
         };
         let services = LeaderServices::open(parts).await;
 
-        drop(ticking);
+        drop(ticker);
         match services {
             Ok(services) => {
                 let stop = CancellationToken::new();
-                let handing = hand_over(app, nodes.own_id, leader, shutdown.clone(), stop.clone());
-                let _handing = AbortOnDropHandle::new(tokio::spawn(handing));
+                let _hand_over = spawn_owned(hand_over(
+                    app,
+                    nodes.own_id,
+                    leader,
+                    shutdown.clone(),
+                    stop.clone(),
+                ));
                 services.run(end, &stop, || {}).await
             }
             Err(error) => {
@@ -382,8 +398,9 @@ impl Node {
         let journals = self.peer_server.journals();
         journals.set_closed(true);
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
-        let copied = app.unless_ended(self.copy_blobs(app, replicator)).await;
-        copied.map_err(|e| e.to_string())??;
+        app.unless_ended(self.copy_blobs(app, replicator))
+            .await
+            .map_err(|e| e.to_string())??;
 
         let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
         let reports = replicator
@@ -395,9 +412,9 @@ impl Node {
         let blobs = self.disk.blobs.clone();
         let merging = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
-            let merged = merge(&dir, &blobs, &cluster, reports);
-            let (journal, all) = merged.map_err(|e| e.to_string())?;
-            let body = postcard::to_stdvec(&all).map_err(|e| e.to_string())?;
+            let (journal, batches) =
+                merge(&dir, &blobs, &cluster, reports).map_err(|e| e.to_string())?;
+            let body = postcard::to_stdvec(&batches).map_err(|e| e.to_string())?;
             Ok::<_, String>((journal, body))
         });
         let (journal, body) = merging.await.map_err(|e| e.to_string())??;
@@ -407,8 +424,9 @@ impl Node {
         }
 
         let runs = &self.disk.runs;
-        let caught_up = app.unless_ended(runs.catch_up()).await;
-        caught_up.map_err(|e| e.to_string())?;
+        app.unless_ended(runs.catch_up())
+            .await
+            .map_err(|e| e.to_string())?;
         runs.replicate(Some(app.clone()));
         Ok(())
     }
@@ -421,17 +439,22 @@ impl Node {
         let stores = self.disk.blob_stores();
         let unavailable = fetch(stores.missing_now(app).await?, replicator).await;
 
-        // A blob is acknowledged only when a majority has it. So a missing blob is lost if half of
-        // the other coordinators lack it too. In a new group, however, a blob may exist on a single
-        // coordinator, until this coordinator has copied all blobs with which the group began.
+        // A denial is a coordinator's response that it lacks a blob. A blob is acknowledged only
+        // when a majority has it. So a missing blob is lost if half of the others deny having it.
+        //
+        // In a new group, a blob may exist on a single coordinator, so all others must deny. That
+        // holds until this coordinator has copied all blobs with which the group began.
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let peers = replicator.peer_count();
-        let needed = if is_new_group && !self.has_had_all_blobs.load(Ordering::Relaxed) {
+        let denials_needed = if is_new_group && !self.has_had_all_blobs.load(Ordering::Relaxed) {
             peers
         } else {
             peers.div_ceil(2)
         };
-        if let Some((digest, _)) = unavailable.iter().find(|(_, lacking)| *lacking < needed) {
+        if let Some((digest, _)) = unavailable
+            .iter()
+            .find(|(_, denials)| *denials < denials_needed)
+        {
             let short = digest.short();
             return Err(format!(
                 "no coordinator that responds has blob {short}: start the others"
@@ -463,9 +486,17 @@ impl Node {
             }
             tokio::time::sleep(BIND_PAUSE).await;
         }
-        let bound = bind(self.config.listen).await;
-        bound.map_err(|e| RunError::Fatal(e.to_string()))
+        bind(self.config.listen)
+            .await
+            .map_err(|e| RunError::Fatal(e.to_string()))
     }
+}
+
+/// Spawns a task that is aborted when the returned handle is dropped.
+fn spawn_owned<T: Send + 'static>(
+    task: impl Future<Output = T> + Send + 'static,
+) -> AbortOnDropHandle<T> {
+    AbortOnDropHandle::new(tokio::spawn(task))
 }
 
 /// Hands over leadership at shutdown, so that clients need not wait for an election. Then cancels
@@ -480,13 +511,13 @@ async fn hand_over(
     shutdown.cancelled().await;
     let _ = app.send(Input::HandOver).await;
     let handed_over = leader.wait_for(|id| *id != Some(own_id));
-    let is_late = tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over)
+    let has_timed_out = tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over)
         .await
         .is_err();
     stop.cancel();
-    if is_late {
-        // The majority may be gone. Tasks that wait for a majority to store a log entry would then
-        // never end.
+    if has_timed_out {
+        // The majority may be gone. Stop the main loop, because tasks that wait for a majority to
+        // store a log entry would otherwise never end.
         let _ = app.send(Input::Stop).await;
     }
 }

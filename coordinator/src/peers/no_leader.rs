@@ -1,5 +1,6 @@
-//! What a coordinator does while it finds no leader: it looks for a newer group, and logs why it
-//! waits.
+//! What a coordinator does while it finds no leader: it logs why it waits, and looks for a newer
+//! generation of its group. There is one if the members have changed without this coordinator's
+//! knowledge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,12 +27,12 @@ pub(super) async fn newer_generation(
     leader: watch::Receiver<Option<u64>>,
     token: &Token,
 ) -> (String, PeerStatus) {
-    let mut logged = String::new();
+    let mut last_logged = String::new();
     let mut checks = 0;
     loop {
         tokio::time::sleep(PAUSE).await;
         if leader.borrow().is_some() {
-            logged = String::new();
+            last_logged = String::new();
             checks = 0;
             continue;
         }
@@ -45,10 +46,10 @@ pub(super) async fn newer_generation(
 
         for address in candidates {
             // A coordinator only counts as running at the address that the group has for it.
-            let expected = nodes
+            let expected_id = nodes
                 .addresses
                 .iter()
-                .find(|(_, at)| *at == address)
+                .find(|(_, member)| *member == address)
                 .map(|(id, _)| *id);
             match get_json::<PeerStatus>(address, token, "/v1/peers").await {
                 Ok(status)
@@ -56,9 +57,11 @@ pub(super) async fn newer_generation(
                 {
                     return (address.clone(), status);
                 }
-                Ok(status) => running.extend(expected.filter(|id| *id == status.id)),
+                Ok(status) if expected_id == Some(status.id) => {
+                    running.insert(status.id);
+                }
                 Err(PeerError::OtherToken) => has_other_token = true,
-                Err(PeerError::Failed(_)) => {}
+                Ok(_) | Err(PeerError::Failed(_)) => {}
             }
         }
 
@@ -69,9 +72,9 @@ pub(super) async fn newer_generation(
         }
 
         let reason = why_no_leader(&nodes, peer_server.join(), &running, checks);
-        if !reason.is_empty() && reason != logged {
+        if !reason.is_empty() && reason != last_logged {
             tracing::info!("{reason}");
-            logged = reason;
+            last_logged = reason;
         }
     }
 }
@@ -80,7 +83,7 @@ pub(super) async fn newer_generation(
 /// majority. Otherwise empty.
 ///
 /// - `running`: the node ids of the coordinators that respond, with or without this coordinator.
-fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
+fn awaited_addresses(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
     let missing: Vec<&str> = nodes
         .others()
         .filter(|(id, _)| !running.contains(*id))
@@ -95,11 +98,11 @@ fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
 
 /// Why this coordinator finds no leader, and what to do. Empty if an election may still be running.
 ///
-/// `--anew` begins a second fleet if the other coordinators still run, and a new data directory
-/// loses data if they do not. So each remedy is only suggested where it is safe.
+/// Each remedy is only suggested where it is safe. If the other coordinators still run, `--anew`
+/// would begin a second fleet. If they do not, a new data directory would lose data.
 ///
 /// - `join`: the `--join` list of this start.
-/// - `running`: as in [`awaited`].
+/// - `running`: as in [`awaited_addresses`].
 /// - `checks`: number of consecutive checks without a leader.
 fn why_no_leader(
     nodes: &Coordinators,
@@ -107,7 +110,7 @@ fn why_no_leader(
     running: &BTreeSet<u64>,
     checks: u32,
 ) -> String {
-    let Some(own) = nodes.addresses.get(&nodes.own_id) else {
+    let Some(own_address) = nodes.addresses.get(&nodes.own_id) else {
         return String::new();
     };
 
@@ -115,14 +118,14 @@ fn why_no_leader(
         .others()
         .filter(|(id, _)| running.contains(*id))
         .count();
-    let is_renamed = !join.contains(own) && !running.contains(&nodes.own_id);
+    let is_renamed = !join.contains(own_address) && !running.contains(&nodes.own_id);
     if is_renamed && checks >= CONTACT_CHECKS_MAX {
         let cause = format!(
-            "the others know this coordinator as {own}, and another --join list does not rename it"
+            "the others know this coordinator as {own_address}, and another --join list does not rename it"
         );
         return if others_running * 2 > nodes.addresses.len() {
             format!(
-                "{cause}: make it reachable at {own} again, or start it with a new data directory, this --join list and the fleet's token"
+                "{cause}: make it reachable at {own_address} again, or start it with a new data directory, this --join list and the fleet's token"
             )
         } else {
             let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
@@ -133,11 +136,11 @@ fn why_no_leader(
         };
     }
 
-    let missing = awaited(nodes, running);
+    let missing = awaited_addresses(nodes, running);
     if missing.is_empty() {
         return if checks >= ELECTION_CHECKS_MAX {
             format!(
-                "enough coordinators run, but this one finds no leader; check that the others can reach it at {own}"
+                "enough coordinators run, but this one finds no leader; check that the others can reach it at {own_address}"
             )
         } else {
             String::new()
@@ -169,7 +172,7 @@ mod tests {
                 ..Coordinators::default()
             };
             let running = running.iter().copied().collect();
-            assert_eq!(awaited(&nodes, &running), expected);
+            assert_eq!(awaited_addresses(&nodes, &running), expected);
         };
         check(&[1], &[], "");
         check(&[1, 2], &[1], "2:1");
@@ -203,7 +206,7 @@ mod tests {
         };
         let anew = "--anew";
         let new_data = "new data directory";
-        for (own, running, expected) in [
+        for (own_address, running, expected) in [
             ("new:1", &[2, 3][..], new_data),
             ("new:1", &[2], "keep its data directory"),
             ("new:1", &[], "keep its data directory"),
@@ -212,7 +215,7 @@ mod tests {
             ("a:1", &[1, 2], "can reach it at a:1"),
             ("a:1", &[1], anew),
         ] {
-            let join = [own, "b:1", "c:1"].map(str::to_owned);
+            let join = [own_address, "b:1", "c:1"].map(str::to_owned);
             let running = running.iter().copied().collect();
             let reason = why_no_leader(&nodes, &join, &running, ELECTION_CHECKS_MAX);
             assert!(reason.contains(expected), "{reason}");

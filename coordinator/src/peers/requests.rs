@@ -20,6 +20,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
+    /// The other coordinator does not accept this coordinator's token.
     #[error("it has another token: start this one with --token-file")]
     OtherToken,
     #[error("{0}")]
@@ -42,8 +43,10 @@ pub(super) async fn get_json<T: DeserializeOwned>(
     token: &Token,
     path: &str,
 ) -> Result<T, PeerError> {
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, get_bytes(address, token, path)).await;
-    serde_json::from_slice(&response.map_err(|_| failed("no response"))??).map_err(failed)
+    let body = tokio::time::timeout(RESPONSE_TIMEOUT, get_bytes(address, token, path))
+        .await
+        .map_err(|_| failed("no response"))??;
+    serde_json::from_slice(&body).map_err(failed)
 }
 
 /// Sends JSON to another coordinator.
@@ -57,8 +60,10 @@ pub(super) async fn post_json(
     body: &impl Serialize,
 ) -> Result<(), PeerError> {
     let body = serde_json::to_vec(body).map_err(failed)?;
-    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-    let request = request.body(Full::from(body)).map_err(failed)?;
+    let request = Request::post(path)
+        .header(CONTENT_TYPE, "application/json")
+        .body(Full::from(body))
+        .map_err(failed)?;
     let response = send(address, token, path, request).await?;
     match response.status() {
         StatusCode::CONFLICT => {

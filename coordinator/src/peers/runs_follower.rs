@@ -1,4 +1,7 @@
 //! Applies the changes in the Raft log to this coordinator's database of runs.
+//!
+//! A follower that gets a snapshot skips log entries, and snapshots do not contain the database. So
+//! that follower copies the leader's whole database.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,16 +24,16 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A marker file that exists while the database lacks changes that are no longer in the log. These
 /// changes must be copied from another coordinator.
-fn incomplete_mark(runs: &Runs) -> PathBuf {
+fn incomplete_marker_path(runs: &Runs) -> PathBuf {
     runs.path().with_extension("incomplete")
 }
 
 pub(super) fn is_incomplete(runs: &Runs) -> bool {
-    incomplete_mark(runs).exists()
+    incomplete_marker_path(runs).exists()
 }
 
 pub(super) fn set_complete(runs: &Runs) {
-    let _ = std::fs::remove_file(incomplete_mark(runs)); // usually there is none
+    let _ = std::fs::remove_file(incomplete_marker_path(runs)); // usually there is none
 }
 
 /// Applies entries in order, until the log is closed.
@@ -51,23 +54,32 @@ pub(super) async fn apply_entries(
     while let Some(entry) = next {
         match entry {
             RunsEntry::Change { index, data } => runs.apply_entry(index, &data).await,
-            RunsEntry::Skipped => {
-                // If the marker cannot be written, the copying is not repeated after a restart.
-                let _ = std::fs::write(incomplete_mark(&runs), "");
-                tracing::info!("copying the database of runs from the leader");
-                loop {
-                    let leader = leader.borrow().filter(|id| *id != nodes.own_id);
-                    let result = match leader.and_then(|id| nodes.addresses.get(&id)) {
-                        Some(address) => copy_database(&runs, address, &token).await,
-                        None => Err("no other coordinator leads".to_owned()),
-                    };
-                    let Err(error) = result else { break };
-                    tracing::warn!(error, "cannot copy the database of runs yet");
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
+            RunsEntry::Skipped => copy_from_leader(&runs, &leader, &nodes, &token).await,
         }
         next = entries.recv().await;
+    }
+}
+
+/// Copies the leader's database. Retries until the copy succeeds.
+async fn copy_from_leader(
+    runs: &Runs,
+    leader: &watch::Receiver<Option<u64>>,
+    nodes: &Coordinators,
+    token: &Token,
+) {
+    // If the marker cannot be written, the copying is not repeated after a restart.
+    let _ = std::fs::write(incomplete_marker_path(runs), "");
+    tracing::info!("copying the database of runs from the leader");
+
+    loop {
+        let leader = leader.borrow().filter(|id| *id != nodes.own_id);
+        let result = match leader.and_then(|id| nodes.addresses.get(&id)) {
+            Some(address) => copy_database(runs, address, token).await,
+            None => Err("no other coordinator leads".to_owned()),
+        };
+        let Err(error) = result else { break };
+        tracing::warn!(error, "cannot copy the database of runs yet");
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

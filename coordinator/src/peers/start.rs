@@ -24,16 +24,19 @@ pub(crate) async fn start(
     let config = Arc::new(config);
     bootstrap::prepare(&config).await?;
     let disk_config = Arc::clone(&config);
-    let disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config));
-    let mut disk = disk.await.map_err(|_| RunError::Panicked)??;
+    let mut disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config))
+        .await
+        .map_err(|_| RunError::Panicked)??;
     disk.attach_store(&config).await?;
 
     if config.anew {
-        // The other coordinators are lost, so runs that are missing here cannot be copied any more.
+        // `--anew` means that the other coordinators are lost. Missing runs cannot be copied from
+        // them any more, so the database counts as complete.
         runs_follower::set_complete(&disk.runs);
     }
 
-    let nodes = bootstrap::read_nodes(disk.data.path(), config.anew)?;
+    let nodes = bootstrap::read_or_start_group(disk.data.path(), config.anew)?;
+    // A coordinator with a log but no group saves its state, so that the group can begin with it.
     if nodes.addresses.is_empty() && has_log(disk.data.path()) {
         first_snapshot::save(&disk, nodes.generation).await?;
     }

@@ -23,7 +23,8 @@ pub(crate) struct Coordinators {
     /// Rises with each change of the group. Each generation has its own log.
     #[serde(default)]
     pub(crate) generation: u64,
-    /// The log of this generation is complete, but may not have replaced the previous log yet.
+    /// The log of this generation is completely written to a directory of its own. It may still
+    /// have to be moved to the place of the previous generation's log.
     #[serde(default, rename = "has_next")]
     pub(crate) has_next_log: bool,
 }
@@ -36,7 +37,7 @@ impl Coordinators {
     }
 }
 
-/// Whether a data directory belongs to one of several coordinators.
+/// Whether a data directory has been used with `--join`. Its group need not have formed yet.
 pub(crate) fn is_joined(data: &Path) -> bool {
     data.join(FILE).exists()
 }
@@ -61,12 +62,12 @@ pub(crate) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), Start
     write_private(&path, &text)
 }
 
-/// The address on which other coordinators connect: the port for workers and clients plus one.
-pub(crate) fn peer_port(address: SocketAddr) -> SocketAddr {
+/// The address on which other coordinators connect: `address` with the next higher port.
+pub(crate) fn peer_socket_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip(), address.port().saturating_add(1))
 }
 
-/// Like [`peer_port`], for an address as text.
+/// Like [`peer_socket_address`], for an address as text.
 pub(crate) fn peer_address(address: &str) -> Option<String> {
     let (host, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;

@@ -12,8 +12,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{Method, StatusCode};
 use tokio::sync::mpsc;
 
+use super::chunks;
 use super::group::{Coordinators, peer_address};
-use super::pieces;
 
 /// Maximum number of messages that are queued for one coordinator. Further messages are dropped,
 /// and Raft sends them again.
@@ -32,20 +32,21 @@ pub(crate) struct Peers(BTreeMap<u64, mpsc::Sender<Vec<u8>>>);
 
 impl Peers {
     pub(crate) fn start(nodes: &Coordinators, token: &Token) -> Peers {
-        let queue = |(id, address): (&u64, &String)| {
+        let mut queues = BTreeMap::new();
+        for (id, address) in nodes.others() {
             let (sender, queue) = mpsc::channel(MESSAGES_MAX);
             let address = peer_address(address).unwrap_or_default();
             if let Ok(fleet) = Fleet::at(&address, token) {
-                let sender = MessageSender {
+                let message_sender = MessageSender {
                     path: format!("/v1/peers/{}/log/{}", nodes.own_id, nodes.generation),
                     to: fleet.blobs(),
                     queue,
                 };
-                tokio::spawn(sender.run());
+                tokio::spawn(message_sender.run());
             }
-            (*id, sender)
-        };
-        Peers(nodes.others().map(queue).collect())
+            queues.insert(*id, sender);
+        }
+        Peers(queues)
     }
 
     /// Sends a message without waiting. Raft repeats lost messages.
@@ -80,29 +81,30 @@ impl MessageSender {
                 self.post(&self.path, body.freeze()).await;
             }
             if let Some(large) = next {
-                self.send_in_pieces(&large).await;
+                self.send_in_chunks(&large).await;
             }
         }
     }
 
-    /// Sends a large message in chunks. Heartbeats are still sent between the chunks, because the
-    /// leader would step down if its only follower did not answer. Other messages are dropped,
-    /// because the follower would refuse entries that arrive before its snapshot, and the leader
-    /// would then send the snapshot again.
-    async fn send_in_pieces(&mut self, message: &[u8]) {
+    /// Sends a large message, usually a snapshot, in chunks.
+    ///
+    /// Heartbeats are still sent between the chunks, because the leader would step down if its only
+    /// follower did not answer. Other messages are dropped: the follower would refuse entries that
+    /// arrive before its snapshot, and the leader would then send the snapshot again.
+    async fn send_in_chunks(&mut self, message: &[u8]) {
         let path = format!("{}/pieces", self.path);
-        for piece in pieces::split(message) {
+        for chunk in chunks::split(message) {
             let mut body = BytesMut::new();
-            while let Ok(other) = self.queue.try_recv() {
-                if is_heartbeat(&other) {
-                    append_message(&mut body, &other);
+            while let Ok(queued) = self.queue.try_recv() {
+                if is_heartbeat(&queued) {
+                    append_message(&mut body, &queued);
                 }
             }
             if !body.is_empty() {
                 self.post(&self.path, body.freeze()).await;
             }
 
-            match self.post(&path, piece).await {
+            match self.post(&path, chunk).await {
                 Some(status) if status.is_success() && !self.queue.is_closed() => {}
                 // Earlier versions only take whole messages.
                 Some(StatusCode::NOT_FOUND) => {
@@ -116,7 +118,7 @@ impl MessageSender {
         }
     }
 
-    /// Returns `None`, after a pause, if there is no response.
+    /// Sends one request. If there is no response, pauses and returns `None`.
     async fn post(&self, path: &str, body: Bytes) -> Option<StatusCode> {
         let sent = self.to.call(Method::POST, path, body);
         if let Ok(Ok((status, _))) = tokio::time::timeout(RESPONSE_TIMEOUT, sent).await {

@@ -1,5 +1,6 @@
-//! Copies blobs and reports to the other coordinators. A blob or report is acknowledged when a
-//! majority of the coordinators has it, so that every later leader can fetch it.
+//! Copies blobs and reports (metrics and log lines) to the other coordinators. A blob or report is
+//! acknowledged when a majority of the coordinators has it, so that every later leader can fetch
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -22,12 +23,12 @@ use tokio::task::JoinSet;
 use super::group::{Coordinators, peer_address};
 use crate::access::tokens::NamedToken;
 
-/// Prefix of the paths under which coordinators exchange files of runs.
+/// Prefix of the paths under which coordinators exchange the artifacts of runs.
 pub(crate) const FILES_PATH: &str = "/files";
 /// The path under which coordinators exchange named tokens.
-pub(crate) const NAMED_TOKENS: &str = "/v1/peers/tokens";
-/// The path under which a coordinator checks whether it reaches the object store.
-pub(crate) const REACHES_STORE: &str = "/v1/peers/store";
+pub(crate) const NAMED_TOKENS_PATH: &str = "/v1/peers/tokens";
+/// The path under which a coordinator answers whether it reaches the object store.
+pub(crate) const REACHES_STORE_PATH: &str = "/v1/peers/store";
 /// Timeout for storing reports on another coordinator.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the status of another coordinator.
@@ -38,7 +39,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum BlobStore {
     /// Datasets, checkpoints and segments of metrics.
     Fleet,
-    /// Files that programs have logged.
+    /// The artifacts of runs.
     Runs,
 }
 
@@ -51,8 +52,9 @@ struct ReplicatorInner {
     own_id: u64,
     peers: Vec<Peer>,
     runtime: Handle,
-    /// Uploads that a majority has, and that no command has asked about yet.
-    fresh: Mutex<BTreeSet<Digest>>,
+    /// Uploads that were copied to a majority. Each stays here until a command refers to it, so
+    /// that it need not be copied again for that command.
+    recent_uploads: Mutex<BTreeSet<Digest>>,
 }
 
 /// Another coordinator.
@@ -61,12 +63,11 @@ struct Peer {
     id: u64,
     /// For the blobs of the fleet, and all requests that do not concern blobs.
     client: HttpClient,
-    /// For the files of runs.
+    /// For the artifacts of runs.
     runs_client: HttpClient,
 }
 
-/// The part of a coordinator's status that says which coordinator has responded, and whether that
-/// coordinator still takes part in the group.
+/// The fields of a coordinator's status that [`Replicator::unreachable_peers`] needs.
 #[derive(Deserialize)]
 struct Identity {
     id: u64,
@@ -75,6 +76,17 @@ struct Identity {
 }
 
 impl Peer {
+    /// `None` if `address` is invalid, or no client can be created for it.
+    fn new(id: u64, address: &str, token: &Token) -> Option<Peer> {
+        let address = peer_address(address)?;
+        let client = |address: &str| Some(Fleet::at(address, token).ok()?.blobs());
+        Some(Peer {
+            id,
+            client: client(&address)?,
+            runs_client: client(&format!("{address}{FILES_PATH}"))?,
+        })
+    }
+
     fn client_for(&self, store: BlobStore) -> &HttpClient {
         match store {
             BlobStore::Fleet => &self.client,
@@ -85,48 +97,44 @@ impl Peer {
 
 impl Replicator {
     pub(crate) fn new(nodes: &Coordinators, token: &Token) -> Replicator {
-        let peer = |(id, address): (&u64, &String)| {
-            let address = peer_address(address)?;
-            let client = |address: &str| Some(Fleet::at(address, token).ok()?.blobs());
-            Some(Peer {
-                id: *id,
-                client: client(&address)?,
-                runs_client: client(&format!("{address}{FILES_PATH}"))?,
-            })
-        };
         Replicator(Arc::new(ReplicatorInner {
             own_id: nodes.own_id,
-            peers: nodes.others().filter_map(peer).collect(),
+            peers: nodes
+                .others()
+                .filter_map(|(id, address)| Peer::new(*id, address, token))
+                .collect(),
             runtime: Handle::current(),
-            fresh: Mutex::default(),
+            recent_uploads: Mutex::default(),
         }))
     }
 
     /// A replicator that only copies to the peers that are also in `addresses`.
     pub(crate) fn limited_to(&self, addresses: &BTreeMap<u64, String>) -> Replicator {
-        let peers = self.0.peers.iter();
         Replicator(Arc::new(ReplicatorInner {
             own_id: self.0.own_id,
-            peers: peers
+            peers: self
+                .0
+                .peers
+                .iter()
                 .filter(|peer| addresses.contains_key(&peer.id))
                 .cloned()
                 .collect(),
             runtime: self.0.runtime.clone(),
-            fresh: Mutex::default(),
+            recent_uploads: Mutex::default(),
         }))
     }
 
-    /// Calls `act` for all other coordinators. Returns true as soon as a majority of all
+    /// Calls `call` for all other coordinators. Returns true as soon as a majority of all
     /// coordinators has succeeded, counting this coordinator as a success. The remaining calls
     /// continue in the background.
-    async fn majority<F>(&self, act: impl Fn(Peer) -> F) -> bool
+    async fn majority<F>(&self, call: impl Fn(Peer) -> F) -> bool
     where
         F: Future<Output = bool> + Send + 'static,
     {
         let peers = &self.0.peers;
         let (sender, mut results) = mpsc::channel(peers.len().max(1));
         for peer in peers {
-            let result = act(peer.clone());
+            let result = call(peer.clone());
             let sender = sender.clone();
             tokio::spawn(async move {
                 let _ = sender.send(result.await).await;
@@ -160,19 +168,25 @@ impl Replicator {
     /// Like [`Replicator::copy_blob`], for an upload that a command will refer to.
     pub(crate) async fn copy_upload(&self, digest: Digest, path: PathBuf) -> bool {
         let is_copied = self.copy_blob(BlobStore::Fleet, digest, path).await;
-        self.fresh().extend(is_copied.then_some(digest));
+        let mut recent_uploads = self.recent_uploads();
+        if is_copied {
+            recent_uploads.insert(digest);
+        }
         is_copied
     }
 
-    /// Removes from `digests` the blobs that [`Replicator::copy_upload`] has copied, and forgets
-    /// that these blobs were copied.
-    pub(crate) fn remove_fresh(&self, digests: &mut BTreeSet<Digest>) {
-        let mut fresh = self.fresh();
-        digests.retain(|digest| !fresh.remove(digest));
+    /// Removes from `digests` the blobs that [`Replicator::copy_upload`] has already copied to a
+    /// majority. Each upload is only remembered until the first such call that names it.
+    pub(crate) fn remove_already_copied(&self, digests: &mut BTreeSet<Digest>) {
+        let mut recent_uploads = self.recent_uploads();
+        digests.retain(|digest| !recent_uploads.remove(digest));
     }
 
-    fn fresh(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.0.fresh.lock().unwrap_or_else(PoisonError::into_inner)
+    fn recent_uploads(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
+        self.0
+            .recent_uploads
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Copies reports to the other coordinators. Returns whether a majority has them.
@@ -195,13 +209,12 @@ impl Replicator {
 
     /// Like [`Replicator::copy_reports`], but blocks the thread.
     pub(crate) fn copy_reports_blocking(&self, journal: u64, batches: &[&ReportBatch]) -> bool {
-        match postcard::to_stdvec(batches) {
-            Ok(body) => {
-                let copied = self.copy_reports(journal, false, body.into());
-                self.0.runtime.block_on(copied)
-            }
-            Err(_) => false,
-        }
+        let Ok(body) = postcard::to_stdvec(batches) else {
+            return false;
+        };
+        self.0
+            .runtime
+            .block_on(self.copy_reports(journal, false, body.into()))
     }
 
     /// A client for each of the other coordinators.
@@ -219,7 +232,7 @@ impl Replicator {
     }
 
     /// Copies missing blobs from any coordinator that has them. Returns the blobs that could not be
-    /// copied, each with the number of coordinators that have responded that they lack it.
+    /// copied, each with the number of coordinators that have answered "not found".
     pub(crate) async fn fetch_blobs(
         &self,
         store: BlobStore,
@@ -227,7 +240,7 @@ impl Replicator {
     ) -> Vec<(Digest, usize)> {
         let mut unavailable = Vec::new();
         // Skip unreachable coordinators, because a coordinator that hangs would delay each blob.
-        let mut away = if missing.is_empty() {
+        let mut unreachable = if missing.is_empty() {
             BTreeSet::new()
         } else {
             self.unreachable_peers().await
@@ -236,23 +249,29 @@ impl Replicator {
         for (digest, path) in missing {
             // The name differs from that of a partial upload, because the blob may be uploaded at
             // the same time.
-            let part = path.with_file_name(format!("{}-copy", digest.hex()));
-            let mut is_here = false;
-            let mut lacking = 0;
+            let temporary_path = path.with_file_name(format!("{}-copy", digest.hex()));
+            let mut is_fetched = false;
+            let mut not_found_count = 0;
             for peer in self.0.peers.iter() {
-                if is_here || away.contains(&peer.id) {
+                if is_fetched || unreachable.contains(&peer.id) {
                     continue;
                 }
-                match peer.client_for(store).get_file(digest, &part).await {
-                    Ok(()) => is_here = tokio::fs::rename(&part, &path).await.is_ok(),
-                    Err(ClientError::NotFound(_)) => lacking += 1,
-                    Err(ClientError::Unreachable { .. }) => away.extend([peer.id]),
+                match peer
+                    .client_for(store)
+                    .get_file(digest, &temporary_path)
+                    .await
+                {
+                    Ok(()) => is_fetched = tokio::fs::rename(&temporary_path, &path).await.is_ok(),
+                    Err(ClientError::NotFound(_)) => not_found_count += 1,
+                    Err(ClientError::Unreachable { .. }) => {
+                        unreachable.insert(peer.id);
+                    }
                     Err(_) => {}
                 }
             }
 
-            if !is_here {
-                unavailable.push((digest, lacking));
+            if !is_fetched {
+                unavailable.push((digest, not_found_count));
             }
         }
         unavailable
@@ -272,7 +291,7 @@ impl Replicator {
     /// Copies named tokens to the other coordinators. Returns whether a majority has them.
     pub(crate) async fn copy_tokens(&self, tokens: &[NamedToken]) -> bool {
         let body = serde_json::to_vec(tokens).unwrap_or_default();
-        let copied = self.post_to_majority(NAMED_TOKENS, body.into());
+        let copied = self.post_to_majority(NAMED_TOKENS_PATH, body.into());
         tokio::time::timeout(STATUS_TIMEOUT, copied).await == Ok(true)
     }
 
@@ -292,8 +311,12 @@ impl Replicator {
     pub(crate) async fn unreachable_peers(&self) -> BTreeSet<u64> {
         let check = |peer: Peer| async move {
             let request = async {
-                let response = peer.client.call(Method::GET, "/v1/peers", Bytes::new());
-                let status: Identity = serde_json::from_slice(&response.await.ok()?.1).ok()?;
+                let (_, body) = peer
+                    .client
+                    .call(Method::GET, "/v1/peers", Bytes::new())
+                    .await
+                    .ok()?;
+                let status: Identity = serde_json::from_slice(&body).ok()?;
                 (!status.has_ended).then_some(status.id)
             };
             let id = tokio::time::timeout(STATUS_TIMEOUT, request).await;
@@ -306,8 +329,11 @@ impl Replicator {
     /// The node id of a coordinator that reaches the object store, if there is one.
     pub(crate) async fn peer_with_store(&self) -> Option<u64> {
         let check = |peer: Peer| async move {
-            let response = peer.client.call(Method::GET, REACHES_STORE, Bytes::new());
-            let (status, _) = response.await.ok()?;
+            let (status, _) = peer
+                .client
+                .call(Method::GET, REACHES_STORE_PATH, Bytes::new())
+                .await
+                .ok()?;
             (status == StatusCode::NO_CONTENT).then_some(peer.id)
         };
         let mut checks: JoinSet<Option<u64>> = self.0.peers.iter().cloned().map(check).collect();
@@ -334,22 +360,22 @@ impl Replicator {
 
         let peers = &self.0.peers;
         let mut fetches: JoinSet<_> = peers.iter().cloned().map(fetch).collect();
-        let mut awaited: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect();
+        let mut pending: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect();
         if !waits_for_all {
-            awaited = &awaited - &self.unreachable_peers().await;
+            pending = &pending - &self.unreachable_peers().await;
         }
 
-        let mut all = Vec::new();
+        let mut reports = Vec::new();
         let mut still_needed = peers.len().div_ceil(2);
-        while (still_needed > 0 || !awaited.is_empty())
+        while (still_needed > 0 || !pending.is_empty())
             && let Some(Ok((id, batches))) = fetches.join_next().await
         {
-            awaited.remove(&id);
+            pending.remove(&id);
             if let Some(batches) = batches {
-                all.extend(batches);
+                reports.extend(batches);
                 still_needed = still_needed.saturating_sub(1);
             }
         }
-        (still_needed == 0).then_some(all)
+        (still_needed == 0).then_some(reports)
     }
 }

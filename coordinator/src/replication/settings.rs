@@ -1,5 +1,5 @@
-//! Asks the other coordinators whether they know the [newer
-//! settings](bonfire_domain::model::settings) of a spec.
+//! Asks the other coordinators whether their version of bonfire supports the [newer
+//! settings](bonfire_domain::model::settings) that a spec uses.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use serde::Deserialize;
 use super::group::Coordinators;
 use super::replicator::Replicator;
 
-/// An unreachable coordinator must not keep sweeps from starting. If that coordinator runs an older
-/// version, it stops at the sweep's log entry when it comes back.
+/// A coordinator that does not respond in this time is skipped, so that it does not keep sweeps
+/// from starting. If it lacks a setting, it stops at the sweep's log entry when it comes back.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A part of the status of a coordinator.
@@ -24,6 +24,8 @@ struct Status {
     settings: Vec<String>,
 }
 
+/// Checks that all coordinators that respond support the settings of `spec`.
+///
 /// # Errors
 /// A message that says which coordinator lacks which setting, and what to do.
 pub(crate) async fn check(

@@ -76,11 +76,12 @@ async fn wait_for_protocol(stream: &TcpStream) -> io::Result<()> {
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     builder: &auto::Builder<TokioExecutor>,
-    app: Router,
+    router: Router,
     stop: &CancellationToken,
     abort: &CancellationToken,
 ) {
-    let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
+    let connection =
+        builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     pin!(connection);
     select! {
         _ = connection.as_mut() => return,
@@ -92,11 +93,11 @@ async fn serve_connection(
     }
 }
 
-/// Serves a new connection until it ends, after a TLS handshake if `encryption` is given. `stop`,
-/// `abort`: as in [`serve_connection`].
+/// Serves a new connection until it ends, after a TLS handshake if `encryption` is given. `stop`
+/// and `abort` are as in [`serve_connection`].
 async fn serve_client(
     stream: TcpStream,
-    app: Router,
+    router: Router,
     limits: &Limits,
     encryption: Option<Encryption>,
     stop: &CancellationToken,
@@ -105,13 +106,13 @@ async fn serve_client(
     let builder = builder(limits);
     let first_bytes = limits.first_bytes();
     let Some(encryption) = encryption else {
-        let first = time::timeout(first_bytes, wait_for_protocol(&stream));
+        let detect_protocol = time::timeout(first_bytes, wait_for_protocol(&stream));
         let is_ready = select! {
             () = stop.cancelled() => false,
-            first = first => matches!(first, Ok(Ok(()))),
+            result = detect_protocol => matches!(result, Ok(Ok(()))),
         };
         if is_ready {
-            serve_connection(stream, &builder, app, stop, abort).await;
+            serve_connection(stream, &builder, router, stop, abort).await;
         }
         return;
     };
@@ -125,11 +126,12 @@ async fn serve_client(
     };
 
     // The protocol was negotiated during the TLS handshake.
-    let builder = match stream.get_ref().1.alpn_protocol() {
+    let (_, tls) = stream.get_ref();
+    let builder = match tls.alpn_protocol() {
         Some(b"h2") => builder.http2_only(),
         _ => builder.http1_only(),
     };
-    serve_connection(stream, &builder, app, stop, abort).await;
+    serve_connection(stream, &builder, router, stop, abort).await;
 }
 
 /// Answers one request and closes the connection, so that the client connects again for its next
@@ -144,11 +146,11 @@ pub(crate) async fn answer_once(
 ) {
     let stop = CancellationToken::new();
     let abort = CancellationToken::new();
-    let answered = stop.clone();
-    let refused = abort.clone();
+    let stop_after_request = stop.clone();
+    let abort_connection = abort.clone();
 
-    let app = Router::new().fallback(move |request: Request| async move {
-        answered.cancel();
+    let router = Router::new().fallback(move |request: Request| async move {
+        stop_after_request.cancel();
         let response = respond(&request);
         match response {
             Some(mut response) => {
@@ -159,22 +161,22 @@ pub(crate) async fn answer_once(
                 response
             }
             None => {
-                refused.cancel();
+                abort_connection.cancel();
                 pending().await
             }
         }
     });
 
-    let serving = serve_client(client, app, limits, encryption, &stop, &abort);
+    let serving = serve_client(client, router, limits, encryption, &stop, &abort);
     // The timeout is doubled: once for the handshake, and once for the request.
     let _ = time::timeout(limits.first_bytes().saturating_mul(2), serving).await;
 }
 
-/// Accepts connections until `stop` is cancelled. Open connections then get [`Limits::drain`] to
-/// finish.
+/// Accepts connections until `stop` is cancelled. Open connections then have the time
+/// [`Limits::drain`] to finish.
 pub(crate) async fn serve(
     listener: TcpListener,
-    app: Router,
+    router: Router,
     mut acceptor: Acceptor,
     stop: CancellationToken,
 ) {
@@ -187,14 +189,14 @@ pub(crate) async fn serve(
             () = stop.cancelled() => break,
             accepted = acceptor.accept(&listener) => accepted,
         };
-        let app = app.clone();
+        let router = router.clone();
         let stop = stop.clone();
         let abort = abort.clone();
         let limits = limits.clone();
         let encryption = acceptor.encryption.clone();
         tasks.spawn(async move {
             let _permit = permit;
-            serve_client(stream, app, &limits, encryption, &stop, &abort).await;
+            serve_client(stream, router, &limits, encryption, &stop, &abort).await;
         });
     }
 

@@ -18,14 +18,14 @@ use crate::server::accept::answer_once;
 /// Maximum number of connections beyond the limit that are answered at the same time. Further
 /// connections are closed at once.
 const REFUSALS_MAX: usize = 32;
-/// A quarter of the limit of open files, but at most this number, is reserved for the log, blobs
-/// and other coordinators.
+/// Connections may not use all open files. A quarter of the limit, but at most this many files, is
+/// reserved for the log, blobs and other coordinators.
 const RESERVED_FILES_MAX: usize = 2_048;
-/// Pause after an error. The connection stays in the queue, so without a pause the loop would use a
-/// whole core.
+/// Pause after `accept` has failed. The connection stays in the kernel's backlog, so without a
+/// pause the loop would fail again at once, and use a whole core.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// An error is logged again only after this much time without errors.
-const QUIET_MIN: Duration = Duration::from_secs(60);
+const ERROR_LOG_GAP_MIN: Duration = Duration::from_secs(60);
 
 /// Accepts the connections of one port.
 pub(crate) struct Acceptor {
@@ -34,17 +34,17 @@ pub(crate) struct Acceptor {
     metrics: Arc<Metrics>,
     health: Health,
     permits: Arc<Semaphore>,
-    refusals: Arc<Semaphore>,
+    refusal_permits: Arc<Semaphore>,
     /// Why further connections are refused, and what to do.
     reason: Arc<str>,
     last_error: Option<Instant>,
 }
 
 impl Acceptor {
-    /// `files_each`: the number of file descriptors that a connection needs.
+    /// `files_per_connection`: the number of file descriptors that a connection needs.
     pub(crate) fn new(
         limits: &Limits,
-        files_each: usize,
+        files_per_connection: usize,
         encryption: Option<Encryption>,
         metrics: Arc<Metrics>,
         health: Health,
@@ -54,14 +54,14 @@ impl Acceptor {
             .and_then(|(soft, _)| usize::try_from(soft).ok())
             .unwrap_or(usize::MAX)
             .min(Semaphore::MAX_PERMITS);
-        let (allowed, reason) = decide_limit(limits.connections_max, files, files_each);
+        let (allowed, reason) = decide_limit(limits.connections_max, files, files_per_connection);
         Acceptor {
             limits: limits.clone(),
             encryption,
             metrics,
             health,
             permits: Arc::new(Semaphore::new(allowed)),
-            refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
+            refusal_permits: Arc::new(Semaphore::new(REFUSALS_MAX)),
             reason: reason.into(),
             last_error: None,
         }
@@ -85,7 +85,7 @@ impl Acceptor {
                 },
                 Err(error) => {
                     let last_error = self.last_error.replace(Instant::now());
-                    if last_error.is_none_or(|at| at.elapsed() >= QUIET_MIN) {
+                    if last_error.is_none_or(|time| time.elapsed() >= ERROR_LOG_GAP_MIN) {
                         tracing::warn!(%error, "cannot accept connections; if there are too many open files, raise their limit (ulimit -n)");
                     }
                     tokio::time::sleep(ERROR_PAUSE).await;
@@ -100,7 +100,7 @@ impl Acceptor {
             tracing::warn!("{}", self.reason);
         }
 
-        let Ok(permit) = self.refusals.clone().try_acquire_owned() else {
+        let Ok(permit) = self.refusal_permits.clone().try_acquire_owned() else {
             return;
         };
         let limits = self.limits.clone();
@@ -122,10 +122,14 @@ impl Acceptor {
 
 /// How many connections are allowed with this limit of open files, and the reason for refusing
 /// more.
-fn decide_limit(connections_max: usize, files_max: usize, files_each: usize) -> (usize, String) {
-    let by_files = (files_max - RESERVED_FILES_MAX.min(files_max / 4)) / files_each;
-    let allowed = connections_max.min(by_files);
-    let remedy = if connections_max <= by_files {
+fn decide_limit(
+    connections_max: usize,
+    files_max: usize,
+    files_per_connection: usize,
+) -> (usize, String) {
+    let limit_by_files = (files_max - RESERVED_FILES_MAX.min(files_max / 4)) / files_per_connection;
+    let allowed = connections_max.min(limit_by_files);
+    let remedy = if connections_max <= limit_by_files {
         "raise limits.connections_max in its configuration".to_owned()
     } else {
         format!("raise its limit of {files_max} open files (ulimit -n, or LimitNOFILE of systemd)")

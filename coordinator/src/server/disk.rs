@@ -21,12 +21,12 @@ pub(crate) struct Disk {
     pub(crate) worker_token: Option<Token>,
     pub(crate) blobs: LocalBlobs,
     pub(crate) runs: Runs,
-    /// If there is an object store, `blobs` only has segments of metrics.
+    /// The object store. If there is one, `blobs` only has segments of metrics.
     pub(crate) store: Option<Attachment>,
 }
 
 impl Disk {
-    /// Locks and opens a data directory, without its store. Blocks on the disk.
+    /// Locks and opens a data directory, without its object store. Blocks on the disk.
     ///
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses the directory; otherwise the problem and
@@ -41,14 +41,18 @@ impl Disk {
         };
 
         let authority = encryption.as_ref().map(|e| e.authority.clone());
-        // Other commands need the fingerprint in the token file to reach a coordinator that
-        // encrypts.
-        let keeps_file = config.for_command && authority.is_none();
-        let token = data.open_token(authority, keeps_file)?;
-        let worker_token = (!config.for_command).then(|| {
+        // A coordinator inside a CLI command leaves an existing token file unchanged, unless it
+        // encrypts. Other commands then need the authority's fingerprint in that file to connect.
+        let keeps_token_file = config.for_command && authority.is_none();
+        let token = data.open_token(authority, keeps_token_file)?;
+
+        let worker_token = if config.for_command {
+            None
+        } else {
             tokens::open_worker_token(data.path(), token.authority(), tokens::system_time())
                 .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
-        });
+                .ok()
+        };
         if let Err(error) = tokens::jobs::inherit_if_copied(&data) {
             tracing::warn!(%error, "cannot note which jobs of pools this directory has started");
         }
@@ -57,7 +61,7 @@ impl Disk {
         let runs = Runs::open(&data.runs())?;
         Ok(Disk {
             tokens: Tokens::watch(data.path(), token),
-            worker_token: worker_token.and_then(Result::ok),
+            worker_token,
             data,
             encryption,
             blobs,
@@ -99,8 +103,9 @@ fn check_log_not_lost(
     if removed > 0 {
         tracing::warn!(bytes = removed, log = %data.log().display(), "the last write to the log was incomplete and is removed");
     }
+
     if recovered.is_empty()
-        && let Some(blob) = blobs.list()?.into_iter().find(|b| !b.part)
+        && let Some(blob) = blobs.list()?.into_iter().find(|blob| !blob.part)
     {
         return Err(StartError::LogMissing {
             log: data.log(),

@@ -1,4 +1,5 @@
 //! Hands over leadership when the disk is full, because another coordinator may have free space.
+//! Any other problem that makes this coordinator unready has the same effect.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) async fn hand_over_when_full(context: Context) {
     if context.replicator.is_none() {
-        return;
+        return; // there is no other coordinator
     }
     loop {
         tokio::select! {

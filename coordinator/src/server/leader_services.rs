@@ -1,5 +1,5 @@
-//! The services that only the leader offers: gRPC, HTTP, the tracker and background tasks. A single
-//! coordinator always leads.
+//! The services that only the leader offers: gRPC, HTTP, the tracker (the storage of metrics) and
+//! background tasks. A single coordinator always leads.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -89,7 +89,7 @@ impl LeaderServices {
     /// Starts the services.
     ///
     /// # Errors
-    /// The stored metrics cannot be read, or the store belongs to another fleet.
+    /// The stored metrics cannot be read, or the object store belongs to another fleet.
     pub(crate) async fn open(parts: LeaderServicesParts<'_>) -> Result<LeaderServices, StartError> {
         let disk = parts.disk;
         let limits = &parts.config.limits;
@@ -123,22 +123,24 @@ impl LeaderServices {
 
         let dir = disk.data.tracker();
         let blobs = disk.blobs.clone();
-        let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
+        let index = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster))
+            .await
+            .map_err(|_| RunError::Panicked)??;
 
-        let tracker = Tracker::start(TrackerParts {
+        let (tracker, tracker_end) = Tracker::start(TrackerParts {
             dir: disk.data.tracker(),
             blobs: disk.blobs.clone(),
-            index: opened.map_err(|_| RunError::Panicked)??,
+            index,
             journal_bytes_max: limits.journal_bytes_max,
             health: parts.health.clone(),
             metrics: parts.metrics.clone(),
             replicator: parts.replicator.clone(),
             stored_segments: segment_sender,
-        });
-        let (tracker, tracker_end) = tracker.map_err(RunError::Thread)?;
+        })
+        .map_err(RunError::Thread)?;
         let stop = CancellationToken::new();
 
-        let (pools, pool_ends) = PoolsHandle::new(&parts.config.pools);
+        let (pools, pool_channels) = PoolsHandle::new(&parts.config.pools);
         let blobs = Blobs::new(disk.blobs.clone(), disk.runs.clone(), store);
         let janitor = Janitor {
             blobs: blobs.clone(),
@@ -166,7 +168,7 @@ impl LeaderServices {
             replicas: Replicas::new(parts.clock.now().now.0),
             http: http::serving::client(),
             is_full: Arc::default(),
-            places: Arc::new(crate::blobs::places::Places::new(
+            places: Arc::new(crate::blobs::places::InPlaceSources::new(
                 parts.config,
                 disk.data.path(),
             )),
@@ -191,9 +193,10 @@ impl LeaderServices {
             stop: stop.clone(),
         };
 
-        // Send the GPU limits before any worker can connect. If the main loop has ended, `run`
-        // reports that.
+        // Send the GPU limits to the main loop before any worker can connect. An error is ignored
+        // here: it means that the loop has ended, which `run` reports.
         let _ = context.app.send(context.gpu_limits()).await;
+
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
             .merge(
@@ -219,7 +222,7 @@ impl LeaderServices {
             stop.clone(),
         ));
 
-        let pools = PoolsParts {
+        let pools_parts = PoolsParts {
             app: context.app.clone(),
             tokens: disk.tokens.clone(),
             data: context.data.clone(),
@@ -227,14 +230,20 @@ impl LeaderServices {
             nodes: context.nodes.clone(),
             replicator: context.replicator.clone(),
         };
-        let pools = pools::run(pools, parts.config.pools.clone(), pool_ends, stop.clone());
+        let pools = pools::run(
+            pools_parts,
+            parts.config.pools.clone(),
+            pool_channels,
+            stop.clone(),
+        );
+
         let mut background = spawn_controllers(&context, parts.messages);
         let webhook = parts.config.notify.clone();
-        let holds = crate::controllers::holds::follow(context.app.clone(), webhook, stop.clone());
+        let holds = crate::controllers::holds::run(context.app.clone(), webhook, stop.clone());
         background.extend([
             tokio::spawn(holds),
             tokio::spawn(tick(context.clone(), readiness)),
-            tokio::spawn(log_segments(context.clone(), stored_segments)),
+            tokio::spawn(seal_segments(context.clone(), stored_segments)),
             tokio::spawn(store_time(
                 context.clock.clone(),
                 disk.data.time_file(),
@@ -260,7 +269,7 @@ impl LeaderServices {
     /// Serves until `shutdown` or an error. When this returns, everything has ended, including the
     /// main loop.
     ///
-    /// - `remove_address`: called before the services end.
+    /// - `remove_address`: deletes the address file. Called before the services end.
     ///
     /// # Errors
     /// Why the services have ended.
@@ -271,7 +280,7 @@ impl LeaderServices {
         remove_address: impl FnOnce(),
     ) -> Result<(), RunError> {
         let app = self.context.app.clone();
-        let overdue = async {
+        let shutdown_timeout = async {
             app.ended().await;
             // Sleep in steps, so that time in which the process is suspended does not count.
             for _ in 0..END_SECONDS_MAX {
@@ -283,7 +292,7 @@ impl LeaderServices {
             result = self.serve_and_end(end, shutdown, remove_address) => result,
             // Without its main loop the coordinator is useless, and only a new process gets rid of
             // a task that hangs.
-            () = overdue => Err(RunError::Fatal(format!(
+            () = shutdown_timeout => Err(RunError::Fatal(format!(
                 "a task of the coordinator has not ended {END_SECONDS_MAX} s after its main loop: start the coordinator again"
             ))),
         }
@@ -310,6 +319,7 @@ impl LeaderServices {
             .set_problem(Component::Shutdown, AppError::Stopping.to_string());
         remove_address();
         context.stop.cancel();
+
         let mut result = self.server.await.map_err(|_| RunError::Panicked);
         for task in self.background {
             result = result.and(task.await.map_err(|_| RunError::Panicked));
@@ -331,7 +341,7 @@ impl LeaderServices {
             .unwrap_or(Err(RunError::Panicked));
         let tracker_result = tracker_result
             .and_then(Result::ok)
-            .map(|r| r.map_err(RunError::Tracker))
+            .map(|result| result.map_err(RunError::Tracker))
             .unwrap_or(Err(RunError::Panicked));
         loop_result.and(tracker_result).and(result)
     }
@@ -355,7 +365,8 @@ fn spawn_controllers(
     let deletions = janitor
         .clone()
         .handle_messages(tracker.clone(), messages, stop.clone());
-    let servers = deployments::run(app.clone(), runs.clone(), replicas.clone(), stop.clone());
+    let deployment_controller =
+        deployments::run(app.clone(), runs.clone(), replicas.clone(), stop.clone());
     let retrainer = Retrainer {
         app: app.clone(),
         runs: runs.clone(),
@@ -366,10 +377,11 @@ fn spawn_controllers(
     let mut tasks = vec![
         tokio::spawn(deletions),
         tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
-        tokio::spawn(notifications::follow(app.clone(), stop.clone())),
-        tokio::spawn(servers),
+        tokio::spawn(notifications::run(app.clone(), stop.clone())),
+        tokio::spawn(deployment_controller),
         tokio::spawn(retrainer.run(stop.clone())),
     ];
+    // Keep renewing the lease on the object store.
     if let Some(store) = context.blobs.store.clone() {
         tasks.push(tokio::spawn(
             store.hold(context.nodes.is_some(), stop.clone()),
@@ -389,6 +401,7 @@ async fn tick(context: Context, mut readiness: Readiness) {
             () = context.stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
+
         // The tick is dropped if the main loop is busy.
         let _ = context.app.try_send(Input::Tick);
         readiness.report(context.health.is_ready()).await;
@@ -422,15 +435,18 @@ pub(crate) async fn store_time(clock: Clock, file: PathBuf, stop: CancellationTo
 /// Overwrites the stored time. The file is not truncated first, because a full disk might then have
 /// no space for the new time.
 fn write_time(path: &Path, time: WallMs) -> std::io::Result<()> {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(false);
     let text = format!("{}\n", time.0);
-    options.open(path)?.write_all_at(text.as_bytes(), 0)
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?
+        .write_all_at(text.as_bytes(), 0)
 }
 
-/// Records stored segments of metrics in the log. The tracker can then delete the journals of these
-/// segments.
-async fn log_segments(
+/// Records stored segments of metrics in the Raft log. The tracker can then delete the journals
+/// from which these segments were packed.
+async fn seal_segments(
     context: Context,
     mut stored_segments: mpsc::UnboundedReceiver<StoredSegment>,
 ) {
@@ -455,18 +471,18 @@ async fn log_segments(
 
         let result = if is_copied {
             let seal = Command::SealSegment { journal, blob };
-            let proposed = context.app.propose(seal).await;
-            proposed.map(|_| blob).map_err(|e| e.to_string())
+            context
+                .app
+                .propose(seal)
+                .await
+                .map(|_| blob)
+                .map_err(|e| e.to_string())
         } else {
             Err("too few of the coordinators respond".to_owned())
         };
 
-        if context
-            .tracker
-            .send(TrackerRequest::SegmentLogged { journal, result })
-            .await
-            .is_err()
-        {
+        let request = TrackerRequest::SegmentLogged { journal, result };
+        if context.tracker.send(request).await.is_err() {
             return;
         }
     }

@@ -8,8 +8,9 @@ use super::disk::Disk;
 use crate::config::error::StartError;
 
 pub(crate) async fn bind(listen: SocketAddr) -> Result<TcpListener, StartError> {
-    let bound = TcpListener::bind(listen).await;
-    bound.map_err(|source| StartError::Listen { listen, source })
+    TcpListener::bind(listen)
+        .await
+        .map_err(|source| StartError::Listen { listen, source })
 }
 
 /// Writes the address to the data directory, where local clients find it. Logs a hint if only local

@@ -21,8 +21,8 @@ pub struct RunningCoordinator {
     pub address: SocketAddr,
     /// The fleet's token at the start. Must not appear in logs.
     pub token: Token,
-    /// The token in the file `WORKER_TOKEN`. `None` if the coordinator is part of a command, or the
-    /// file cannot be written.
+    /// The token for workers, from the file [`crate::WORKER_TOKEN`]. `None` if the coordinator runs
+    /// inside a CLI command, or the file cannot be written.
     pub worker_token: Option<Token>,
     /// The absolute path of the coordinator's data directory.
     pub data: PathBuf,

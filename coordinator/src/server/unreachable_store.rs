@@ -8,7 +8,7 @@ use crate::app::Input;
 use crate::blobs::store::Attachment;
 use crate::observe::health::Notice;
 
-/// Time between two checks. A check sends requests only while the store fails.
+/// Time between two checks. A check sends requests only while the object store fails.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn hand_over_without_store(context: Context, store: Option<Attachment>) {
@@ -18,7 +18,8 @@ pub(super) async fn hand_over_without_store(context: Context, store: Option<Atta
     let checks = async {
         loop {
             tokio::time::sleep(PAUSE).await;
-            // The notice may also come from a worker that cannot reach the store.
+            // The notice of a failure may come from a worker, so test this coordinator's own
+            // access too.
             if context.health.has_notice(Notice::Store)
                 && !store.is_reachable().await
                 && let Some(node) = replicator.peer_with_store().await

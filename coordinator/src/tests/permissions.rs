@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::*;
 use crate::Role;
-use crate::access::permissions::{Group, Party, group};
+use crate::access::permissions::{Group, Principal, group};
 use crate::access::tokens::create_token;
 
 const MLFLOW: &str = "/api/2.0/mlflow";
@@ -40,10 +40,11 @@ fn paths() -> BTreeSet<String> {
         .filter(|route| *route != "/v1/{*path}" && !route.contains("fallback"));
     let mut paths: BTreeSet<String> = routes.map(|r| r.replace(['{', '}', '*'], "")).collect();
     assert!(paths.contains("/v1/sources/dataset"), "{router}");
-    let documents = include_str!("../api/documents.rs")
+    let documents = include_str!("../api/documents/request.rs")
         .lines()
         .filter(|line| line.trim().starts_with("[\""));
     paths.extend(documents.flat_map(|line| quoted(line).next().map(|word| format!("/v1/{word}"))));
+    assert!(paths.contains("/v1/queue"), "the arms have moved");
     paths.extend(["/v1/fleet/machines", "/v1/queue/hours"].map(str::to_owned));
     let calls = [
         include_str!("../api/http/mlflow/mod.rs"),
@@ -119,7 +120,7 @@ async fn every_route_has_a_row_and_follows_it() {
             // This file is in no folder of the submitter.
             let is_foreign =
                 *role == Role::Submitter && path.ends_with("/artifacts/path") && method != "GET";
-            let expected = Party::Token(*role).may(group) && !is_foreign;
+            let expected = Principal::Token(*role).may(group) && !is_foreign;
             assert_eq!(is_allowed, expected, "{role:?} {method} {path}");
             if *role == Role::Worker && group != Group::Public {
                 let needed = [
@@ -181,7 +182,8 @@ async fn a_submitter_can_only_make_the_listed_changes() {
     let mut found = BTreeSet::new();
     for (method, path) in requests(&coordinator).await {
         let group = group(&method.parse().unwrap(), &path).unwrap();
-        if Party::Token(Role::Submitter).may(group) && !Party::Token(Role::Read).may(group) {
+        if Principal::Token(Role::Submitter).may(group) && !Principal::Token(Role::Read).may(group)
+        {
             let path = path.replace(MLFLOW, "~");
             // Each word is a possible id of a logged model.
             let path = match path.strip_prefix("~/logged-models/") {

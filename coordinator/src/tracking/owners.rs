@@ -1,5 +1,6 @@
-//! Which changes of runs and models a submitter may make. Each write of a submitter is checked
-//! here, and a write without a rule is refused.
+//! Which changes of runs and models a submitter may make. A submitter is a user whose role only
+//! allows changing their own work. Each write of a submitter is checked here, and a write without a
+//! rule is refused.
 
 use bonfire_domain::view::run_id;
 use bonfire_records::{
@@ -16,17 +17,17 @@ use crate::access::caller::Submitter;
 ///   yet.
 pub(super) fn admit(
     db: &Connection,
-    who: &Submitter,
+    submitter: &Submitter,
     own_run: Option<&str>,
     mut write: Write,
 ) -> Result<Write, RunsError> {
-    let changed = match &mut write {
+    let target = match &mut write {
         Write::CreateExperiment { tags, .. }
         | Write::CreateRun(NewRun { tags, .. })
         | Write::CreateLoggedModel { tags, .. }
         | Write::Model(ModelWrite::Create { tags, .. }) => {
             let key = OWNER_TAG.to_owned();
-            let value = who.name.clone();
+            let value = submitter.name.clone();
             tags.retain(|tag| tag.key != key);
             tags.push(Pair { key, value });
             None
@@ -54,11 +55,12 @@ pub(super) fn admit(
             | ModelWrite::DeleteVersion { name, .. },
         ) => Some(Owned::Model(name.clone())),
         Write::File { path, .. } => {
-            check_file(db, who, own_run, path)?;
+            check_file(db, submitter, own_run, path)?;
             None
         }
-        // The coordinator copies trials before it answers a search. The owners of datasets are in
-        // the log, so the request handlers for datasets check the owner.
+        // `Trials`: the coordinator itself copies trials before it answers anybody's search.
+        // `Data`: the owners of datasets are not in this database, so the request handlers check
+        // them.
         Write::Trials { .. } | Write::Data(_) => None,
         _ => {
             return Err(forbidden(
@@ -67,34 +69,31 @@ pub(super) fn admit(
         }
     };
 
-    if let Some(changed) = changed {
+    if let Some(target) = target {
         // If the changed object does not exist, the write itself reports that.
-        check(db, who, &changed)?;
+        check_owner(db, submitter, &target)?;
     }
 
     Ok(write)
 }
 
-/// Checks that a file or folder is inside the files of something that the submitter owns.
+/// Checks that a file or folder belongs to a run or model that the submitter owns.
 pub(crate) fn check_file(
     db: &Connection,
-    who: &Submitter,
+    submitter: &Submitter,
     own_run: Option<&str>,
     path: &str,
 ) -> Result<(), RunsError> {
     let parts: Vec<&str> = path.split('/').collect();
-    let holders = match (
-        &parts[..],
-        parts.iter().position(|part| *part == "artifacts"),
-    ) {
+    let artifacts_position = parts.iter().position(|part| *part == "artifacts");
+    let parents = match (&parts[..], artifacts_position) {
         // `bonfire model register` writes these paths. Several model names may map to the same
         // folder.
-        (["registered", folder, ..], _) => {
-            let names = model_names(db)?
-                .into_iter()
-                .filter(|name| run_id(name) == *folder);
-            names.map(Owned::Model).collect()
-        }
+        (["registered", folder, ..], _) => model_names(db)?
+            .into_iter()
+            .filter(|name| run_id(name) == *folder)
+            .map(Owned::Model)
+            .collect(),
         (_, Some(end)) => match parts[..end] {
             [.., "models", id] => vec![Owned::LoggedModel(id.to_owned())],
             [.., run] if own_run == Some(run) => return Ok(()),
@@ -105,21 +104,21 @@ pub(crate) fn check_file(
     };
 
     let mut exists = false;
-    for holder in &holders {
-        exists |= check(db, who, holder)?;
+    for parent in &parents {
+        exists |= check_owner(db, submitter, parent)?;
     }
-    match who.refusal(path, None).filter(|_| !exists) {
-        Some(refusal) => Err(forbidden(refusal)),
-        None => Ok(()),
+    if !exists && let Some(refusal) = submitter.refusal(path, None) {
+        return Err(forbidden(refusal));
     }
+    Ok(())
 }
 
 /// Refuses a change to an object that belongs to somebody else. Returns whether the object exists.
-fn check(db: &Connection, who: &Submitter, changed: &Owned) -> Result<bool, RunsError> {
-    let Some(found) = changed.ownership(db)? else {
+fn check_owner(db: &Connection, submitter: &Submitter, target: &Owned) -> Result<bool, RunsError> {
+    let Some(ownership) = target.ownership(db)? else {
         return Ok(false);
     };
-    match who.refusal(&changed.describe(), found.owner.as_deref()) {
+    match submitter.refusal(&target.describe(), ownership.owner.as_deref()) {
         Some(refusal) => Err(forbidden(refusal)),
         None => Ok(true),
     }

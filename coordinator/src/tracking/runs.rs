@@ -1,5 +1,5 @@
-//! The database of runs that programs log. One thread writes to the database, and other threads
-//! read it.
+//! The SQLite database of MLflow runs. One thread writes to the database, and other threads read
+//! it. With several coordinators, each change first goes through the Raft log.
 //!
 //! Changes that arrive together are committed together. A change is acknowledged when it is stored.
 
@@ -31,9 +31,16 @@ pub(crate) const FILES: &str = "files";
 const WRITES_MAX: usize = 1_024;
 /// Creates a table with the index of the last log entry that the database has. Only used with
 /// several coordinators.
-const CREATE_STORED: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
+const CREATE_STORED_TABLE: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
 
 type WriteReply = oneshot::Sender<Result<WriteResult, RunsError>>;
+
+/// A change of the database, as the writing thread commits it.
+struct PendingWrite {
+    write: Write,
+    /// The log index of the change, if there are several coordinators.
+    index: Option<u64>,
+}
 
 /// Requests to the writing thread.
 enum WriterRequest {
@@ -44,18 +51,21 @@ enum WriterRequest {
         reply: Option<WriteReply>,
     },
     /// Replaces the database by a copy of another coordinator's database.
-    Replace { with: PathBuf, reply: WriteReply },
+    Replace {
+        new_file: PathBuf,
+        reply: WriteReply,
+    },
 }
 
 /// The database of runs, and the files of the runs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Runs {
-    jobs: mpsc::Sender<WriterRequest>,
-    /// The list of readers is replaced together with the database, so that connections to the
-    /// previous database are not used again.
+    requests: mpsc::Sender<WriterRequest>,
+    /// The pool of connections for reading. The pool is replaced together with the database, so
+    /// that connections to the previous database are not used again.
     readers: Arc<Mutex<Readers>>,
     path: PathBuf,
-    /// Files of runs.
+    /// Artifacts of runs, and files of registered models.
     files: LocalBlobs,
     replication: Arc<Mutex<Replication>>,
     /// Index of the last log entry that the database has.
@@ -71,7 +81,7 @@ type Readers = Arc<Mutex<Vec<Connection>>>;
 #[derive(Default)]
 struct Replication {
     /// Changes go through the log.
-    is_on: bool,
+    is_enabled: bool,
     /// Set while this coordinator leads.
     app: Option<App>,
     /// Callers that wait for a change to be stored, by the random id of the change.
@@ -96,7 +106,7 @@ impl Runs {
         let connection = bonfire_records::open(&path).map_err(StartError::Runs)?;
         let files = LocalBlobs::open(&dir.join(FILES))?;
 
-        let (jobs, queue) = mpsc::channel(WRITES_MAX);
+        let (requests, queue) = mpsc::channel(WRITES_MAX);
         let (stored_sender, stored) = watch::channel(0);
         let writer = RunsWriter {
             connection,
@@ -109,7 +119,7 @@ impl Runs {
             .map_err(crate::config::error::RunError::Thread)?;
 
         Ok(Runs {
-            jobs,
+            requests,
             readers: Arc::default(),
             path,
             files,
@@ -130,13 +140,13 @@ impl Runs {
     /// - `app`: `None` if this coordinator does not lead. Changes are then refused.
     pub(crate) fn replicate(&self, app: Option<App>) {
         *self.replication() = Replication {
-            is_on: true,
+            is_enabled: true,
             app,
             waiting: HashMap::new(),
         };
     }
 
-    /// The log indexes of the last change that the database has, and of the last change in the log.
+    /// Two log indexes: of the last change in the database, and of the last change in the log.
     pub(crate) fn progress(&self) -> (watch::Receiver<u64>, Arc<AtomicU64>) {
         (self.stored.clone(), self.last_logged.clone())
     }
@@ -162,7 +172,7 @@ impl Runs {
         let _ = stored.wait_for(|stored| *stored >= last_logged).await;
     }
 
-    /// Applies a logged change, unless the database already has it.
+    /// Applies a change from the Raft log, unless the database already has it.
     pub(crate) async fn apply_entry(&self, index: u64, entry: &[u8]) {
         let Ok((id, write)) = serde_json::from_slice::<(u64, Write)>(entry) else {
             tracing::error!(index, "a log entry for the database of runs cannot be read");
@@ -171,19 +181,21 @@ impl Runs {
         let reply = self.replication().waiting.remove(&id);
         let write = Box::new(write);
         let index = Some(index);
-        let job = WriterRequest::Write {
+        let request = WriterRequest::Write {
             write,
             index,
             reply,
         };
-        let _ = self.jobs.send(job).await;
+        let _ = self.requests.send(request).await;
     }
 
     /// Replaces the database by a copy of another coordinator's database.
-    pub(crate) async fn replace(&self, with: PathBuf) -> Result<(), RunsError> {
+    pub(crate) async fn replace(&self, new_file: PathBuf) -> Result<(), RunsError> {
         let (reply, answer) = oneshot::channel();
-        let sent = self.jobs.send(WriterRequest::Replace { with, reply }).await;
-        sent.map_err(|_| interrupted())?;
+        self.requests
+            .send(WriterRequest::Replace { new_file, reply })
+            .await
+            .map_err(|_| interrupted())?;
         answer.await.map_err(|_| interrupted())??;
         *self.readers.lock().unwrap_or_else(PoisonError::into_inner) = Readers::default();
         Ok(())
@@ -228,18 +240,20 @@ impl Runs {
         }
 
         let (reply, answer) = oneshot::channel();
-        let (is_on, app) = {
+        let (is_enabled, app) = {
             let replication = self.replication();
-            (replication.is_on, replication.app.clone())
+            (replication.is_enabled, replication.app.clone())
         };
-        if !is_on {
-            let job = WriterRequest::Write {
+        if !is_enabled {
+            let request = WriterRequest::Write {
                 write: Box::new(write),
                 index: None,
                 reply: Some(reply),
             };
-            let sent = self.jobs.send(job).await;
-            sent.map_err(|_| interrupted())?;
+            self.requests
+                .send(request)
+                .await
+                .map_err(|_| interrupted())?;
             return answer.await.map_err(|_| interrupted())?;
         }
 
@@ -260,22 +274,25 @@ impl Runs {
         &self,
         read: impl FnOnce(&Connection) -> Result<T, RunsError> + Send + 'static,
     ) -> Result<T, RunsError> {
-        let readers = self.readers.lock();
-        let readers = readers.unwrap_or_else(PoisonError::into_inner).clone();
+        let readers = self
+            .readers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let path = self.path.clone();
 
-        let done = spawn_blocking(move || {
-            let free = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
-            let connection = match free {
+        let task = spawn_blocking(move || {
+            let idle = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let connection = match idle {
                 Some(connection) => connection,
                 None => bonfire_records::open_reader(&path)?,
             };
             let result = read(&connection);
-            let mut free = readers.lock().unwrap_or_else(PoisonError::into_inner);
-            free.push(connection);
+            let mut idle = readers.lock().unwrap_or_else(PoisonError::into_inner);
+            idle.push(connection);
             result
         });
-        done.await.unwrap_or_else(|e| Err(failed(e.to_string())))
+        task.await.unwrap_or_else(|e| Err(failed(e.to_string())))
     }
 }
 
@@ -309,7 +326,10 @@ pub(crate) fn open_with_changes(
     for (index, entry) in entries {
         let (_, write): (u64, Write) =
             serde_json::from_slice(entry).map_err(|e| io_error(dir, e.into()))?;
-        writes.push((write, Some(*index)));
+        writes.push(PendingWrite {
+            write,
+            index: Some(*index),
+        });
     }
 
     writer
@@ -327,8 +347,11 @@ fn last_stored(connection: &Connection) -> rusqlite::Result<u64> {
 
 /// The files that runs and registered models refer to.
 pub(crate) fn used_files(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
-    let all = bonfire_records::digests(db)?;
-    Ok(all.iter().filter_map(|hex| Digest::parse(hex)).collect())
+    let digests = bonfire_records::digests(db)?;
+    Ok(digests
+        .iter()
+        .filter_map(|hex| Digest::parse(hex))
+        .collect())
 }
 
 #[cfg(test)]

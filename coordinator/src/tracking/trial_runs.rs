@@ -14,12 +14,12 @@ use tokio::task::spawn_blocking;
 
 use crate::app::App;
 use crate::tracking::runs::Runs;
-use crate::tracking::tracker::{Points, Tracker};
+use crate::tracking::tracker::{Points, Series, Tracker};
 
 /// Usual minimum time between two updates.
-const PAUSE: Duration = Duration::from_secs(1);
+const UPDATE_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of trials in one change of the database.
-const TRIALS_MAX: usize = 1_000;
+const TRIALS_PER_WRITE_MAX: usize = 1_000;
 
 /// Keeps the copies of trials up to date. Cheap to clone.
 #[derive(Clone)]
@@ -29,23 +29,32 @@ pub(crate) struct TrialRuns {
     runs: Runs,
     /// This coordinator belongs to a group of coordinators.
     is_in_group: bool,
-    copied: Arc<Mutex<Copied>>,
+    copied: Arc<Mutex<CopyState>>,
 }
 
 #[derive(Default)]
-struct Copied {
+struct CopyState {
     /// When the copies were last updated.
     updated: Option<Instant>,
     trials: HashMap<TrialId, Fingerprint>,
 }
 
-/// State, attempts, epochs and value of a trial. If these fields have not changed, the trial's copy
-/// is still correct.
-type Fingerprint = (TrialState, u32, u64, Option<u64>);
+/// If these fields of a trial have not changed, the trial's copy is still correct.
+#[derive(Clone, Copy, PartialEq)]
+struct Fingerprint {
+    state: TrialState,
+    attempt: u32,
+    epochs: u64,
+    value_bits: Option<u64>,
+}
 
 fn fingerprint(trial: &Trial) -> Fingerprint {
-    let value = trial.value.map(f64::to_bits);
-    (trial.state, trial.attempt.0, trial.epochs(), value)
+    Fingerprint {
+        state: trial.state,
+        attempt: trial.attempt.0,
+        epochs: trial.epochs(),
+        value_bits: trial.value.map(f64::to_bits),
+    }
 }
 
 impl TrialRuns {
@@ -61,7 +70,7 @@ impl TrialRuns {
 
     /// Updates the copies before runs are read.
     pub(crate) async fn update_for_reading(&self) -> Result<(), RunsError> {
-        let updated = self.update(PAUSE).await;
+        let updated = self.update(UPDATE_PAUSE).await;
         // A single coordinator ignores the error, so that runs can still be read while the disk is
         // full. In a group, the error may mean that this coordinator is no longer the leader.
         if self.is_in_group { updated } else { Ok(()) }
@@ -95,25 +104,27 @@ impl TrialRuns {
             }
         }
 
-        let count = copied.trials.len();
+        let count_before = copied.trials.len();
         copied
             .trials
             .retain(|id, _| cluster.sweep(id.sweep).is_some());
         let sweeps: Vec<String> = cluster.sweeps().map(|sweep| sweep.name.clone()).collect();
-        // Each change of the database also hides the copies of sweeps that no longer exist.
+        // Each `Write::Trials` also hides the copies of sweeps that no longer exist. So if a sweep
+        // may have been deleted, a write is needed even without changed trials.
         let is_first = copied.updated.is_none();
-        if changed.is_empty() && (is_first || count != copied.trials.len()) {
+        if changed.is_empty() && (is_first || count_before != copied.trials.len()) {
             let trials = Vec::new();
             let sweeps = sweeps.clone();
             self.runs.write(Write::Trials { trials, sweeps }).await?;
         }
 
         let cluster = Arc::new(cluster);
-        for changed in changed.chunks(TRIALS_MAX) {
-            let trials = read(&self.tracker, &cluster, changed.iter().map(|(id, _)| *id)).await;
+        for batch in changed.chunks(TRIALS_PER_WRITE_MAX) {
+            let trials =
+                read_trial_runs(&self.tracker, &cluster, batch.iter().map(|(id, _)| *id)).await;
             let sweeps = sweeps.clone();
             self.runs.write(Write::Trials { trials, sweeps }).await?;
-            copied.trials.extend(changed.iter().copied());
+            copied.trials.extend(batch.iter().copied());
         }
 
         copied.updated = Some(Instant::now());
@@ -122,7 +133,7 @@ impl TrialRuns {
 }
 
 /// Reads trials and the last values of their metrics.
-async fn read(
+async fn read_trial_runs(
     tracker: &Tracker,
     cluster: &Arc<Cluster>,
     ids: impl Iterator<Item = TrialId>,
@@ -135,15 +146,7 @@ async fn read(
     let runs = spawn_blocking(move || {
         let mut series = series.into_iter();
         let run = |id: TrialId| {
-            let points = series
-                .next()
-                .map(|series| Points::open([(series, None)]))
-                .and_then(Result::ok);
-            let last_values: Vec<(String, f64)> = points
-                .iter()
-                .flat_map(Points::last_values)
-                .map(|(key, value)| (key.to_owned(), value))
-                .collect();
+            let last_values = series.next().map(read_last_values).unwrap_or_default();
             let sweep = cluster.sweep(id.sweep)?;
             Some(trial_run(sweep, &*sweep.trial(id.number)?, last_values))
         };
@@ -152,15 +155,28 @@ async fn read(
     runs.await.unwrap_or_default()
 }
 
+/// The last value of each metric of a trial. Empty if the reports cannot be read.
+fn read_last_values(series: Series) -> Vec<(String, f64)> {
+    let Ok(points) = Points::open([(series, None)]) else {
+        return Vec::new();
+    };
+    points
+        .last_values()
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
+}
+
 fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) -> TrialRun {
     let label = sweep.label_of(trial.number);
-    let time = |at: WallMs| i64::try_from(at.0).unwrap_or(i64::MAX);
+    let time = |wall: WallMs| i64::try_from(wall.0).unwrap_or(i64::MAX);
     let first_attempt = trial.history.first();
     let last_attempt = trial.history.last();
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
+
     let objective = &sweep.spec.objective.metric;
     let value = sweep.value_of(trial);
-    // A trial that fails may lose its value.
+    // A failed trial may have no value any more. The tag then names its last reported objective.
     let name = value.map_or_else(|| format!("last {objective}"), |_| value_name(&sweep.spec));
     let tags = [
         ("bonfire.objective", (!objective.is_empty()).then_some(name)),
@@ -217,7 +233,11 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         .to_owned(),
         state: trial.state.name().to_owned(),
         started: first_attempt.map(|attempt| time(attempt.started)),
-        ended: ended.filter(|_| trial.state.is_terminal()),
+        ended: if trial.state.is_terminal() {
+            ended
+        } else {
+            None
+        },
         parameters: parameters_json(&trial.parameters)
             .into_iter()
             .map(parameter)

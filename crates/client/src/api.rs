@@ -100,7 +100,7 @@ impl Api {
     ) -> Result<Bytes, Error> {
         let request = json_request(method, Full::new(body.into()))?;
         let path = format!("{}{path}", self.prefix);
-        successful_body(self.http.forward_patiently(request, &path).await?).await
+        successful_body(self.http.forward_with_retries(request, &path).await?).await
     }
 
     /// Like [`Api::send`], with a body that is sent as a stream, and so only once.
@@ -125,7 +125,7 @@ impl Api {
         let cut_off = |why: String| Error::failed(format!("the response was cut off: {why}"));
         let request = Request::new(Full::<Bytes>::default());
         let path = format!("{}{path}", self.prefix);
-        let response = self.http.forward_patiently(request, &path).await?;
+        let response = self.http.forward_with_retries(request, &path).await?;
         let status = response.status();
         let mut body = response.into_body();
         if !status.is_success() {

@@ -78,11 +78,6 @@ impl Prepared {
         self.valid.count
     }
 
-    /// 0 if there are no test rows.
-    pub fn test_rows(&self) -> u64 {
-        self.test.count
-    }
-
     /// The training rows at some positions of an epoch's order. Positions past the last row are
     /// left out, so the last batch may be smaller.
     pub fn train_batch(&self, order: &Order, epoch: u32, positions: Range<u64>) -> Batch {

@@ -40,9 +40,9 @@ pub use secrets::secret_warnings;
 pub enum Stage {
     /// A user has written the spec. The settings that depend on the data are filled in.
     Written,
-    /// A client has completed the spec, so admission leaves it unchanged. A missing setting, such
-    /// as the positive class, is unknown to the client's release. If that setting were added, the
-    /// client could neither resume the sweep nor use its models.
+    /// A client has completed the spec, so admission leaves it unchanged. If a setting such as the
+    /// positive class is missing, the client's release does not know that setting. If admission
+    /// added the setting, the client could neither resume the sweep nor use its models.
     Completed,
     /// The spec replaces the given stored spec, and admission leaves it unchanged. Only the
     /// problems that the change introduces count.
@@ -53,7 +53,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug)]
 pub struct KnownData<'a> {
     pub training: Table<'a>,
-    /// The version of `data.valid`.
+    /// The dataset version that `data.valid` names.
     pub valid: Option<&'a DatasetManifest>,
     /// Whether the features of `data.join` are still missing from the columns. If so, the columns
     /// that the spec names cannot be checked.
@@ -120,9 +120,15 @@ impl Workers {
         if has_pools {
             return Workers::default();
         }
+
         let (sizes, classes): (Vec<u64>, Vec<&str>) = workers.unzip();
+        let memory_bytes_max = if sizes.contains(&0) {
+            None
+        } else {
+            sizes.iter().copied().max()
+        };
         Workers {
-            memory_bytes_max: sizes.iter().copied().max().filter(|_| !sizes.contains(&0)),
+            memory_bytes_max,
             classes: classes.into_iter().map(str::to_owned).collect(),
             gpu_bytes_min: None,
         }
@@ -153,7 +159,7 @@ pub fn admit(
     data: Option<KnownData<'_>>,
     workers: &Workers,
 ) -> Result<Admitted, Vec<Problem>> {
-    let (mut problems, mut warnings) = judge(spec, data, workers);
+    let (mut problems, mut warnings) = problems_and_warnings(spec, data, workers);
     let mut notes = Vec::new();
     let mut admitted = spec.clone();
 
@@ -170,26 +176,34 @@ pub fn admit(
             !problem.path.starts_with("data.drop[") && !problem.path.starts_with("data.types.")
         }),
         (Stage::Changed(stored), _) => {
-            let (known_problems, mut known_warnings) = judge(stored, data, workers);
+            let (old_problems, mut old_warnings) = problems_and_warnings(stored, data, workers);
 
-            // The virtual shards may have changed, so the note about small shards counts as a
-            // warning here.
-            let small_shards = |spec| normalisation_notice(spec, data?.statistics().1.count());
+            // Small virtual shards normally only get a note. A change has no notes, but may have
+            // made the shards smaller, so here the note counts as a warning.
+            let small_shards = |spec| {
+                let (_, rows) = data?.statistics();
+                normalisation_notice(spec, rows.count())
+            };
             warnings.extend(small_shards(spec));
-            known_warnings.extend(small_shards(stored));
+            old_warnings.extend(small_shards(stored));
 
-            // If the placement changes, all warnings are repeated, since the user may expect other
-            // workers to resolve them.
+            // The user has already seen the old warnings. They are repeated only if the placement
+            // changes, since the user may expect other workers to resolve them.
             if stored.has_same_placement(spec) {
-                warnings.retain(|warning| !known_warnings.contains(warning));
+                warnings.retain(|warning| !old_warnings.contains(warning));
             }
 
             // A field that was wrong before may now be wrong with other numbers, such as a model
             // that is smaller but still too large. The change did not cause that problem, so the
             // user only gets a warning.
-            problems.retain(|problem| !known_problems.contains(problem));
-            let was_wrong = |new: &mut Problem| known_problems.iter().any(|p| p.path == new.path);
-            warnings.extend(problems.extract_if(.., was_wrong).map(|p| p.to_string()));
+            problems.retain(|problem| !old_problems.contains(problem));
+            let was_wrong =
+                |new: &mut Problem| old_problems.iter().any(|problem| problem.path == new.path);
+            warnings.extend(
+                problems
+                    .extract_if(.., was_wrong)
+                    .map(|problem| problem.to_string()),
+            );
         }
     }
 
@@ -211,22 +225,22 @@ pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
 }
 
 /// The warnings of [`admit`] that need neither data nor workers.
-pub fn own_warnings(spec: &Spec) -> Vec<String> {
-    let mut found: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
-    found.extend(argument_warnings(spec).iter().map(ToString::to_string));
+pub fn warnings_from_spec_alone(spec: &Spec) -> Vec<String> {
+    let mut messages: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
+    messages.extend(argument_warnings(spec).iter().map(ToString::to_string));
     if let Some(program) = &spec.program {
-        found.extend(secret_warnings(program, |_| false));
+        messages.extend(secret_warnings(program, |_| false));
     }
-    found
+    messages
 }
 
 /// The problems and the warnings of a spec.
-fn judge(
+fn problems_and_warnings(
     spec: &Spec,
     data: Option<KnownData<'_>>,
     workers: &Workers,
 ) -> (Vec<Problem>, Vec<String>) {
-    let mut warnings = own_warnings(spec);
+    let mut warnings = warnings_from_spec_alone(spec);
     let mut problems = Vec::new();
     let Some(data) = data else {
         return (problems, warnings);
@@ -300,7 +314,11 @@ fn notes_about(
 /// Notes about the labels of `data.valid`: rows without a label, and a positive class without rows.
 fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     let name = completed.data.as_ref().and_then(|data| data.label.as_ref());
-    let Some(label) = valid.columns.iter().find(|c| Some(&c.name) == name) else {
+    let Some(label) = valid
+        .columns
+        .iter()
+        .find(|column| Some(&column.name) == name)
+    else {
         return Vec::new();
     };
 
@@ -313,8 +331,8 @@ fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     }
 
     let classes = Categories::new(label.top.iter().map(|(class, _)| class));
-    let lists_all = label.distinct == Some(label.top.len() as u64);
-    let is_missing = |class: &&str| lists_all && classes.find(class).is_none();
+    let lists_all_classes = label.distinct == Some(label.top.len() as u64);
+    let is_missing = |class: &&str| lists_all_classes && classes.find(class).is_none();
     if let Some(positive) = completed.positive().filter(is_missing) {
         notes.push(format!(
             "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use crate::model::capability::{ANY_SLOTS, Capabilities};
 use crate::model::worker::{SlotInfo, WorkerInfo};
 use crate::spec::Spec;
-use capacity::{Free, Kind, Rules, kinds, members_in_memory};
+use capacity::{FreePlace, SlotRules, UnitSet, members_in_memory, unit_sets};
 pub(crate) use fit::check_worker_fit;
 
 use crate::model::unschedulable::Unschedulable;
@@ -60,19 +60,21 @@ pub(crate) fn memory_left(worker: &WorkerInfo, load: &Load) -> u64 {
         .saturating_sub(load.memory_bytes(worker.worker))
 }
 
-pub(crate) fn members_max(spec: &Spec, kinds: &[Kind<'_>], any_slots: bool) -> usize {
-    kinds
+pub(crate) fn members_max(spec: &Spec, unit_sets: &[UnitSet<'_>], any_slots: bool) -> usize {
+    unit_sets
         .iter()
-        .map(|kind| kind.members_max(spec, any_slots))
+        .map(|unit_set| unit_set.members_max(spec, any_slots))
         .sum()
 }
 
-/// What [`must_mix_models`] needs to know of a worker.
-pub fn parts(worker: &WorkerInfo) -> (&BTreeMap<String, String>, u64, &[SlotInfo]) {
+/// The worker's labels, bytes of memory and slots, as [`must_mix_models`] takes them.
+pub fn labels_memory_and_slots(
+    worker: &WorkerInfo,
+) -> (&BTreeMap<String, String>, u64, &[SlotInfo]) {
     (&worker.labels, worker.memory, &worker.slots)
 }
 
-/// Whether an attempt fits on these workers only if it mixes several GPU models, even when the
+/// Whether an attempt fits on these workers only with GPUs of several models, even when the
 /// workers are idle. The attempt then gets mixed GPUs, instead of waiting forever.
 ///
 /// - `workers`: each worker's labels, bytes of memory, and slot devices.
@@ -80,29 +82,30 @@ pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
     spec: &Spec,
     workers: impl Iterator<Item = (&'a BTreeMap<String, String>, u64, &'a [D])>,
 ) -> bool {
-    let wanted = usize::from(spec.resources.min_workers());
-    let mut mixed = 0;
-    let mut by_model = BTreeMap::<&str, usize>::new();
+    let members_requested = usize::from(spec.resources.min_workers());
+    let mut members_on_any_model = 0;
+    let mut members_by_model = BTreeMap::<&str, usize>::new();
     for (labels, memory, devices) in workers {
         let Ok(members) = check_fit(spec, labels, memory, devices) else {
             continue;
         };
-        mixed += members;
+        members_on_any_model += members;
 
-        let mut here = BTreeMap::<&str, usize>::new();
-        for kind in kinds(spec, labels, devices, true).unwrap_or_default() {
-            *here.entry(kind.model).or_default() += kind.members_max(spec, true);
+        let mut on_worker = BTreeMap::<&str, usize>::new();
+        for unit_set in unit_sets(spec, labels, devices, true).unwrap_or_default() {
+            *on_worker.entry(unit_set.model).or_default() += unit_set.members_max(spec, true);
         }
-        for (model, of_model) in here {
-            let all = by_model.entry(model).or_default();
-            *all += of_model.min(members);
-            if *all >= wanted {
+
+        for (model, model_members) in on_worker {
+            let total = members_by_model.entry(model).or_default();
+            *total += model_members.min(members);
+            if *total >= members_requested {
                 return false;
             }
         }
     }
 
-    mixed >= wanted
+    members_on_any_model >= members_requested
 }
 
 /// The number of GPUs that one member of an attempt counts as, in hundredths of a GPU.
@@ -117,7 +120,7 @@ pub fn has_several_gpus(spec: &Spec) -> bool {
 }
 
 /// Whether a single idle slot may not be enough for an attempt of this spec.
-pub fn takes_several(spec: &Spec) -> bool {
+pub fn needs_more_than_one_slot(spec: &Spec) -> bool {
     let resources = &spec.resources;
     resources.slots > 1
         || resources.gpu > 0.0
@@ -126,7 +129,7 @@ pub fn takes_several(spec: &Spec) -> bool {
 }
 
 /// Whether a sweep has the first claim to a slot that one of its attempts has freed. Such a sweep
-/// asks for the slot only after the attempt has ended.
+/// does not queue its next attempt on the busy slot, but asks for the slot once it is free.
 pub fn reuses_slots(spec: &Spec) -> bool {
     spec.resources.preempt || spec.parallel_max().is_some()
 }
@@ -134,7 +137,7 @@ pub fn reuses_slots(spec: &Spec) -> bool {
 /// Whether an attempt of this spec has its slots exclusively, so that no other attempt may queue
 /// behind it.
 pub fn holds_slots_alone(spec: &Spec) -> bool {
-    takes_several(spec) || spec.is_server() || reuses_slots(spec)
+    needs_more_than_one_slot(spec) || spec.is_server() || reuses_slots(spec)
 }
 
 /// How many members of this spec's attempts a worker can run at a time. The result is at least one.
@@ -149,18 +152,18 @@ pub fn check_fit(
     devices: &[impl AsRef<str>],
 ) -> Result<usize, Unschedulable> {
     check_worker_fit(spec, labels, memory)?;
-    let members = members_max(spec, &kinds(spec, labels, devices, false)?, true);
+    let members = members_max(spec, &unit_sets(spec, labels, devices, false)?, true);
     Ok(members.min(members_in_memory(spec, memory)))
 }
 
-/// Adds up to `wanted` members of attempts to the load of a worker, and returns the number of
-/// members that fit.
-pub fn take_free(
+/// Reserves free places on a worker for up to `members_requested` members, by adding them to
+/// `load`. Returns the number of members that fit.
+pub fn reserve_free_places(
     spec: &Spec,
     worker: &WorkerInfo,
     capabilities: Capabilities,
     load: &mut Load,
-    wanted: usize,
+    members_requested: usize,
 ) -> usize {
     if check_worker_fit(spec, &worker.labels, worker.memory).is_err()
         || capabilities.check(spec).is_err()
@@ -168,20 +171,20 @@ pub fn take_free(
         return 0;
     }
 
-    let rules = Rules {
+    let rules = SlotRules {
         any_slots: capabilities.has(ANY_SLOTS),
         attempts_max: 1,
     };
-    let kinds = kinds(spec, &worker.labels, &worker.slots, false).unwrap_or_default();
-    let mut free: Vec<Free<'_>> = kinds
+    let unit_sets = unit_sets(spec, &worker.labels, &worker.slots, false).unwrap_or_default();
+    let mut free: Vec<FreePlace<'_>> = unit_sets
         .iter()
-        .flat_map(|kind| kind.free(spec, worker, load, rules))
+        .flat_map(|unit_set| unit_set.free(spec, worker, load, rules))
         .collect();
     free.sort_unstable();
-    free.truncate(wanted.min(members_in_memory(spec, memory_left(worker, load))));
+    free.truncate(members_requested.min(members_in_memory(spec, memory_left(worker, load))));
 
-    for one in &free {
-        load.add(spec, &one.place);
+    for candidate in &free {
+        load.add(spec, &candidate.place);
     }
     free.len()
 }

@@ -18,7 +18,7 @@ pub use input::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
 pub use unsent_events::UnsentEvents;
 
 use self::missing_blobs::MissingBlobs;
-use self::outbox::{Numbered, Outbox};
+use self::outbox::{NumberedEvent, Outbox};
 use crate::id::{AttemptId, Now, Slot};
 use crate::messages::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
 use crate::model::fault::AttemptEnd;
@@ -26,9 +26,15 @@ use crate::model::fault::AttemptEnd;
 #[derive(Clone, Debug)]
 struct RunningAttempt {
     id: AttemptId,
-    /// When the attempt was told to stop, and whether it should save a checkpoint.
-    stopping: Option<(Now, bool)>,
+    stopping: Option<StopRequest>,
     killed: bool,
+}
+
+/// When an attempt was told to stop, and whether it should save a checkpoint.
+#[derive(Clone, Copy, Debug)]
+struct StopRequest {
+    since: Now,
+    save: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -36,13 +42,13 @@ struct SlotState {
     /// Whether an executor is ready.
     ready: bool,
     running: Option<RunningAttempt>,
-    /// See [`ExecutorEvent::Released`].
+    /// Attempts that have freed the slot and only upload; see [`ExecutorEvent::Released`].
     uploading: Vec<RunningAttempt>,
     queue: VecDeque<Box<StartOrder>>,
 }
 
 impl SlotState {
-    fn begun(&mut self) -> impl Iterator<Item = &mut RunningAttempt> {
+    fn started_attempts(&mut self) -> impl Iterator<Item = &mut RunningAttempt> {
         self.running.iter_mut().chain(&mut self.uploading)
     }
 }
@@ -61,6 +67,7 @@ pub struct Session {
     /// See [`WorkerStatus::unstarted`].
     unstarted: Vec<AttemptId>,
     connected: bool,
+    /// When the worker was told to shut down.
     leaving: Option<Now>,
     last_heartbeat: Option<Now>,
 }
@@ -86,7 +93,7 @@ impl Session {
                 self.connected = true;
                 self.last_heartbeat = Some(now);
                 let mut actions = vec![SessionAction::Heartbeat(self.status())];
-                actions.extend(send(self.outbox.due(now, 0)));
+                actions.extend(send(self.outbox.take_due(now, 0)));
                 actions
             }
             SessionInput::Disconnected => {
@@ -123,7 +130,7 @@ impl Session {
             attempts.extend(slot.queue.iter().map(|order| order.id));
         }
 
-        for event in self.outbox.others() {
+        for event in self.outbox.non_evaluations() {
             if let WorkerEvent::Ended { id, .. } = event {
                 attempts.push(*id);
             }
@@ -142,20 +149,17 @@ impl Session {
     }
 
     /// The sequence number of an unacknowledged event of an attempt, if there is any. Pass the
-    /// previous result as `known`, so that most calls need no search.
-    pub fn unacknowledged_of(&self, id: AttemptId, known: Option<u64>) -> Option<u64> {
+    /// previous result as `hint`, so that most calls need no search.
+    pub fn unacknowledged_of(&self, id: AttemptId, hint: Option<u64>) -> Option<u64> {
         let events = self.outbox.events();
-        let last = || {
-            Some(
-                *events
-                    .iter()
-                    .rfind(|(_, event)| event.attempt() == Some(id))?
-                    .0,
-            )
-        };
-        known
-            .filter(|sequence| events.contains_key(sequence))
-            .or_else(last)
+        if hint.is_some_and(|sequence| events.contains_key(&sequence)) {
+            return hint;
+        }
+
+        events
+            .iter()
+            .rfind(|(_, event)| event.attempt() == Some(id))
+            .map(|(sequence, _)| *sequence)
     }
 
     fn handle_order(&mut self, now: Now, order: Order) -> Vec<SessionAction> {
@@ -175,8 +179,8 @@ impl Session {
                 self.upload_again(id, chunks).into_iter().collect()
             }
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
-            // The worker's `Lifetime` handles `Stay`, and the worker's supervisors handle the last
-            // three orders.
+            // The agent handles `Stay` through its `Lifetime`. The supervisors of its executors
+            // handle `Discard`, `RaiseLimits` and `Attach`.
             Order::Leave
             | Order::Stay
             | Order::Discard { .. }
@@ -193,7 +197,7 @@ impl Session {
                 None => vec![],
             },
             Order::TakeBack { id } if self.remove_queued(id) => {
-                self.hand_back(now, id, AttemptEnd::Yielded)
+                self.end_unstarted(now, id, AttemptEnd::Yielded)
             }
             Order::TakeBack { .. } => vec![],
         }
@@ -212,25 +216,25 @@ impl Session {
 
     fn start(&mut self, now: Now, order: Box<StartOrder>) -> Vec<SessionAction> {
         let id = order.id;
-        let number = order.slot;
+        let slot_number = order.slot;
         let is_repeated = self.status().attempts.contains(&id);
-        let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
+        let Some(slot) = self.slots.get_mut(usize::from(slot_number.0)) else {
             return vec![];
         };
         if is_repeated || slot.queue.len() >= QUEUE_MAX {
             return vec![];
         }
         if self.leaving.is_some() {
-            return self.hand_back(now, id, AttemptEnd::Yielded);
+            return self.end_unstarted(now, id, AttemptEnd::Yielded);
         }
 
         slot.queue.push_back(order);
-        self.start_next(number)
+        self.start_next(slot_number)
     }
 
     /// Starts the next attempt in the queue of a slot that is free and has a ready executor.
-    fn start_next(&mut self, number: Slot) -> Vec<SessionAction> {
-        let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
+    fn start_next(&mut self, slot_number: Slot) -> Vec<SessionAction> {
+        let Some(slot) = self.slots.get_mut(usize::from(slot_number.0)) else {
             return vec![];
         };
         if !slot.ready || slot.running.is_some() {
@@ -246,7 +250,7 @@ impl Session {
             killed: false,
         });
         vec![SessionAction::Begin {
-            slot: number,
+            slot: slot_number,
             order,
         }]
     }
@@ -254,26 +258,32 @@ impl Session {
     /// Finds a running attempt and its slot.
     fn find_running(&mut self, id: AttemptId) -> Option<(Slot, &mut RunningAttempt)> {
         let mut slots = (0..).map(Slot).zip(&mut self.slots);
-        slots.find_map(|(number, slot)| Some((number, slot.begun().find(|r| r.id == id)?)))
+        slots.find_map(|(slot_number, slot)| {
+            Some((
+                slot_number,
+                slot.started_attempts().find(|attempt| attempt.id == id)?,
+            ))
+        })
     }
 
     fn stop(&mut self, now: Now, id: AttemptId, save: bool) -> Vec<SessionAction> {
         if self.remove_queued(id) {
-            return self.hand_back(now, id, AttemptEnd::on_order(save));
+            return self.end_unstarted(now, id, AttemptEnd::on_order(save));
         }
 
         if let Some((slot, running)) = self.find_running(id) {
             // A repeated stop order changes nothing, unless the new order no longer asks for a
             // checkpoint.
-            let skips_checkpoint = matches!(running.stopping, Some((_, true))) && !save;
+            let skips_checkpoint = running.stopping.is_some_and(|request| request.save) && !save;
             if running.stopping.is_some() && !skips_checkpoint {
                 return vec![];
             }
-            running.stopping = Some((now, save));
+            running.stopping = Some(StopRequest { since: now, save });
             return vec![SessionAction::End { slot, id, save }];
         }
 
-        // An attempt that this worker does not have has ended, and the leader must be told.
+        // The attempt neither runs nor waits here. Report its end, unless an unacknowledged event
+        // already does.
         if self.status().attempts.contains(&id) {
             vec![]
         } else {
@@ -284,28 +294,28 @@ impl Session {
     fn handle_executor(
         &mut self,
         now: Now,
-        number: Slot,
+        slot_number: Slot,
         event: ExecutorEvent,
     ) -> Vec<SessionAction> {
-        let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
+        let Some(slot) = self.slots.get_mut(usize::from(slot_number.0)) else {
             return vec![];
         };
 
         match event {
             ExecutorEvent::Ready => {
                 slot.ready = true;
-                self.start_next(number)
+                self.start_next(slot_number)
             }
             ExecutorEvent::Unstarted { id } => self.note_unstarted(now, id),
             ExecutorEvent::Released => {
                 slot.uploading.extend(slot.running.take());
-                self.start_next(number)
+                self.start_next(slot_number)
             }
             // The event belongs to an earlier attempt on this slot.
             ExecutorEvent::Report(event)
                 if event
                     .attempt()
-                    .is_some_and(|id| slot.begun().all(|begun| begun.id != id)) =>
+                    .is_some_and(|id| slot.started_attempts().all(|attempt| attempt.id != id)) =>
             {
                 vec![]
             }
@@ -315,7 +325,7 @@ impl Session {
                     slot.uploading.retain(|uploading| uploading.id != id);
                 }
                 let mut actions = self.report(now, event);
-                actions.extend(self.start_next(number));
+                actions.extend(self.start_next(slot_number));
                 actions
             }
             ExecutorEvent::Died { end } => {
@@ -324,7 +334,7 @@ impl Session {
                     return vec![];
                 };
                 let end = match running.stopping {
-                    Some((_, save)) if running.killed => AttemptEnd::on_order(save),
+                    Some(request) if running.killed => AttemptEnd::on_order(request.save),
                     _ => end,
                 };
                 self.report(now, ended(running.id, end))
@@ -339,22 +349,27 @@ impl Session {
 
         self.leaving = Some(now);
         let mut actions = Vec::new();
-        let mut returned = Vec::new();
-        for (number, slot) in self.slots.iter_mut().enumerate() {
-            returned.extend(slot.queue.iter().map(|order| order.id));
-            if let Some(running) = slot.running.as_mut().filter(|r| r.stopping.is_none()) {
-                running.stopping = Some((now, true));
+        let mut queued = Vec::new();
+        for (slot_number, slot) in self.slots.iter_mut().enumerate() {
+            queued.extend(slot.queue.iter().map(|order| order.id));
+            if let Some(running) = &mut slot.running
+                && running.stopping.is_none()
+            {
+                running.stopping = Some(StopRequest {
+                    since: now,
+                    save: true,
+                });
                 actions.push(SessionAction::End {
-                    slot: Slot(number as u16),
+                    slot: Slot(slot_number as u16),
                     id: running.id,
                     save: true,
                 });
             }
         }
 
-        for id in returned {
+        for id in queued {
             self.remove_queued(id);
-            actions.extend(self.hand_back(now, id, AttemptEnd::Yielded));
+            actions.extend(self.end_unstarted(now, id, AttemptEnd::Yielded));
         }
 
         if self.connected {
@@ -364,34 +379,14 @@ impl Session {
     }
 
     fn tick(&mut self, now: Now) -> Vec<SessionAction> {
-        let mut actions = Vec::new();
-        let slots = self.slots.iter_mut().enumerate();
-        for (number, running) in
-            slots.flat_map(|(number, slot)| slot.begun().map(move |begun| (number, begun)))
-        {
-            let Some((since, save)) = running.stopping else {
-                continue;
-            };
-            let grace = if save {
-                self.config.save_grace_ms
-            } else {
-                self.config.stop_grace_ms
-            };
-            if !running.killed && now.since(since) >= grace {
-                running.killed = true;
-                actions.push(SessionAction::Kill {
-                    slot: Slot(number as u16),
-                    id: running.id,
-                });
-            }
-        }
+        let mut actions = self.kill_overdue(now);
 
         if self.connected {
-            actions.extend(send(self.outbox.due(now, self.config.resend_ms)));
-            let due = self
+            actions.extend(send(self.outbox.take_due(now, self.config.resend_ms)));
+            let is_heartbeat_due = self
                 .last_heartbeat
                 .is_none_or(|last| now.since(last) >= self.config.heartbeat_ms);
-            if due || (self.leaving.is_some() && self.is_idle()) {
+            if is_heartbeat_due || (self.leaving.is_some() && self.is_idle()) {
                 self.last_heartbeat = Some(now);
                 actions.push(SessionAction::Heartbeat(self.status()));
             }
@@ -400,15 +395,42 @@ impl Session {
         actions
     }
 
+    /// Kills the attempts that have not stopped within their grace period.
+    fn kill_overdue(&mut self, now: Now) -> Vec<SessionAction> {
+        let mut actions = Vec::new();
+        for (slot_number, slot) in self.slots.iter_mut().enumerate() {
+            for running in slot.started_attempts() {
+                let Some(StopRequest { since, save }) = running.stopping else {
+                    continue;
+                };
+
+                let grace_ms = if save {
+                    self.config.save_grace_ms
+                } else {
+                    self.config.stop_grace_ms
+                };
+                if !running.killed && now.since(since) >= grace_ms {
+                    running.killed = true;
+                    actions.push(SessionAction::Kill {
+                        slot: Slot(slot_number as u16),
+                        id: running.id,
+                    });
+                }
+            }
+        }
+        actions
+    }
+
     /// Whether no attempt is running, uploading or queued, and all events are acknowledged.
     pub fn is_idle(&self) -> bool {
-        let is_free =
-            |s: &SlotState| s.running.is_none() && s.uploading.is_empty() && s.queue.is_empty();
+        let is_free = |slot: &SlotState| {
+            slot.running.is_none() && slot.uploading.is_empty() && slot.queue.is_empty()
+        };
         self.outbox.events().is_empty() && self.slots.iter().all(is_free)
     }
 
     /// Ends an attempt that never reached an executor.
-    fn hand_back(&mut self, now: Now, id: AttemptId, end: AttemptEnd) -> Vec<SessionAction> {
+    fn end_unstarted(&mut self, now: Now, id: AttemptId, end: AttemptEnd) -> Vec<SessionAction> {
         let events = self.report(now, ended(id, end));
         let mut actions = self.note_unstarted(now, id);
         actions.extend(events);
@@ -438,11 +460,12 @@ impl Session {
     }
 }
 
-fn send(events: Vec<Numbered>) -> Vec<SessionAction> {
-    (!events.is_empty())
-        .then_some(SessionAction::Send(events))
-        .into_iter()
-        .collect()
+fn send(events: Vec<NumberedEvent>) -> Vec<SessionAction> {
+    if events.is_empty() {
+        vec![]
+    } else {
+        vec![SessionAction::Send(events)]
+    }
 }
 
 fn ended(id: AttemptId, end: AttemptEnd) -> WorkerEvent {

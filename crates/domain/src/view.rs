@@ -50,7 +50,7 @@ pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use external::{AskDocument, TellDocument, ask_document};
 pub use fleet::{
-    FleetDocument, NodeDocument, WorkerDocument, closed_workers, lost_workers, unreachable_workers,
+    FleetDocument, NodeDocument, WorkerDocument, absent_workers, cordoned_workers, lost_workers,
     used_slots, workers,
 };
 pub use holds::{HoldKey, UnsavedDocument, notable_holds};
@@ -85,8 +85,8 @@ pub struct BestDocument {
     /// Metrics on the test rows at the best evaluation, after the sweep has ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub test: BTreeMap<String, f64>,
-    /// Why the fleet has no weights that achieve `value`, after the sweep has ended. Omitted if the
-    /// fleet has the weights, and in lists of sweeps.
+    /// Why the fleet lacks the weights that achieve `value`. Only set after the sweep has ended,
+    /// and never in lists of sweeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_weights: Option<String>,
 }
@@ -240,10 +240,11 @@ impl SweepRow {
 }
 
 fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
-    let class = sweep
-        .spec
-        .positive()
-        .filter(|_| uses_positive(&objective.metric));
+    let class = if uses_positive(&objective.metric) {
+        sweep.spec.positive()
+    } else {
+        None
+    };
     ObjectiveDocument {
         class: class.map(str::to_owned),
         value: objective.value.filter(|value| *value != TrialValue::Best),
@@ -294,15 +295,18 @@ fn rungs(sweep: &Sweep) -> Vec<RungDocument> {
         return Vec::new();
     }
 
-    // In a population, each member or its replacement trains to the end.
+    // In population-based training, each trial or its replacement trains to the end.
     let limit = match sweep.scheduler().kind().population() {
         None => trials_max(sweep).map(|limit| limit.max(sweep.sampled)),
         population => population,
     };
 
-    let trials = sweep.trials();
-    let searched = trials.iter().filter(|trial| sweep.is_searched(trial));
-    let reached: Vec<u64> = searched.map(|trial| trial.epochs()).collect();
+    let reached: Vec<u64> = sweep
+        .trials()
+        .iter()
+        .filter(|trial| sweep.is_known_to_sampler(trial))
+        .map(|trial| trial.epochs())
+        .collect();
 
     let plan = sweep.scheduler().plan(limit.unwrap_or(0));
     let rung = |rung: &RungPlan| RungDocument {
@@ -321,7 +325,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
     let sweep = cluster.sweep(id)?;
     Some(SweepDocument {
         owner: sweep.owner().map(str::to_owned),
-        waiting: sweep.is_waiting(),
+        waiting: sweep.waits_for_workers(),
         sweep: sweep.name.clone(),
         state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
@@ -333,7 +337,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
             _ => sweep
                 .spec
                 .objectives()
-                .map(|one| objective(sweep, one))
+                .map(|entry| objective(sweep, entry))
                 .collect(),
         },
         positive: sweep.spec.positive().map(str::to_owned),
@@ -351,18 +355,18 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         tags: sweep.spec.tracking.tags.clone(),
         origin: cluster.origin(id).cloned(),
         rungs: rungs(sweep),
-        history: cluster.acts(id).iter().map(act).collect(),
+        history: cluster.audit_log(id).iter().map(audit_entry).collect(),
         warnings: warnings::all(sweep),
         from: sweep.sources().iter().map(source).collect(),
         confirmation: confirmation::of(sweep),
     })
 }
 
-fn act(act: &AuditEntry) -> AuditEntryDocument {
+fn audit_entry(entry: &AuditEntry) -> AuditEntryDocument {
     AuditEntryDocument {
-        time: time_text(act.at),
-        by: act.by.clone(),
-        what: act.what.clone(),
+        time: time_text(entry.at),
+        by: entry.by.clone(),
+        what: entry.what.clone(),
     }
 }
 
@@ -377,7 +381,7 @@ fn source(source: &EarlierSweep) -> SourceDocument {
 pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
     SweepRow {
         owner: sweep.owner().map(str::to_owned),
-        waiting: sweep.is_waiting(),
+        waiting: sweep.waits_for_workers(),
         sweep: sweep.name.clone(),
         state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
@@ -406,22 +410,26 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
             .spec
             .program
             .iter()
-            .any(|one| one.here.is_some() || one.account.is_some() || one.console),
+            .any(|program| program.here.is_some() || program.account.is_some() || program.console),
         command: job_command(&sweep.spec),
     }
 }
 
 /// The running trials with the lowest numbers.
 fn running(sweep: &Sweep) -> Vec<TrialRow> {
-    let trials = sweep
+    sweep
         .running()
         .iter()
         .take(RUNNING_MAX)
-        .filter_map(|number| sweep.live_trial(*number));
-    trials.map(|trial| trial_row(sweep, trial)).collect()
+        .filter_map(|number| sweep.live_trial(*number))
+        .map(|trial| trial_row(sweep, trial))
+        .collect()
 }
 
 /// All sweeps, oldest first.
 pub fn sweeps(cluster: &Cluster, wall: WallMs) -> Vec<SweepRow> {
-    cluster.sweeps().map(|s| sweep_row(s, wall)).collect()
+    cluster
+        .sweeps()
+        .map(|sweep| sweep_row(sweep, wall))
+        .collect()
 }

@@ -98,7 +98,12 @@ fn all_13_sections_have_their_values() {
         [0, 1].map(|n| sweep.has_dropped_checkpoints(n)),
         [false, true]
     );
-    assert!(cluster.acts(sweep.id).iter().all(|act| act.by == "team-b"));
+    assert!(
+        cluster
+            .audit_log(sweep.id)
+            .iter()
+            .all(|act| act.by == "team-b")
+    );
     assert_eq!(sweep.owner(), Some("team-a"));
     let note = sweep.attempt_note(2, Attempt(1)).unwrap();
     assert_eq!(note.gpus[1].device, "cuda:2");

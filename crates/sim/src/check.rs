@@ -216,7 +216,7 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
             // (`cluster/search/speculation.rs`) is pruned if its turn does not come. If its worker
             // died after the last value, such a trial has all its epochs.
             let recalled =
-                trial.state == TrialState::Pruned && trial.reason == Some(Reason::NotItsTurn);
+                trial.state == TrialState::Pruned && trial.reason == Some(Reason::NeverPromoted);
             let has_ended_early = (ends_trials_early && trial.reason.is_some()) || recalled;
             if (trial.state == TrialState::Completed) != (epochs == budget) && !has_ended_early {
                 let number = trial.number;

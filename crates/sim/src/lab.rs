@@ -77,9 +77,14 @@ struct Lab<'a> {
 
 /// Runs the jobs until nothing more happens, or until `end_s`. Returns the attempts in the order of
 /// their starts.
-pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> Vec<LabRun> {
+pub fn run_lab(
+    jobs: &[LabJob],
+    machines: u64,
+    allows_fair_share_preemption: bool,
+    end_s: u64,
+) -> Vec<LabRun> {
     let config = LeaderConfig {
-        interrupts,
+        allows_fair_share_preemption,
         ..LeaderConfig::default()
     };
     let mut coordinator = Coordinator::new(config);

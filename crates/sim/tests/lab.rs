@@ -62,7 +62,7 @@ fn gpus(runs: &[LabRun], jobs: &Range<usize>, period: &Range<u64>) -> f64 {
 }
 
 /// Ann has one sweep, Bob three that come an hour later, and Cem single jobs of different lengths.
-fn week(interrupts: bool) -> Vec<LabRun> {
+fn week(allows_fair_share_preemption: bool) -> Vec<LabRun> {
     let sweep = |user, submit_s, epoch_s: u64, scheduler| {
         let search = search(scheduler, 100_000);
         saving(epoch_s, job(user, submit_s, 9 * epoch_s, "gpu: 1", &search))
@@ -75,7 +75,7 @@ fn week(interrupts: bool) -> Vec<LabRun> {
     ];
     let single = |n: u64| saving(HOUR, job("cem", 2 * HOUR, (9 + n % 7) * HOUR, "gpu: 1", ""));
     jobs.extend((0..110).map(single));
-    run_lab(&jobs, 2, interrupts, 7 * DAY)
+    run_lab(&jobs, 2, allows_fair_share_preemption, 7 * DAY)
 }
 
 #[track_caller]
@@ -209,7 +209,7 @@ fn a_users_new_jobs_come_before_their_long_sweep_but_only_for_a_day() {
 fn a_trial_makes_way_only_after_a_save_and_if_that_is_allowed() {
     let whole = vec![(0, 5 * HOUR)];
     let parts = vec![(0, 2 * HOUR), (2 * HOUR + MINUTE, 5 * HOUR + 2 * MINUTE)];
-    for (interrupts, save_every_s, preemptible, expected) in [
+    for (allows_fair_share_preemption, save_every_s, preemptible, expected) in [
         (true, HOUR, "auto", &parts),
         (false, HOUR, "auto", &whole),
         (true, 0, "true", &whole),
@@ -218,7 +218,12 @@ fn a_trial_makes_way_only_after_a_save_and_if_that_is_allowed() {
         let resources = format!("gpu: 4, preemptible: {preemptible}");
         let long = saving(save_every_s, job("ann", 0, 5 * HOUR, &resources, ""));
         let short = job("bob", HOUR + MINUTE, MINUTE, "gpu: 1", "");
-        let runs = run_lab(&[long.clone(), long, short], 1, interrupts, DAY);
+        let runs = run_lab(
+            &[long.clone(), long, short],
+            1,
+            allows_fair_share_preemption,
+            DAY,
+        );
         assert_eq!(times(&runs, 0), whole);
         assert_eq!(&times(&runs, 1), expected, "{resources}");
     }

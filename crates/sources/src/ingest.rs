@@ -14,7 +14,7 @@ use bonfire_client::sweep::old_rows;
 use bonfire_client::{Client, Error, ErrorKind, documents};
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::{ColumnKind, Reading};
-use bonfire_proto::backoff::{Backoff, Pauses};
+use bonfire_proto::backoff::{Backoff, BackoffSchedule};
 use serde::{Deserialize, Serialize};
 
 use super::checks::{Check, CheckResult};
@@ -25,7 +25,8 @@ use crate::{command, consent};
 
 /// How often a database is tried again, and the pauses before that.
 const RETRIES_MAX: u32 = 5;
-const PAUSES: Pauses = Pauses::new(Duration::from_millis(500), Duration::from_secs(8));
+const PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(500), Duration::from_secs(8));
 /// Number of versions whose state is stored.
 const STATES_MAX: usize = 16;
 

@@ -79,7 +79,7 @@ pub async fn open(
             client
                 .fleet
                 .blobs()
-                .check_place(&name)
+                .check_in_place_source(&name)
                 .await
                 .map(|listed| Some(Fence::new(listed)))
         } else {

@@ -1,4 +1,4 @@
-//! Downloads blobs from the coordinator, or directly from its store.
+//! Downloads blobs from the coordinator, or directly from its object store.
 
 use std::ops::Range;
 use std::path::Path;
@@ -9,15 +9,17 @@ use bytes::{Bytes, BytesMut};
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 
-use super::detour::detour;
 use super::file_sink::FileSink;
+use super::relay::relay_state;
 use super::retry::Retries;
-use super::signed::{self, BYTES_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, piece_range};
-use super::{HttpClient, blob_path, header_number, header_text, signed_address};
+use super::signed::{
+    self, BYTES_HEADER, DETOUR_HEADER, DIRECT_HEADER, STORE_CHUNK_BYTES, store_chunk_range,
+};
+use super::{HttpClient, blob_path, header_number, header_text, presigned_url};
 use crate::client::ClientError;
 
 /// The end of a range that reaches to the end of the blob.
-const END: u64 = u64::MAX;
+const BLOB_END: u64 = u64::MAX;
 
 /// The route that a download takes if the coordinator has an object store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,11 +62,13 @@ impl HttpClient {
     pub async fn get(&self, digest: Digest, bytes_max: u64) -> Result<Bytes, ClientError> {
         let mut route = Route::Direct;
         loop {
-            let bytes = self.fetch(digest, 0..END, route, bytes_max).await?;
+            let bytes = self
+                .fetch_to_memory(digest, 0..BLOB_END, route, bytes_max)
+                .await?;
             match Digest::of(&bytes) {
-                found if found == digest => return Ok(bytes),
+                actual if actual == digest => return Ok(bytes),
                 _ if self.is_from_store(route) => route = Route::ThroughCoordinator,
-                found => return Err(digest_mismatch(digest, found)),
+                actual => return Err(digest_mismatch(digest, actual)),
             }
         }
     }
@@ -77,7 +81,9 @@ impl HttpClient {
     pub async fn get_range(&self, digest: Digest, range: Range<u64>) -> Result<Bytes, ClientError> {
         let length = range.end.saturating_sub(range.start);
         let end = range.end;
-        let bytes = self.fetch(digest, range, Route::Direct, length).await?;
+        let bytes = self
+            .fetch_to_memory(digest, range, Route::Direct, length)
+            .await?;
         if (bytes.len() as u64) < length {
             let text = format!("blob {} has fewer than {end} bytes", digest.short());
             return Err(ClientError::Damaged(text));
@@ -90,12 +96,12 @@ impl HttpClient {
     pub async fn get_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
         let part = path.with_extension("part");
         let mut route = Route::Direct;
-        let mut is_continued = part.exists();
+        let mut is_resumed = part.exists();
         loop {
             match self.fetch_file(digest, &part, route).await {
                 Ok(()) => break,
                 // The partial file was damaged and is deleted. The blob itself may be intact.
-                Err(ClientError::Damaged(_)) if is_continued => is_continued = false,
+                Err(ClientError::Damaged(_)) if is_resumed => is_resumed = false,
                 Err(ClientError::Damaged(_)) if self.is_from_store(route) => {
                     route = Route::ThroughCoordinator;
                 }
@@ -107,37 +113,40 @@ impl HttpClient {
             .map_err(|e| ClientError::local(path, &e))
     }
 
-    /// Downloads a blob to its place in an existing file, and verifies its digest. The file is not
-    /// synced.
+    /// Downloads a blob into the byte range `target` of an existing file, and verifies its digest.
+    /// The file is not synced.
     pub async fn get_into(
         &self,
         digest: Digest,
         path: &Path,
-        place: Range<u64>,
+        target: Range<u64>,
     ) -> Result<(), ClientError> {
         let mut route = Route::Direct;
         loop {
-            let mut file = FileSink::open(path, Some(place.start)).await?;
-            self.download(digest, 0..END, route, Sink::File(&mut file))
+            let mut file = FileSink::open(path, Some(target.start)).await?;
+            self.download(digest, 0..BLOB_END, route, Sink::File(&mut file))
                 .await?;
             file.flush().await?;
-            match file.written() {
-                found if found == (place.end - place.start, digest) => return Ok(()),
-                // A retry only helps if the bytes stayed within `place`. Any excess has overwritten
-                // other data in the file.
-                (bytes, _) if bytes <= place.end - place.start && self.is_from_store(route) => {
-                    route = Route::ThroughCoordinator
-                }
-                (_, found) => return Err(digest_mismatch(digest, found)),
+
+            let written = file.written();
+            let target_bytes = target.end - target.start;
+            if written.bytes == target_bytes && written.digest == digest {
+                return Ok(());
             }
+            // A retry only helps if the bytes stayed within `target`. Any excess has overwritten
+            // other data in the file.
+            if written.bytes > target_bytes || !self.is_from_store(route) {
+                return Err(digest_mismatch(digest, written.digest));
+            }
+            route = Route::ThroughCoordinator;
         }
     }
 
     fn is_from_store(&self, route: Route) -> bool {
-        route == Route::Direct && self.has_store()
+        route == Route::Direct && self.has_object_store()
     }
 
-    async fn fetch(
+    async fn fetch_to_memory(
         &self,
         digest: Digest,
         range: Range<u64>,
@@ -160,17 +169,24 @@ impl HttpClient {
         part: &Path,
         route: Route,
     ) -> Result<(), ClientError> {
-        let io = |e: std::io::Error| ClientError::local(part, &e);
         let mut file = FileSink::open(part, None).await?;
         let downloaded = self
-            .download(digest, file.written().0..END, route, Sink::File(&mut file))
+            .download(
+                digest,
+                file.written().bytes..BLOB_END,
+                route,
+                Sink::File(&mut file),
+            )
             .await;
         // Flush even after an error, so that the next call need not download these bytes again.
         downloaded.and(file.flush().await)?;
-        let (_, actual) = file.written();
+
+        let actual = file.written().digest;
         if actual != digest {
             // Delete the damaged file, so that the next call starts from the beginning.
-            tokio::fs::remove_file(part).await.map_err(io)?;
+            tokio::fs::remove_file(part)
+                .await
+                .map_err(|e| ClientError::local(part, &e))?;
             return Err(digest_mismatch(digest, actual));
         }
         file.sync().await
@@ -194,7 +210,8 @@ impl HttpClient {
         while !download.missing.is_empty() {
             match self.download_more(&mut download).await {
                 Ok(()) => {}
-                // A part of the last write may be missing in the file.
+                // A part of the last write may be missing in the file, so a retry would leave a
+                // gap.
                 Err(error @ ClientError::Full { is_local: true, .. }) => return Err(error),
                 Err(error) => download.retries.pause(self, error).await?,
             }
@@ -206,13 +223,13 @@ impl HttpClient {
     async fn download_more(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
         let mut request = Request::builder().method(Method::GET);
         request = match (download.missing.start, download.missing.end) {
-            (0, END) => request,
-            (start, END) => request.header(header::RANGE, format!("bytes={start}-")),
+            (0, BLOB_END) => request,
+            (start, BLOB_END) => request.header(header::RANGE, format!("bytes={start}-")),
             (start, end) => request.header(header::RANGE, format!("bytes={start}-{}", end - 1)),
         };
-        let obstacle = download.retries.take_obstacle();
-        if let Some(obstacle) = &obstacle {
-            request = request.header(DETOUR_HEADER, header_text(obstacle));
+        let direct_error = download.retries.take_direct_error();
+        if let Some(direct_error) = &direct_error {
+            request = request.header(DETOUR_HEADER, header_text(direct_error));
         } else if download.route == Route::Direct {
             request = request.header(DIRECT_HEADER, "true");
         }
@@ -226,60 +243,62 @@ impl HttpClient {
             // Nothing is missing: the connection was lost after the last byte.
             StatusCode::RANGE_NOT_SATISFIABLE => None,
             StatusCode::TEMPORARY_REDIRECT if download.route == Route::Direct => {
-                let address = signed_address(&response)?;
-                let bytes = header_number(&response, BYTES_HEADER);
-                return self.download_piece(download, &address, bytes).await;
+                let url = presigned_url(&response)?;
+                let blob_bytes = header_number(&response, BYTES_HEADER);
+                return self.download_chunk(download, &url, blob_bytes).await;
             }
             _ => return Err(self.response_error(response).await),
         };
 
         if let Some(position) = position {
-            if let Some(obstacle) = obstacle {
-                detour().note_success(obstacle, Instant::now());
+            if let Some(direct_error) = direct_error {
+                relay_state().note_relayed_transfer(direct_error, Instant::now());
             }
             let source = ResponseBody::Coordinator(response.into_body());
             self.receive(download, source, position).await?;
         }
 
+        // The coordinator has sent all that it has, so nothing is missing any more.
         download.missing.end = download.missing.start;
         Ok(())
     }
 
-    /// Downloads from the stored chunk that contains the first missing byte. `bytes`: the size of
-    /// the blob.
-    async fn download_piece(
+    /// Downloads from the stored chunk that contains the first missing byte.
+    async fn download_chunk(
         &self,
         download: &mut Download<'_>,
-        address: &bonfire_web::Url,
-        bytes: u64,
+        url: &bonfire_web::Url,
+        blob_bytes: u64,
     ) -> Result<(), ClientError> {
-        download.missing.end = download.missing.end.min(bytes);
-        let piece = piece_range(bytes, download.missing.start / PIECE_BYTES);
-        let wanted = download.missing.start..download.missing.end.min(piece.end);
-        if wanted.is_empty() {
+        download.missing.end = download.missing.end.min(blob_bytes);
+        let chunk = store_chunk_range(blob_bytes, download.missing.start / STORE_CHUNK_BYTES);
+        let requested = download.missing.start..download.missing.end.min(chunk.end);
+        if requested.is_empty() {
             return Ok(());
         }
 
-        let range = (wanted != piece).then(|| wanted.start - piece.start..wanted.end - piece.start);
+        let range = (requested != chunk)
+            .then(|| requested.start - chunk.start..requested.end - chunk.start);
         let response = self
             .store
-            .get(address, range)
+            .get(url, range)
             .await
             .map_err(|problem| download.retries.store_error(problem))?;
         if let Some(response) = response {
-            detour().end();
+            relay_state().end();
             if let Sink::Memory { bytes, .. } = &mut download.sink {
-                bytes.reserve((wanted.end - wanted.start) as usize);
+                bytes.reserve((requested.end - requested.start) as usize);
             }
             let position = match response.status() {
-                StatusCode::OK => piece.start,
-                _ => wanted.start,
+                StatusCode::OK => chunk.start,
+                _ => requested.start,
             };
             self.receive(download, ResponseBody::Store(response), position)
                 .await?;
         }
 
-        if download.missing.start < wanted.end {
+        // The object is missing or too short if some of the requested bytes have not arrived.
+        if download.missing.start < requested.end {
             download.route = Route::ThroughCoordinator;
         }
         Ok(())
@@ -303,8 +322,9 @@ impl HttpClient {
             let Some(chunk) = chunk else {
                 return Ok(());
             };
+
             let length = chunk.len() as u64;
-            let index = |at: u64| at.saturating_sub(position).min(length) as usize;
+            let index = |offset: u64| offset.saturating_sub(position).min(length) as usize;
             let new = chunk.slice(index(download.missing.start)..index(download.missing.end));
             download.append(new).await?;
             (self.on_progress)(download.missing.start);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
 use bytes::Bytes;
 
 use crate::client::ClientError;
@@ -21,22 +22,22 @@ pub(super) struct FileSink {
     start: u64,
     /// The hash of the blob's bytes that are already in the file.
     hash: Box<blake3::Hasher>,
-    waiting: Vec<Bytes>,
-    waiting_bytes: usize,
+    buffered: Vec<Bytes>,
+    buffered_bytes: usize,
 }
 
 impl FileSink {
     /// `start`: the offset of the blob in an existing file. With `None`, the file holds only the
     /// blob, and the bytes already in the file are kept.
     pub async fn open(path: &Path, start: Option<u64>) -> Result<FileSink, ClientError> {
-        let own = path.to_owned();
+        let owned_path = path.to_owned();
         let open = blocking(path, move || {
             let file = File::options()
                 .read(true)
                 .write(true)
                 .create(start.is_none())
                 .truncate(false)
-                .open(own)?;
+                .open(owned_path)?;
             let mut hash = Box::new(blake3::Hasher::new());
             if start.is_none() {
                 hash.update_reader(&file)?;
@@ -49,20 +50,23 @@ impl FileSink {
             file,
             start: start.unwrap_or(0),
             hash,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
         })
     }
 
-    /// The number and the digest of the bytes that are written.
-    pub fn written(&self) -> (u64, Digest) {
-        (self.hash.count(), Digest(*self.hash.finalize().as_bytes()))
+    /// The size and the digest of the part of the blob that is in the file so far.
+    pub fn written(&self) -> BlobRef {
+        BlobRef {
+            digest: Digest(*self.hash.finalize().as_bytes()),
+            bytes: self.hash.count(),
+        }
     }
 
     pub async fn append(&mut self, bytes: Bytes) -> Result<(), ClientError> {
-        self.waiting_bytes += bytes.len();
-        self.waiting.push(bytes);
-        if self.waiting_bytes >= BATCH_BYTES {
+        self.buffered_bytes += bytes.len();
+        self.buffered.push(bytes);
+        if self.buffered_bytes >= BATCH_BYTES {
             self.flush().await?;
         }
         Ok(())
@@ -72,10 +76,11 @@ impl FileSink {
         let file = Arc::clone(&self.file);
         let start = self.start;
         let mut hash = self.hash.clone();
-        let waiting = std::mem::take(&mut self.waiting);
-        self.waiting_bytes = 0;
+        let buffered = std::mem::take(&mut self.buffered);
+        self.buffered_bytes = 0;
+
         let write = blocking(&self.path, move || {
-            for bytes in waiting {
+            for bytes in buffered {
                 file.write_all_at(&bytes, start + hash.count())?;
                 hash.update(&bytes);
             }

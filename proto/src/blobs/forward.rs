@@ -86,13 +86,12 @@ impl HttpClient {
             return serde_json::from_slice(&body).map_err(invalid);
         }
 
-        let error = serde_json::from_slice::<crate::bodies::ErrorBody>(&body);
-        let reason = error
+        let reason = serde_json::from_slice::<crate::bodies::ErrorBody>(&body)
             .ok()
             .and_then(|body| body.error)
             .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
         Err(match status {
-            // A route that the coordinator does not know is forbidden for named tokens.
+            // To a named token, the coordinator answers 403 instead of 404 for an unknown route.
             StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => ClientError::NotFound(reason),
             _ => ClientError::Failed {
                 reason,
@@ -106,7 +105,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// The coordinator does not respond, or the store stays unreachable.
-    pub async fn forward_patiently(
+    pub async fn forward_with_retries(
         &self,
         request: Request<Full<Bytes>>,
         path: &str,
@@ -114,17 +113,20 @@ impl HttpClient {
         let mut retries = Retries::default();
         loop {
             let response = match self.forward(request.clone(), path).await {
-                // The leader may be handing over to a coordinator that can reach the store. Only
-                // requests for files wait for the store, and such requests are safe to retry.
+                // The object store has failed before, so the leader may be handing over to a
+                // coordinator that can reach it. The retry is safe: only requests for files wait
+                // for the object store, and those can be repeated.
                 Err(error) if retries.store_failures > 0 => {
                     retries.pause(self, error).await?;
                     continue;
                 }
                 response => response?,
             };
-            let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
-            let problem = response.headers().get(PROBLEM_HEADER);
-            let Some(problem) = problem.filter(|_| is_unavailable) else {
+
+            if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+                return Ok(response);
+            }
+            let Some(problem) = response.headers().get(PROBLEM_HEADER) else {
                 return Ok(response);
             };
             self.store.is_offered.store(true, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! Reads many small ranges of stored blobs, and of files that stay in place in a bucket.
+//! Reads many small ranges of stored blobs and of in-place files. An in-place file belongs to a
+//! dataset, but stays in its bucket instead of being copied to the fleet.
 //!
 //! Presigned URLs are cached, and URLs that are needed at the same time are signed in one call.
 //! After any error with a URL, the range is requested from the coordinator, which can tell an
@@ -15,19 +16,20 @@ use bytes::{Bytes, BytesMut};
 use http::{Method, Request, header};
 use serde::{Deserialize, Serialize};
 
-use super::detour::detour;
-use super::signed::{self, PIECE_BYTES};
-use super::{HttpClient, full_body};
+use super::relay::relay_state;
+use super::signed::{self, STORE_CHUNK_BYTES};
+use super::{HttpClient, SizedBody};
 use crate::client::ClientError;
 
 /// Maximum number of objects that are signed in one call.
 pub const OBJECTS_MAX: usize = 1_024;
 /// How long a URL is cached. A URL is valid for at least twice as long.
-const KEPT_FOR: Duration = Duration::from_secs(5 * 60);
-const KEPT_MAX: usize = 32_768;
-/// How long files in place pass through the coordinator after this machine has failed to reach
-/// their bucket.
-const DETOUR_TIME: Duration = Duration::from_secs(60);
+const URL_CACHE_TIME: Duration = Duration::from_secs(5 * 60);
+const CACHED_URLS_MAX: usize = 32_768;
+/// After this many failed direct reads in a row, in-place files are read through the coordinator.
+const DIRECT_FAILURES_MAX: u32 = 3;
+/// How long in-place files are read through the coordinator before a direct read is tried again.
+const RELAY_TIME: Duration = Duration::from_secs(60);
 
 /// An item in the body of `POST /v1/ranges/addresses`. The answer has a URL or `null` for each.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -46,45 +48,62 @@ pub struct FileRange {
     pub range: Range<u64>,
 }
 
+/// A cache of presigned URLs.
 #[derive(Default)]
-pub(super) struct Addresses {
-    known: Mutex<Known>,
-    /// Held during a call.
-    turn: tokio::sync::Mutex<()>,
+pub(super) struct UrlCache {
+    state: Mutex<UrlCacheState>,
+    /// Held during a signing call.
+    signing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct Known {
-    /// Each object's URL, with the time at which the URL was signed. The URL is `None` if the
-    /// coordinator cannot sign it.
-    urls: HashMap<Object, (Option<Url>, Instant)>,
-    wanted: HashSet<Object>,
-    /// The number of direct reads of files that have failed in a row, and the time of the last.
-    failures: Option<(u32, Instant)>,
+struct UrlCacheState {
+    urls: HashMap<Object, CachedUrl>,
+    /// The objects for the next signing call.
+    queued: HashSet<Object>,
+    failures: Option<DirectFailures>,
 }
 
-impl Addresses {
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+struct CachedUrl {
+    /// `None` if the coordinator cannot sign a URL for the object.
+    url: Option<Url>,
+    signed_at: Instant,
+}
+
+/// The direct reads of files that have failed in a row.
+#[derive(Clone, Copy)]
+struct DirectFailures {
+    count: u32,
+    last: Instant,
+}
+
+impl UrlCache {
+    fn lock(&self) -> MutexGuard<'_, UrlCacheState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the coordinator has recently answered about an object. If not, the object is queued
     /// for the next signing call.
-    fn has_or_wants(&self, object: &Object) -> bool {
-        let mut known = self.lock();
-        let has = known
+    fn contains_or_queue(&self, object: &Object) -> bool {
+        let mut state = self.lock();
+        let is_cached = state
             .urls
             .get(object)
-            .is_some_and(|(_, at)| at.elapsed() < KEPT_FOR);
-        known.wanted.extend((!has).then(|| object.clone()));
-        has
+            .is_some_and(|cached| cached.signed_at.elapsed() < URL_CACHE_TIME);
+        if !is_cached {
+            state.queued.insert(object.clone());
+        }
+        is_cached
     }
 }
 
 impl HttpClient {
-    /// Asks whether a folder or a prefix may be read in place. Returns all places that the operator
-    /// lists, or `None` without a fleet.
-    pub async fn check_place(&self, source: &str) -> Result<Option<Vec<String>>, ClientError> {
+    /// Asks whether a folder or a bucket prefix may be read in place. Returns all locations that
+    /// the operator has allowed for that, or `None` without a fleet.
+    pub async fn check_in_place_source(
+        &self,
+        source: &str,
+    ) -> Result<Option<Vec<String>>, ClientError> {
         self.post("/v1/ranges/places", &source)
             .await
             .map_err(|error| match error {
@@ -105,14 +124,14 @@ impl HttpClient {
         digest: Digest,
         range: Range<u64>,
     ) -> Result<Bytes, ClientError> {
-        let index = range.start / PIECE_BYTES;
-        let within = range.start % PIECE_BYTES..range.end - index * PIECE_BYTES;
-        let is_direct = self.has_store()
-            && within.end <= PIECE_BYTES
-            && detour().obstacle(Instant::now()).is_none();
+        let index = range.start / STORE_CHUNK_BYTES;
+        let range_in_chunk = range.start % STORE_CHUNK_BYTES..range.end - index * STORE_CHUNK_BYTES;
+        let is_direct = self.has_object_store()
+            && range_in_chunk.end <= STORE_CHUNK_BYTES
+            && relay_state().direct_error(Instant::now()).is_none();
         if is_direct
             && let Some((bytes, _)) = self
-                .get_directly(&Object::Piece(digest, index), within)
+                .get_directly(&Object::Piece(digest, index), range_in_chunk)
                 .await
         {
             return Ok(bytes);
@@ -127,16 +146,24 @@ impl HttpClient {
         address: &str,
         range: Range<u64>,
     ) -> Result<(Bytes, String), ClientError> {
-        let failures = self.addresses.lock().failures;
-        if failures.is_none_or(|(count, at)| count < 3 || at.elapsed() > DETOUR_TIME) {
-            let found = self
+        let failures = self.url_cache.lock().failures;
+        let tries_directly = failures.is_none_or(|failures| {
+            failures.count < DIRECT_FAILURES_MAX || failures.last.elapsed() > RELAY_TIME
+        });
+        if tries_directly {
+            let result = self
                 .get_directly(&Object::File(address.to_owned()), range.clone())
                 .await;
-            let failures = &mut self.addresses.lock().failures;
-            let earlier = failures.take().map_or(0, |(count, _)| count);
-            match found {
+            let failures = &mut self.url_cache.lock().failures;
+            let earlier_count = failures.take().map_or(0, |failures| failures.count);
+            match result {
                 Some((bytes, version)) if !version.is_empty() => return Ok((bytes, version)),
-                _ => *failures = Some((earlier.saturating_add(1), Instant::now())),
+                _ => {
+                    *failures = Some(DirectFailures {
+                        count: earlier_count.saturating_add(1),
+                        last: Instant::now(),
+                    })
+                }
             }
         }
 
@@ -154,19 +181,21 @@ impl HttpClient {
                 request,
                 "/v1/ranges/read",
                 None,
-                Some((body.len() as u64, full_body(body.into()))),
+                Some(SizedBody::from_bytes(body.into())),
             )
             .await?;
         if !response.status().is_success() {
             return Err(self.response_error(response).await);
         }
 
-        let version = version_in(response.headers());
+        let version = etag_in(response.headers());
         let mut bytes = BytesMut::new();
         self.read(response, &mut bytes, length).await?;
         Ok((bytes.freeze(), version))
     }
 
+    /// Reads a byte range through a presigned URL, and returns the bytes with the object's version.
+    /// `None` after any error.
     async fn get_directly(&self, object: &Object, range: Range<u64>) -> Option<(Bytes, String)> {
         let url = self.url_of(object).await?;
         let length = (range.end - range.start) as usize;
@@ -178,50 +207,52 @@ impl HttpClient {
             {
                 bytes.extend_from_slice(&chunk);
             }
-            (bytes.len() == length).then(|| (bytes.freeze(), version_in(response.headers())))
+            (bytes.len() == length).then(|| (bytes.freeze(), etag_in(response.headers())))
         };
-        let found = read.await;
-        if found.is_none() {
+
+        let result = read.await;
+        if result.is_none() {
             // The credentials behind the URL may have expired.
-            self.addresses.lock().urls.remove(object);
+            self.url_cache.lock().urls.remove(object);
         }
-        found
+        result
     }
 
     async fn url_of(&self, object: &Object) -> Option<Url> {
-        let addresses = &self.addresses;
-        while !addresses.has_or_wants(object) {
-            let _turn = addresses.turn.lock().await;
-            if addresses.has_or_wants(object) {
+        let cache = &self.url_cache;
+        while !cache.contains_or_queue(object) {
+            let _signing = cache.signing.lock().await;
+            if cache.contains_or_queue(object) {
                 break;
             }
-            let wanted: Vec<_> = addresses.lock().wanted.drain().take(OBJECTS_MAX).collect();
-            let signed: Vec<Option<String>> = match self.post("/v1/ranges/addresses", &wanted).await
+
+            let objects: Vec<_> = cache.lock().queued.drain().take(OBJECTS_MAX).collect();
+            let urls: Vec<Option<String>> = match self.post("/v1/ranges/addresses", &objects).await
             {
                 Err(error) if error.is_temporary() => return None,
-                // Released coordinators lack the route.
+                // Older coordinators lack the route, so treat the error as an answer without URLs.
                 answer => answer.unwrap_or_default(),
             };
-            let mut known = addresses.lock();
-            if known.urls.len() > KEPT_MAX {
-                known.urls.clear();
+
+            let mut state = cache.lock();
+            if state.urls.len() > CACHED_URLS_MAX {
+                state.urls.clear();
             }
-            for (object, url) in wanted
-                .into_iter()
-                .zip(signed.into_iter().chain(std::iter::repeat(None)))
-            {
-                known.wanted.remove(&object);
-                known.urls.insert(
-                    object,
-                    (url.and_then(|url| url.parse().ok()), Instant::now()),
-                );
+            let padded_urls = urls.into_iter().chain(std::iter::repeat(None));
+            for (object, url) in objects.into_iter().zip(padded_urls) {
+                state.queued.remove(&object);
+                let cached = CachedUrl {
+                    url: url.and_then(|url| url.parse().ok()),
+                    signed_at: Instant::now(),
+                };
+                state.urls.insert(object, cached);
             }
         }
-        addresses.lock().urls.get(object)?.0.clone()
+        cache.lock().urls.get(object)?.url.clone()
     }
 }
 
-fn version_in(headers: &http::HeaderMap) -> String {
+fn etag_in(headers: &http::HeaderMap) -> String {
     let tag = headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
     tag.unwrap_or_default().trim_matches('"').to_owned()
 }

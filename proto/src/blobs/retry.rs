@@ -3,35 +3,42 @@
 use std::time::{Duration, Instant};
 
 use super::HttpClient;
-use super::detour::detour;
+use super::relay::relay_state;
 use super::signed::SignedError;
-use crate::backoff::Pauses;
+use crate::backoff::BackoffSchedule;
 use crate::client::ClientError;
 
-/// Maximum number of attempts for a transfer, unless it waits for a store or a leader. Small
-/// uploads get one more.
+/// Maximum number of attempts for a transfer, unless it waits for the object store or for a leader.
+/// Small uploads get one more.
 const ATTEMPTS_MAX: u32 = 5;
-const PAUSES: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
+const BACKOFF: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(5));
 /// How long a transfer waits for a store that is unreachable or throttling.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 /// Waiting for a store is logged after this time.
-const STORE_WAIT_SILENT: Duration = Duration::from_secs(10);
+const STORE_WAIT_LOGGED_AFTER: Duration = Duration::from_secs(10);
 
 /// The failures of a transfer.
 #[derive(Default)]
 pub(super) struct Retries {
-    /// Number of failures that have nothing to do with a store, and the time of the first.
+    /// Number of failures that the object store did not cause, and the time of the first.
     failures: u32,
-    fails_since: Option<Instant>,
+    first_failure: Option<Instant>,
     /// Number of failures of the store since the last progress, and the time of the first.
     pub(super) store_failures: u32,
-    waits_since: Option<Instant>,
-    /// The last error of a busy store. The next request passes the error to the coordinator, which
-    /// shows it as the reason why trials wait.
+    first_store_failure: Option<Instant>,
+    /// The last error of a busy object store. The next request passes the error to the coordinator,
+    /// which shows it as the reason why trials wait.
     pub(super) problem: Option<String>,
-    /// The last presigned-URL error that was not caused by a busy store, and the number of such
-    /// errors since the last progress.
-    obstacle: Option<(String, u32)>,
+    /// The last presigned-URL error that was not caused by a busy store.
+    direct_error: Option<DirectError>,
+}
+
+/// An error from a presigned URL.
+struct DirectError {
+    text: String,
+    /// The number of such errors since the last progress.
+    count: u32,
 }
 
 impl Retries {
@@ -45,45 +52,55 @@ impl Retries {
         error: ClientError,
     ) -> Result<(), ClientError> {
         let waits_for_store =
-            client.has_store() && matches!(error, ClientError::Failed { retry: true, .. });
+            client.has_object_store() && matches!(error, ClientError::Failed { retry: true, .. });
         let failures = if waits_for_store {
-            let waited = self.waits_since.get_or_insert_with(Instant::now).elapsed();
+            let waited = self
+                .first_store_failure
+                .get_or_insert_with(Instant::now)
+                .elapsed();
             if waited >= STORE_WAIT_MAX {
                 return Err(error);
             }
-            if waited >= STORE_WAIT_SILENT && client.store.is_log_due() {
-                // An error, because commands show nothing less severe.
+            if waited >= STORE_WAIT_LOGGED_AFTER && client.store.is_log_due() {
+                // Logged as an error, because the command line hides warnings.
                 tracing::error!("{error}; trying again");
             }
             self.store_failures += 1;
             self.store_failures
         } else {
             self.failures += 1;
-            let waited = self.fails_since.get_or_insert_with(Instant::now).elapsed();
+            let waited = self
+                .first_failure
+                .get_or_insert_with(Instant::now)
+                .elapsed();
             let is_last = self.failures >= ATTEMPTS_MAX && waited >= client.retry_time;
             if is_last || !error.is_temporary() {
                 return Err(error);
             }
             self.failures
         };
-        tokio::time::sleep(PAUSES.nth(failures - 1)).await;
+
+        tokio::time::sleep(BACKOFF.nth(failures - 1)).await;
         Ok(())
     }
 
     /// Notes that the store has sent data.
     pub(super) fn note_progress(&mut self) {
         self.store_failures = 0;
-        self.waits_since = None;
-        self.obstacle = None;
+        self.first_store_failure = None;
+        self.direct_error = None;
     }
 
     /// Records a failed request to a presigned URL, and returns the matching client error.
     pub(super) fn store_error(&mut self, error: SignedError) -> ClientError {
-        let before = self.obstacle.take().map_or(0, |(_, count)| count);
+        let earlier_count = self.direct_error.take().map_or(0, |earlier| earlier.count);
         if error.is_busy {
             self.problem = Some(error.text.clone());
         } else {
-            self.obstacle = Some((error.text.clone(), before + 1));
+            self.direct_error = Some(DirectError {
+                text: error.text.clone(),
+                count: earlier_count + 1,
+            });
         }
         ClientError::Failed {
             reason: error.text,
@@ -92,13 +109,12 @@ impl Retries {
     }
 
     /// The reason why the next attempt should go through the coordinator, if there is one.
-    pub(super) fn take_obstacle(&mut self) -> Option<String> {
-        let detour = detour();
-        let own = self
-            .obstacle
-            .take_if(|(_, count)| *count >= detour.failures_max());
-        own.map(|(text, _)| text)
-            .or_else(|| detour.obstacle(Instant::now()))
+    pub(super) fn take_direct_error(&mut self) -> Option<String> {
+        let relay = relay_state();
+        self.direct_error
+            .take_if(|error| error.count >= relay.failures_max())
+            .map(|error| error.text)
+            .or_else(|| relay.direct_error(Instant::now()))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::pb::Passage;
 const BUFFER_BYTES: usize = 64 << 10;
 
 impl Fleet {
-    /// The client's end. A lost connection looks like the end of the stream.
+    /// Opens the client's end of a stream. A lost connection looks like the end of the stream.
     ///
     /// # Errors
     /// The trial is not running, or belongs to another user.
@@ -26,7 +26,7 @@ impl Fleet {
         .await
     }
 
-    /// The worker's end.
+    /// Opens the worker's end of the stream that a client has requested.
     ///
     /// # Errors
     /// The client no longer waits.
@@ -43,22 +43,23 @@ impl Fleet {
 
     async fn open_passage(
         &self,
-        first: Passage,
+        first_message: Passage,
         is_worker: bool,
     ) -> Result<DuplexStream, ClientError> {
-        let own = Fleet::at(self.address(), self.token())?;
-        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-        let (reader, mut writer) = tokio::io::split(far);
+        // A new client has a connection of its own.
+        let fleet = Fleet::at(self.address(), self.token())?;
+        let (caller_end, network_end) = tokio::io::duplex(BUFFER_BYTES);
+        let (reader, mut writer) = tokio::io::split(network_end);
         let data = ReaderStream::with_capacity(reader, BUFFER_BYTES).map_while(Result::ok);
-        let outgoing = tokio_stream::once(first).chain(data.map(|data| Passage {
+        let outgoing = tokio_stream::once(first_message).chain(data.map(|data| Passage {
             data,
             ..Passage::default()
         }));
 
         let mut incoming = if is_worker {
-            own.call(own.worker().answer(outgoing)).await?
+            fleet.call(fleet.worker().answer(outgoing)).await?
         } else {
-            own.call(own.control().attach(outgoing)).await?
+            fleet.call(fleet.control().attach(outgoing)).await?
         };
 
         tokio::spawn(async move {
@@ -67,6 +68,6 @@ impl Fleet {
             }
             writer.shutdown().await
         });
-        Ok(near)
+        Ok(caller_end)
     }
 }

@@ -36,13 +36,13 @@ impl Cause {
 
     pub(super) fn of(status: &Status) -> Option<Cause> {
         let code = status.metadata().get(KEY);
-        let is_meant = |cause: &Cause| match code {
+        let matches_status = |cause: &Cause| match code {
             Some(code) => code == cause.code(),
-            None => status.message().starts_with(cause.earlier_message()),
+            None => status.message().starts_with(cause.legacy_message()),
         };
         [Cause::NoLeader, Cause::TooManyConnections]
             .into_iter()
-            .find(is_meant)
+            .find(matches_status)
     }
 
     fn code(self) -> &'static str {
@@ -52,7 +52,7 @@ impl Cause {
         }
     }
 
-    fn earlier_message(self) -> &'static str {
+    fn legacy_message(self) -> &'static str {
         match self {
             Cause::NoLeader => NO_LEADER,
             Cause::TooManyConnections => TOO_MANY_CONNECTIONS,

@@ -99,8 +99,8 @@ impl ClientError {
         ))
     }
 
-    /// Converts a gRPC status. A lost connection can result in any code; the status then has a
-    /// source.
+    /// Converts a gRPC status. A lost connection can result in any code, so it is also recognised
+    /// by the status having an underlying error (`source`).
     pub(crate) fn from_status(address: &str, status: &Status) -> ClientError {
         let reason = status.message().to_owned();
         let is_connection_lost = match status.code() {

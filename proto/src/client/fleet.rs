@@ -24,8 +24,8 @@ use crate::wire::{
 };
 use crate::{Token, pb};
 
-/// Number of attempts if the connection is lost, for calls that can be repeated safely.
-/// [`Fleet::retry_for`] allows more.
+/// A call that is safe to repeat is tried at least this often if the connection is lost.
+/// [`Fleet::retry_for`] allows more attempts.
 const ATTEMPTS_MIN: u32 = 3;
 /// Time between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -136,18 +136,14 @@ impl Fleet {
 
     /// Changes a sweep and returns its full name.
     pub async fn control_sweep(&self, control: ControlSweep) -> Result<String, ClientError> {
-        Ok(self
-            .call(self.control().control_sweep(with_timeout(control.into())))
-            .await?
-            .name)
+        let request = with_timeout(pb::ControlSweepRequest::from(control));
+        Ok(self.call(self.control().control_sweep(request)).await?.name)
     }
 
     /// Changes a trial and returns its full name.
     pub async fn control_trial(&self, control: ControlTrial) -> Result<String, ClientError> {
-        Ok(self
-            .call(self.control().control_trial(with_timeout(control.into())))
-            .await?
-            .name)
+        let request = with_timeout(pb::ControlTrialRequest::from(control));
+        Ok(self.call(self.control().control_trial(request)).await?.name)
     }
 
     /// Forks a trial and returns the name of the new trial.
@@ -157,15 +153,15 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.name)
     }
 
-    /// Edits a sweep, and resumes or forks. `None` if the coordinator does not know this call;
-    /// nothing has changed then.
+    /// Edits a sweep, and resumes the sweep or forks a trial in the same call. `None` if the
+    /// coordinator does not know this call; nothing has changed then.
     pub async fn change(&self, change: Change) -> Result<Option<Changed>, ClientError> {
         let is_repeatable = matches!(change.action, Action::Fork(_));
         let request = pb::ChangeRequest::from(change);
         let send = || async {
             match self.control().change(with_timeout(request.clone())).await {
-                // Coordinators before version 0.3.0 may also deny a named token the calls that they
-                // do not know.
+                // Coordinators before version 0.3.0 do not know this call. To a named token, they
+                // may answer `PermissionDenied` instead of `Unimplemented`.
                 Err(e) if matches!(e.code(), Code::Unimplemented | Code::PermissionDenied) => {
                     Ok(Response::new(None))
                 }
@@ -222,22 +218,16 @@ impl Fleet {
 
     /// Deletes a checkpoint and returns its full name.
     pub async fn delete_checkpoint(&self, delete: DeleteCheckpoint) -> Result<String, ClientError> {
-        Ok(self
-            .call(
-                self.control()
-                    .delete_checkpoint(with_timeout(delete.into())),
-            )
-            .await?
-            .name)
+        let request = with_timeout(pb::DeleteCheckpointRequest::from(delete));
+        let reply = self.call(self.control().delete_checkpoint(request)).await?;
+        Ok(reply.name)
     }
 
     /// Uncordons, cordons or drains a worker or one of its GPUs, and returns the name of the
     /// worker.
     pub async fn set_admission(&self, request: SetAdmission) -> Result<String, ClientError> {
-        Ok(self
-            .call(self.control().admit(with_timeout(request.into())))
-            .await?
-            .name)
+        let request = with_timeout(pb::AdmitRequest::from(request));
+        Ok(self.call(self.control().admit(request)).await?.name)
     }
 
     /// The JSON document at a path such as `/v1/sweeps/last`.
@@ -249,8 +239,8 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.into())
     }
 
-    /// The document at a path in several parts. Each part of a long list is a list of its next
-    /// entries.
+    /// Receives the document at a path in several parts. If the document is a long list, each part
+    /// is a list with the next entries.
     pub async fn read(&self, path: &str) -> Result<Watch, ClientError> {
         let request = pb::GetRequest {
             path: path.to_owned(),
@@ -378,13 +368,13 @@ impl Fleet {
     {
         let start = Instant::now();
         let mut attempts = 1;
-        let mut without_leader = None;
+        let mut no_leader_error = None;
         loop {
             match self.call(send()).await {
                 Err(error @ ClientError::Unreachable { .. })
                     if attempts < ATTEMPTS_MIN || start.elapsed() < self.retry_time =>
                 {
-                    without_leader = (error.cause() == Some(Cause::NoLeader)).then_some(error);
+                    no_leader_error = (error.cause() == Some(Cause::NoLeader)).then_some(error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                     attempts += 1;
                 }
@@ -392,7 +382,7 @@ impl Fleet {
                 // The next try may only see the closed connection, so the earlier error is
                 // preferred.
                 Err(error @ ClientError::Unreachable { .. }) => {
-                    return Err(without_leader.unwrap_or(error));
+                    return Err(no_leader_error.unwrap_or(error));
                 }
                 result => return result,
             }

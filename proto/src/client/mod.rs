@@ -45,7 +45,7 @@ pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// The next address is tried as well if a coordinator has not responded within this time.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The pause before an address is retried, while another address has neither responded nor failed.
-const REPEAT_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of unread bytes in a stream, and in a connection. The limit of a connection is
 /// much higher, so that one unread stream does not block the others.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -58,10 +58,10 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// [`ClientError::Unreachable`] if no coordinator responds, or the error that the first coordinator
 /// returns.
 pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
-    let mut connected = reconnect(addresses, token).await;
+    let mut result = reconnect(addresses, token).await;
     if let Err(ClientError::Unreachable {
         address, reason, ..
-    }) = &mut connected
+    }) = &mut result
     {
         if reason.contains("Connection refused") && !is_loopback(address) {
             reason.push_str("; if the coordinator runs, it may accept only its own machine: start it with --listen 0.0.0.0");
@@ -74,12 +74,20 @@ pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, Clien
             );
         }
     }
-    connected
+    result
 }
 
 fn is_loopback(address: &str) -> bool {
-    let at = address.parse::<SocketAddr>();
-    address.starts_with("localhost:") || at.is_ok_and(|at| at.ip().is_loopback())
+    address.starts_with("localhost:")
+        || address
+            .parse::<SocketAddr>()
+            .is_ok_and(|socket| socket.ip().is_loopback())
+}
+
+/// Why the coordinator at one address could not be reached.
+struct ConnectFailure {
+    reason: String,
+    cause: Option<Cause>,
 }
 
 /// Like [`connect`], for a token with which a connection has succeeded before.
@@ -89,32 +97,37 @@ fn is_loopback(address: &str) -> bool {
 pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     let mut calls = JoinSet::new();
     let mut untried = addresses.iter().enumerate();
-    // The last reason and cause of each address, by its position.
+    // The last failure of each address, by the address's position.
     let mut failures = BTreeMap::new();
     while failures.len() < addresses.len() {
         if let Some((position, address)) = untried.next() {
-            calls.spawn(greet(position, Fleet::at(address, token)?, Duration::ZERO));
+            calls.spawn(hello_after(
+                position,
+                Fleet::at(address, token)?,
+                Duration::ZERO,
+            ));
         }
         let Ok(Some(joined)) = tokio::time::timeout(HEAD_START, calls.join_next()).await else {
             continue;
         };
+
         let interrupted = |e| ClientError::Local(format!("connecting was interrupted: {e}"));
         let (position, fleet, result) = joined.map_err(interrupted)?;
         match result {
             Ok(_) => return Ok(fleet),
             Err(ClientError::Unreachable { reason, cause, .. }) => {
-                failures.insert(position, (reason, cause));
-                // This coordinator may have no leader because the hung coordinator was the leader.
-                // A new leader is then elected soon, so ask again.
-                calls.spawn(greet(position, fleet, REPEAT_PAUSE));
+                failures.insert(position, ConnectFailure { reason, cause });
+                // Another address may hang, and may be that of the leader. This coordinator then
+                // has no leader now, but will have one after the election, so ask it again.
+                calls.spawn(hello_after(position, fleet, RETRY_PAUSE));
             }
             Err(error) => return Err(error),
         }
     }
 
-    let describe = |(position, (reason, _)): (&usize, &(String, _))| match position {
-        0 => reason.clone(),
-        _ => format!("{}: {reason}", addresses[*position]),
+    let describe = |(position, failure): (&usize, &ConnectFailure)| match position {
+        0 => failure.reason.clone(),
+        _ => format!("{}: {}", addresses[*position], failure.reason),
     };
     let reasons: Vec<String> = failures.iter().map(describe).collect();
     Err(ClientError::Unreachable {
@@ -124,12 +137,12 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
         } else {
             reasons.join("; ")
         },
-        cause: failures.values().filter_map(|(_, cause)| *cause).max(),
+        cause: failures.values().filter_map(|failure| failure.cause).max(),
     })
 }
 
 /// Calls a coordinator after a pause.
-async fn greet(
+async fn hello_after(
     position: usize,
     fleet: Fleet,
     pause: Duration,
@@ -156,6 +169,7 @@ pub(crate) fn channel(address: &str, token: &Token) -> Result<AuthorizedChannel,
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
+
     let mut bearer = MetadataValue::try_from(token.bearer()).map_err(|_| {
         ClientError::InvalidRequest("the token cannot be sent in a header".to_owned())
     })?;

@@ -34,6 +34,7 @@ impl SessionSender {
         let FromWorker::Events(events) = message else {
             return self.queue(message.into()).await;
         };
+
         let mut batch = pb::Events::default();
         let mut bytes = 0;
         for event in events {
@@ -72,6 +73,7 @@ pub(super) async fn open(
     };
     // Cannot fail, because the channel is empty.
     let _ = outgoing.try_send(hello.into());
+
     let mut client = fleet.worker();
     let incoming = fleet
         .call(client.session(ReceiverStream::new(messages)))

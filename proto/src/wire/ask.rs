@@ -1,4 +1,5 @@
-//! Requests of clients that run external trials themselves.
+//! Requests for external trials, which a client runs itself: the client asks for parameters, and
+//! tells the result.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::{DETAIL_BYTES_MAX, SELECTOR_BYTES_MAX, WireError, required, text};
 use crate::pb;
 
 /// Maximum position of an intermediate value, such as its epoch. Floating-point numbers can
-/// represent all integers up to this one.
+/// represent all integers up to this limit.
 pub const INTERMEDIATE_AT_MAX: u64 = 1 << 53;
 
 /// Asks for a trial of an external sweep.
@@ -46,8 +47,9 @@ impl Tell {
     /// Creates a report and validates it.
     ///
     /// # Errors
-    /// Attempt 0, a value that is not finite, an empty name of the trial, or a name, position or
-    /// reason above its limit.
+    /// - The attempt is 0, or the value is not finite.
+    /// - The trial's name is empty.
+    /// - The name, the position or the reason exceeds its limit.
     pub fn new(trial: String, attempt: u32, report: ClientReport) -> Result<Tell, WireError> {
         if attempt == 0 {
             return Err(WireError::new("attempt", "must be at least 1"));
@@ -65,6 +67,7 @@ impl Tell {
             }
             _ => {}
         }
+
         let report = match report {
             ClientReport::Failed { reason } => ClientReport::Failed {
                 reason: text("reason", reason, DETAIL_BYTES_MAX)?,

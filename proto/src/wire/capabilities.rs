@@ -30,14 +30,15 @@ impl TryFrom<pb::Abilities> for Capabilities {
 /// The capabilities of a worker, from its greeting. Workers list their capabilities since version
 /// 0.3.0, so this function never needs new cases.
 pub(super) fn of_worker(
-    named: Option<pb::Abilities>,
+    listed: Option<pb::Abilities>,
     version: &str,
 ) -> Result<Capabilities, WireError> {
-    match (named, version) {
-        (Some(named), _) => named.try_into(),
+    match (listed, version) {
+        (Some(listed), _) => listed.try_into(),
         (None, "0.1.0") => Ok(Capabilities::NONE),
-        // A worker of version 0.2.0 uploads its files of a shared checkpoint only if the other
-        // members announce that capability through a mechanism of their own.
+        // Version 0.2.0 can also upload its part of a checkpoint that several members write. That
+        // capability is left out, because such a worker only does so if the other members announce
+        // it through a separate mechanism.
         (None, _) => Ok(Capabilities::named(&["positive-class", "column-inputs"])),
     }
 }

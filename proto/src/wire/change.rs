@@ -1,4 +1,4 @@
-//! An edit of a sweep together with the action that needs it.
+//! A request that edits a sweep's settings and, in the same step, applies an action such as a fork.
 
 use super::{ControlSweep, ControlTrial, Fork, SPEC_BYTES_MAX, WireError, check_max, required};
 use crate::pb;
@@ -34,11 +34,11 @@ pub struct Changed {
 }
 
 impl From<Change> for pb::ChangeRequest {
-    fn from(c: Change) -> pb::ChangeRequest {
+    fn from(change: Change) -> pb::ChangeRequest {
         let setting = |(path, value)| Setting { path, value };
         pb::ChangeRequest {
-            settings: c.settings.into_iter().map(setting).collect(),
-            with: Some(match c.action {
+            settings: change.settings.into_iter().map(setting).collect(),
+            with: Some(match change.action {
                 Action::Sweep(control) => With::Sweep(control.into()),
                 Action::Trial(control) => With::Trial(control.into()),
                 Action::Fork(fork) => With::Fork(fork.into()),
@@ -65,11 +65,11 @@ impl TryFrom<pb::ChangeRequest> for Change {
 }
 
 impl From<Changed> for pb::ChangeReply {
-    fn from(c: Changed) -> pb::ChangeReply {
+    fn from(change: Changed) -> pb::ChangeReply {
         pb::ChangeReply {
-            name: c.name,
-            changes: c.changes,
-            warnings: c.warnings,
+            name: change.name,
+            changes: change.changes,
+            warnings: change.warnings,
         }
     }
 }

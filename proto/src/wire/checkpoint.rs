@@ -8,35 +8,35 @@ use super::{CHUNKS_MAX, WireError, check_max};
 use crate::pb;
 
 impl From<Checkpoint> for pb::Checkpoint {
-    fn from(c: Checkpoint) -> pb::Checkpoint {
+    fn from(checkpoint: Checkpoint) -> pb::Checkpoint {
         pb::Checkpoint {
-            step: c.step,
-            epoch: c.epoch,
-            attempt: c.attempt.0,
-            manifest: c.manifest.map(Into::into),
-            chunks: c.chunks.into_iter().map(Into::into).collect(),
-            value: c.value,
-            written_ms: c.written.0,
+            step: checkpoint.step,
+            epoch: checkpoint.epoch,
+            attempt: checkpoint.attempt.0,
+            manifest: checkpoint.manifest.map(Into::into),
+            chunks: checkpoint.chunks.into_iter().map(Into::into).collect(),
+            value: checkpoint.value,
+            written_ms: checkpoint.written.0,
         }
     }
 }
 
 impl TryFrom<pb::Checkpoint> for Checkpoint {
     type Error = WireError;
-    fn try_from(c: pb::Checkpoint) -> Result<Checkpoint, WireError> {
-        check_max("checkpoint.chunks", c.chunks.len(), CHUNKS_MAX)?;
+    fn try_from(checkpoint: pb::Checkpoint) -> Result<Checkpoint, WireError> {
+        check_max("checkpoint.chunks", checkpoint.chunks.len(), CHUNKS_MAX)?;
         Ok(Checkpoint {
-            step: c.step,
-            epoch: c.epoch,
-            attempt: Attempt(c.attempt),
-            manifest: c.manifest.map(BlobRef::try_from).transpose()?,
-            chunks: c
+            step: checkpoint.step,
+            epoch: checkpoint.epoch,
+            attempt: Attempt(checkpoint.attempt),
+            manifest: checkpoint.manifest.map(BlobRef::try_from).transpose()?,
+            chunks: checkpoint
                 .chunks
                 .into_iter()
                 .map(BlobRef::try_from)
                 .collect::<Result<_, _>>()?,
-            value: c.value,
-            written: WallMs(c.written_ms),
+            value: checkpoint.value,
+            written: WallMs(checkpoint.written_ms),
         })
     }
 }

@@ -105,14 +105,14 @@ pub struct Document {
 }
 
 impl From<Submit> for pb::SubmitRequest {
-    fn from(s: Submit) -> pb::SubmitRequest {
+    fn from(submit: Submit) -> pb::SubmitRequest {
         pb::SubmitRequest {
-            request: s.request_id,
-            name: s.name,
-            spec_json: s.spec,
-            dataset: s.dataset.map(digest_bytes).unwrap_or_default(),
-            fixed_name: s.fixed_name,
-            origin: Some(s.origin.into()),
+            request: submit.request_id,
+            name: submit.name,
+            spec_json: submit.spec,
+            dataset: submit.dataset.map(digest_bytes).unwrap_or_default(),
+            fixed_name: submit.fixed_name,
+            origin: Some(submit.origin.into()),
         }
     }
 }
@@ -132,15 +132,15 @@ impl TryFrom<pb::SubmitRequest> for Submit {
 }
 
 impl From<Origin> for pb::Origin {
-    fn from(o: Origin) -> pb::Origin {
+    fn from(origin: Origin) -> pb::Origin {
         pb::Origin {
-            git: o.git.map(|git| pb::GitRevision {
+            git: origin.git.map(|git| pb::GitRevision {
                 commit: git.commit,
                 branch: git.branch.unwrap_or_default(),
                 dirty: git.dirty,
             }),
-            version: o.version,
-            system: o.system,
+            version: origin.version,
+            system: origin.system,
         }
     }
 }
@@ -148,30 +148,32 @@ impl From<Origin> for pb::Origin {
 impl TryFrom<pb::Origin> for Origin {
     type Error = WireError;
     fn try_from(m: pb::Origin) -> Result<Origin, WireError> {
-        let revision = |git: pb::GitRevision| {
-            let branch = text("branch", git.branch, NAME_BYTES_MAX)?;
-            Ok(GitRevision {
-                commit: non_empty_text("commit", git.commit, NAME_BYTES_MAX)?,
-                branch: (!branch.is_empty()).then_some(branch),
-                dirty: git.dirty,
-            })
-        };
         Ok(Origin {
-            git: m.git.map(revision).transpose()?,
+            git: m.git.map(git_revision).transpose()?,
             version: text("version", m.version, NAME_BYTES_MAX)?,
             system: text("system", m.system, NAME_BYTES_MAX)?,
         })
     }
 }
 
+fn git_revision(git: pb::GitRevision) -> Result<GitRevision, WireError> {
+    let branch = text("branch", git.branch, NAME_BYTES_MAX)?;
+    Ok(GitRevision {
+        commit: non_empty_text("commit", git.commit, NAME_BYTES_MAX)?,
+        branch: (!branch.is_empty()).then_some(branch),
+        dirty: git.dirty,
+    })
+}
+
 impl From<ControlSweep> for pb::ControlSweepRequest {
-    fn from(c: ControlSweep) -> pb::ControlSweepRequest {
+    fn from(control: ControlSweep) -> pb::ControlSweepRequest {
         use pb::control_sweep_request::{Action, Cancel, Plain};
-        let action = match c.action {
+        let action = match control.action {
             SweepAction::Pause => Some(Action::Pause(Plain {})),
             SweepAction::Resume => Some(Action::Resume(Plain {})),
             SweepAction::Cancel { save } => Some(Action::Cancel(Cancel { save })),
-            // Only the leader stops sweeps. The coordinator rejects a request without an action.
+            // Only the leader stops sweeps, so messages have no such action. The coordinator
+            // rejects the resulting request.
             SweepAction::Stop { .. } => None,
             SweepAction::Delete => Some(Action::Delete(Plain {})),
             SweepAction::SetAside => Some(Action::SetAside(Plain {})),
@@ -179,7 +181,7 @@ impl From<ControlSweep> for pb::ControlSweepRequest {
             SweepAction::Retry { spec } => Some(Action::Retry(spec.unwrap_or_default())),
         };
         pb::ControlSweepRequest {
-            sweep: c.sweep,
+            sweep: control.sweep,
             action,
         }
     }
@@ -210,15 +212,15 @@ impl TryFrom<pb::ControlSweepRequest> for ControlSweep {
 }
 
 impl From<ControlTrial> for pb::ControlTrialRequest {
-    fn from(c: ControlTrial) -> pb::ControlTrialRequest {
+    fn from(control: ControlTrial) -> pb::ControlTrialRequest {
         use pb::control_trial_request::Action;
-        let (action, epochs) = match c.action {
+        let (action, epochs) = match control.action {
             TrialAction::Stop => (Action::Stop, None),
             TrialAction::Resume => (Action::Resume, None),
             TrialAction::TrainTo { epochs } => (Action::Resume, Some(epochs)),
         };
         pb::ControlTrialRequest {
-            trial: c.trial,
+            trial: control.trial,
             action: action as i32,
             epochs,
         }
@@ -243,12 +245,12 @@ impl TryFrom<pb::ControlTrialRequest> for ControlTrial {
 }
 
 impl From<Fork> for pb::ForkRequest {
-    fn from(f: Fork) -> pb::ForkRequest {
+    fn from(fork: Fork) -> pb::ForkRequest {
         pb::ForkRequest {
-            request: f.request_id,
-            trial: f.trial,
-            step: f.step,
-            parameters: assignment_map(f.parameters),
+            request: fork.request_id,
+            trial: fork.trial,
+            step: fork.step,
+            parameters: assignment_map(fork.parameters),
         }
     }
 }
@@ -266,12 +268,12 @@ impl TryFrom<pb::ForkRequest> for Fork {
 }
 
 impl From<AddArtifact> for pb::AddArtifactRequest {
-    fn from(a: AddArtifact) -> pb::AddArtifactRequest {
+    fn from(request: AddArtifact) -> pb::AddArtifactRequest {
         pb::AddArtifactRequest {
-            trial: a.trial,
-            name: a.name,
-            digest: digest_bytes(a.blob.digest),
-            bytes: a.blob.bytes,
+            trial: request.trial,
+            name: request.name,
+            digest: digest_bytes(request.blob.digest),
+            bytes: request.blob.bytes,
         }
     }
 }
@@ -291,10 +293,10 @@ impl TryFrom<pb::AddArtifactRequest> for AddArtifact {
 }
 
 impl From<AddDataset> for pb::AddDatasetRequest {
-    fn from(a: AddDataset) -> pb::AddDatasetRequest {
+    fn from(request: AddDataset) -> pb::AddDatasetRequest {
         pb::AddDatasetRequest {
-            name: a.name,
-            manifest_json: a.manifest,
+            name: request.name,
+            manifest_json: request.manifest,
         }
     }
 }
@@ -310,10 +312,10 @@ impl TryFrom<pb::AddDatasetRequest> for AddDataset {
 }
 
 impl From<DeleteCheckpoint> for pb::DeleteCheckpointRequest {
-    fn from(d: DeleteCheckpoint) -> pb::DeleteCheckpointRequest {
+    fn from(source: DeleteCheckpoint) -> pb::DeleteCheckpointRequest {
         pb::DeleteCheckpointRequest {
-            trial: d.trial,
-            step: d.step,
+            trial: source.trial,
+            step: source.step,
         }
     }
 }
@@ -329,19 +331,19 @@ impl TryFrom<pb::DeleteCheckpointRequest> for DeleteCheckpoint {
 }
 
 impl From<SetAdmission> for pb::AdmitRequest {
-    fn from(a: SetAdmission) -> pb::AdmitRequest {
+    fn from(request: SetAdmission) -> pb::AdmitRequest {
         use pb::admit_request::Admission as Wire;
-        let admission = match a.admit {
+        let admission = match request.admit {
             Admit::Open => Wire::Open,
             Admit::Close => Wire::Closed,
             Admit::Drain => Wire::Draining,
             Admit::Quarantine => Wire::Quarantined,
         };
         pb::AdmitRequest {
-            worker: a.worker,
+            worker: request.worker,
             admission: admission as i32,
-            reason: a.reason,
-            gpu: a.gpu,
+            reason: request.reason,
+            gpu: request.gpu,
         }
     }
 }
@@ -360,6 +362,7 @@ impl TryFrom<pb::AdmitRequest> for SetAdmission {
             Wire::Quarantined => (Admit::Quarantine, DETAIL_BYTES_MAX),
             Wire::Unspecified => return Err(WireError::missing("admission")),
         };
+
         let gpu = |gpu| non_empty_text("gpu", gpu, SELECTOR_BYTES_MAX);
         Ok(SetAdmission {
             worker: non_empty_text("worker", m.worker, SELECTOR_BYTES_MAX)?,
@@ -371,10 +374,10 @@ impl TryFrom<pb::AdmitRequest> for SetAdmission {
 }
 
 impl From<Document> for pb::Document {
-    fn from(d: Document) -> pb::Document {
+    fn from(source: Document) -> pb::Document {
         pb::Document {
-            json: d.json,
-            revision: d.revision,
+            json: source.json,
+            revision: source.revision,
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Events that workers report.
+//! Converts the events that workers report.
+//!
+//! Several events share one message, and differ in the fields that are set. `pb::Observed` carries
+//! all evaluations. `pb::Kept` carries stored artifacts, but also warnings, imported packages, seen
+//! files, and how a program counts epochs.
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::cluster::{
@@ -9,8 +13,8 @@ use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 
 use super::{
-    DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, cut,
-    digest, digest_bytes, required, text,
+    DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, digest,
+    digest_bytes, required, text, truncate,
 };
 use crate::pb;
 use pb::attempt_end::{self, Plain, failed};
@@ -162,8 +166,8 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                 ..
             }) => WorkerEvent::Warned {
                 id: attempt_id("kept.attempt", attempt)?,
-                topic: cut(warning.topic, NAME_BYTES_MAX),
-                text: cut(warning.text, DETAIL_BYTES_MAX),
+                topic: truncate(warning.topic, NAME_BYTES_MAX),
+                text: truncate(warning.text, DETAIL_BYTES_MAX),
             },
             Event::Kept(pb::Kept {
                 attempt,
@@ -177,7 +181,7 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                 id: attempt_id("kept.attempt", m.attempt)?,
                 // Ignore invalid JSON, because rejecting this event would block the worker's later
                 // events.
-                seen: serde_json::from_str(&cut(m.seen_files, SEEN_FILES_BYTES_MAX))
+                seen: serde_json::from_str(&truncate(m.seen_files, SEEN_FILES_BYTES_MAX))
                     .unwrap_or_default(),
             },
             Event::Kept(m) if !m.packages.is_empty() => WorkerEvent::Imported {
@@ -186,7 +190,7 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                     .packages
                     .into_iter()
                     .take(PACKAGES_MAX)
-                    .map(|one| cut(one, NAME_BYTES_MAX))
+                    .map(|package| truncate(package, NAME_BYTES_MAX))
                     .collect(),
             },
             Event::Kept(m) => {
@@ -202,7 +206,7 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                     attempt_id("kept.attempt", m.attempt)?,
                     files.collect::<Result<_, _>>()?,
                     large.collect::<Result<_, _>>()?,
-                    notes.map(|note| cut(note, DETAIL_BYTES_MAX)).collect(),
+                    notes.map(|note| truncate(note, DETAIL_BYTES_MAX)).collect(),
                 )
             }
             Event::ImageResolved(m) => WorkerEvent::ImageResolved {
@@ -257,11 +261,12 @@ impl From<AttemptEnd> for pb::AttemptEnd {
             AttemptEnd::Stopped => End::Stopped(Plain {}),
             AttemptEnd::Failed { failure, detail } => End::Failed(attempt_end::Failed {
                 // The detail may quote long lines of a program's output.
-                detail: cut(detail, DETAIL_BYTES_MAX),
+                detail: truncate(detail, DETAIL_BYTES_MAX),
                 failure: Some(failure.into()),
             }),
             AttemptEnd::Lost(cause) => End::Lost(match cause {
-                // Only the leader decides that a job has ended.
+                // Only the leader decides that a pool's job has ended, so no worker sends
+                // `JobEnded`.
                 LostCause::WorkerGone | LostCause::JobEnded => attempt_end::LostCause::WorkerGone,
                 LostCause::Killed => attempt_end::LostCause::Killed,
                 LostCause::NotRunning => attempt_end::LostCause::NotRunning,

@@ -2,7 +2,7 @@
 
 use bonfire_domain::messages::order::{HealthCondition, HealthConditionKind};
 
-use super::{LABEL_BYTES_MAX, NAME_BYTES_MAX, SLOTS_MAX, WireError, check_max, cut, text};
+use super::{LABEL_BYTES_MAX, NAME_BYTES_MAX, SLOTS_MAX, WireError, check_max, text, truncate};
 use crate::pb;
 use crate::pb::trouble::Kind;
 
@@ -18,14 +18,16 @@ impl From<HealthCondition> for pb::Trouble {
         pb::Trouble {
             device: health_condition.device,
             kind: kind.into(),
-            text: cut(health_condition.text, LABEL_BYTES_MAX),
+            text: truncate(health_condition.text, LABEL_BYTES_MAX),
         }
     }
 }
 
-pub(super) fn health_conditions(all: Vec<pb::Trouble>) -> Result<Vec<HealthCondition>, WireError> {
-    check_max("status.troubles", all.len(), SLOTS_MAX)?;
-    all.into_iter().map(health_condition).collect()
+pub(super) fn health_conditions(
+    messages: Vec<pb::Trouble>,
+) -> Result<Vec<HealthCondition>, WireError> {
+    check_max("status.troubles", messages.len(), SLOTS_MAX)?;
+    messages.into_iter().map(health_condition).collect()
 }
 
 fn health_condition(m: pb::Trouble) -> Result<HealthCondition, WireError> {

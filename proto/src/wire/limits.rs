@@ -5,13 +5,13 @@ use bonfire_domain::spec::Limits;
 use crate::pb;
 
 impl From<Limits> for pb::Limits {
-    fn from(l: Limits) -> pb::Limits {
+    fn from(limits: Limits) -> pb::Limits {
         pb::Limits {
-            trials: l.trials.map(Option::unwrap_or_default),
-            time_ms: l.time_ms.map(Option::unwrap_or_default),
-            failed_trials: l.failed_trials.map(Option::unwrap_or_default),
-            epochs: l.epochs,
-            scheduler_max: l.scheduler_max,
+            trials: limits.trials.map(Option::unwrap_or_default),
+            time_ms: limits.time_ms.map(Option::unwrap_or_default),
+            failed_trials: limits.failed_trials.map(Option::unwrap_or_default),
+            epochs: limits.epochs,
+            scheduler_max: limits.scheduler_max,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Converts the progress of loading attempts, and the leases on preparing data.
+//! Converts the progress of attempts that are still loading. Also converts leases, through which
+//! the leader assigns the parts of preparing a dataset to workers.
 
 use bonfire_domain::leader::lease::{
     LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest, PARTS_MAX, RESULT_BYTES_MAX, STEPS_MAX,
@@ -9,9 +10,9 @@ use super::{WireError, attempt_id, check_max, digest, digest_bytes, text};
 use crate::pb;
 use crate::pb::lease_request::Action;
 
-/// Splits the loading attempts into those that prepare rows and the rest, because coordinators
-/// before version 0.3.0 show every attempt of the first list as preparing.
-pub(super) fn separate(all: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>) {
+/// Splits the loading attempts into two lists: those that prepare rows, and the rest. Coordinators
+/// before version 0.3.0 ignore `activity`, and show every attempt of the first list as preparing.
+pub(super) fn separate(attempts: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>) {
     let message = |loading: Loading| pb::Loading {
         attempt: Some(loading.id.into()),
         done: loading.done,
@@ -19,10 +20,10 @@ pub(super) fn separate(all: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>
         activity: loading.activity.name().to_owned(),
     };
     let is_preparing = |m: &pb::Loading| m.activity == Activity::PreparingRows.name();
-    all.into_iter().map(message).partition(is_preparing)
+    attempts.into_iter().map(message).partition(is_preparing)
 }
 
-/// Merges the two lists again. Skips activities that only newer workers know.
+/// The inverse of [`separate`]. Skips activities that only newer workers know.
 pub(super) fn join(
     preparing: Vec<pb::Loading>,
     others: Vec<pb::Loading>,

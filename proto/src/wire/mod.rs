@@ -32,8 +32,8 @@ use bytes::Bytes;
 
 use crate::pb;
 
-/// Maximum size of a message, except for replies of the control service, see
-/// [`DOCUMENT_BYTES_MAX`]. The largest ones contain a manifest.
+/// Maximum size of a message. The largest messages contain a manifest. Replies of the control
+/// service have the limit [`DOCUMENT_BYTES_MAX`] instead.
 pub const MESSAGE_BYTES_MAX: usize = MANIFEST_BYTES_MAX + (2 << 20);
 /// Maximum size of a JSON document.
 pub const DOCUMENT_BYTES_MAX: usize = 256 << 20;
@@ -60,9 +60,9 @@ pub const RUNNING_MAX: usize = 4 * SLOTS_MAX;
 pub const MEMBERS_MAX: usize = 1_024;
 /// Maximum number of events in a message.
 pub const EVENTS_MAX: usize = 4_096;
-/// Maximum number of metrics that are reported together with the objective, and maximum length of
-/// their names.
+/// Maximum number of metrics that are reported together with the objective.
 pub const METRICS_MAX: usize = 64;
+/// Maximum length of the name of such a metric.
 pub const METRIC_BYTES_MAX: usize = 256;
 /// Maximum number of chunks in a checkpoint.
 pub const CHUNKS_MAX: usize = 65_536;
@@ -101,12 +101,13 @@ fn required<T>(field: &'static str, value: Option<T>) -> Result<T, WireError> {
     value.ok_or_else(|| WireError::missing(field))
 }
 
+/// Checks the length of a received text.
 fn text(field: &'static str, value: String, bytes_max: usize) -> Result<String, WireError> {
     check_max(field, value.len(), bytes_max).map(|()| value)
 }
 
 /// Truncates a text before it is sent, because the receiver rejects a message with a longer text.
-fn cut(mut value: String, bytes_max: usize) -> String {
+fn truncate(mut value: String, bytes_max: usize) -> String {
     value.truncate(value.floor_char_boundary(bytes_max));
     value
 }
@@ -122,8 +123,9 @@ fn check_max(field: &'static str, value: usize, max: usize) -> Result<(), WireEr
     Ok(())
 }
 
-/// Checks the number of metrics and their names. Values may be infinite or NaN. NaN never meets a
-/// requirement, and infinity is compared like other numbers.
+/// Checks the number of metrics and the length of their names. Infinite values and NaN are allowed,
+/// because `search.require` handles them: NaN never meets a requirement, and infinity is compared
+/// like other numbers.
 fn check_metrics(
     field: &'static str,
     metrics: BTreeMap<String, f64>,

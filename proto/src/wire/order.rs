@@ -7,12 +7,12 @@ use bonfire_domain::messages::order::{
 use bonfire_domain::model::allocation::JobTime;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::spec::{AttemptLimits, Millis};
-use bonfire_domain::{Slot, SlotId, WorkerId};
+use bonfire_domain::{AttemptId, Slot, SlotId, WorkerId};
 
 use super::{
     CHUNKS_MAX, DETAIL_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, MEMBERS_MAX, NAME_BYTES_MAX,
     RUNNING_MAX, SLOTS_MAX, SPEC_BYTES_MAX, WireError, assignment, assignment_map, attempt_id,
-    check_max, cut, digest, digest_bytes, digest_or_none, text,
+    check_max, digest, digest_bytes, digest_or_none, text, truncate,
 };
 use crate::pb;
 use pb::to_worker::Message;
@@ -103,17 +103,13 @@ impl TryFrom<pb::Start> for StartOrder {
         let members = m.members.into_iter().map(TryInto::try_into);
         check_max("start.scattered", m.scattered.len(), SLOTS_MAX)?;
 
-        let slots = |m: &pb::start::Slots| -> Result<Vec<Slot>, WireError> {
-            check_max("start.scattered.slots", m.slots.len(), SLOTS_MAX)?;
-            let slots = m.slots.iter();
-            slots
-                .map(|slot| to_u16("start.scattered.slots", *slot).map(Slot))
-                .collect()
-        };
-
         Ok(StartOrder {
             id,
-            scattered: m.scattered.iter().map(slots).collect::<Result<_, _>>()?,
+            scattered: m
+                .scattered
+                .iter()
+                .map(scattered_slots)
+                .collect::<Result<_, _>>()?,
             label: text("start.label", m.label, NAME_BYTES_MAX)?,
             slot: Slot(slot),
             spec: text("start.spec_json", m.spec_json, SPEC_BYTES_MAX)?,
@@ -128,6 +124,15 @@ impl TryFrom<pb::Start> for StartOrder {
             lacks_value: m.lacks_value,
         })
     }
+}
+
+/// Converts the slots of a member whose slots are not adjacent.
+fn scattered_slots(m: &pb::start::Slots) -> Result<Vec<Slot>, WireError> {
+    check_max("start.scattered.slots", m.slots.len(), SLOTS_MAX)?;
+    m.slots
+        .iter()
+        .map(|slot| to_u16("start.scattered.slots", *slot).map(Slot))
+        .collect()
 }
 
 impl From<Member> for pb::Member {
@@ -216,7 +221,7 @@ pub(super) fn upload_again(m: pb::UploadAgain) -> Result<Order, WireError> {
     let chunks = m
         .chunks
         .iter()
-        .map(|c| digest("upload_again.chunks", c))
+        .map(|chunk| digest("upload_again.chunks", chunk))
         .collect::<Result<_, _>>()?;
     Ok(Order::UploadAgain { id, chunks })
 }
@@ -229,7 +234,9 @@ impl From<WorkerInfo> for pb::WorkerInfo {
             slots: info
                 .slots
                 .into_iter()
-                .map(|s| pb::SlotInfo { device: s.device })
+                .map(|slot| pb::SlotInfo {
+                    device: slot.device,
+                })
                 .collect(),
             labels: info.labels,
             memory_bytes: info.memory,
@@ -248,9 +255,9 @@ impl TryFrom<pb::WorkerInfo> for WorkerInfo {
             check_max("worker.labels.name", name.len(), NAME_BYTES_MAX)?;
             check_max("worker.labels.value", value.len(), LABEL_BYTES_MAX)?;
         }
-        let slots = m.slots.into_iter().map(|s| {
+        let slots = m.slots.into_iter().map(|slot| {
             Ok(SlotInfo {
-                device: text("worker.slots.device", s.device, NAME_BYTES_MAX)?,
+                device: text("worker.slots.device", slot.device, NAME_BYTES_MAX)?,
             })
         });
         Ok(WorkerInfo {
@@ -282,7 +289,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
                 .map(Into::into)
                 .collect(),
             disk_full: status.disk_full,
-            disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
+            disk_error: truncate(status.disk_error, DETAIL_BYTES_MAX),
             unstarted: status.unstarted.into_iter().map(Into::into).collect(),
             waiting_for_disk: status
                 .waiting_for_disk
@@ -308,26 +315,16 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
         check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
-        let uploading = m.uploading.into_iter().map(TryInto::try_into);
         check_max("status.unstarted", m.unstarted.len(), RUNNING_MAX)?;
-        let unstarted = m
-            .unstarted
-            .into_iter()
-            .map(|attempt| attempt_id("status.unstarted", Some(attempt)));
-
-        let waiting = m.waiting_for_disk;
-        check_max("status.waiting_for_disk", waiting.len(), RUNNING_MAX)?;
+        check_max(
+            "status.waiting_for_disk",
+            m.waiting_for_disk.len(),
+            RUNNING_MAX,
+        )?;
         check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
-        let waiting = waiting
-            .into_iter()
-            .map(|attempt| attempt_id("status.waiting_for_disk", Some(attempt)));
-        let unreachable = m.unreachable.into_iter().map(TryInto::try_into);
-        let attempts = m
-            .attempts
-            .into_iter()
-            .map(|attempt| attempt_id("status.attempts", Some(attempt)));
+
         Ok(WorkerStatus {
-            attempts: attempts.collect::<Result<_, _>>()?,
+            attempts: attempt_ids("status.attempts", m.attempts)?,
             leaving: m.leaving,
             first_unacknowledged: m.first_unacknowledged,
             replaces: m.replaces.map(WorkerId),
@@ -335,25 +332,31 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             job_time: m
                 .job_time
                 .map(|pb::JobTime { left_ms, total_ms }| JobTime { left_ms, total_ms }),
-            uploading: uploading.collect::<Result<_, _>>()?,
+            uploading: convert_all(m.uploading)?,
             health_conditions: super::health_condition::health_conditions(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
-            unstarted: unstarted.collect::<Result<_, _>>()?,
-            waiting_for_disk: waiting.collect::<Result<_, _>>()?,
-            unreachable: unreachable.collect::<Result<_, _>>()?,
-            listening: m
-                .listening
-                .into_iter()
-                .map(TryInto::try_into)
-                .collect::<Result<_, _>>()?,
-            gpus: m
-                .gpus
-                .into_iter()
-                .map(TryInto::try_into)
-                .collect::<Result<_, _>>()?,
+            unstarted: attempt_ids("status.unstarted", m.unstarted)?,
+            waiting_for_disk: attempt_ids("status.waiting_for_disk", m.waiting_for_disk)?,
+            unreachable: convert_all(m.unreachable)?,
+            listening: convert_all(m.listening)?,
+            gpus: convert_all(m.gpus)?,
         })
     }
+}
+
+fn attempt_ids(
+    field: &'static str,
+    attempts: Vec<pb::TrialAttempt>,
+) -> Result<Vec<AttemptId>, WireError> {
+    attempts
+        .into_iter()
+        .map(|attempt| attempt_id(field, Some(attempt)))
+        .collect()
+}
+
+fn convert_all<M, T: TryFrom<M, Error = WireError>>(messages: Vec<M>) -> Result<Vec<T>, WireError> {
+    messages.into_iter().map(T::try_from).collect()
 }
 
 impl From<Uploading> for pb::Uploading {
@@ -381,8 +384,8 @@ impl From<Unreachable> for pb::Unreachable {
     fn from(member: Unreachable) -> pb::Unreachable {
         pb::Unreachable {
             attempt: Some(member.id.into()),
-            address: cut(member.address, NAME_BYTES_MAX),
-            error: cut(member.error, NAME_BYTES_MAX),
+            address: truncate(member.address, NAME_BYTES_MAX),
+            error: truncate(member.error, NAME_BYTES_MAX),
         }
     }
 }
@@ -443,7 +446,7 @@ impl TryFrom<pb::Listening> for Listening {
         let known_members = m
             .known_members
             .into_iter()
-            .map(|n| to_u16("listening.known_members", n));
+            .map(|number| to_u16("listening.known_members", number));
         Ok(Listening {
             id,
             address: text("listening.address", m.address, NAME_BYTES_MAX)?,

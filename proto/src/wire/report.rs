@@ -5,7 +5,7 @@ use bonfire_domain::model::metric::{
 };
 use bonfire_domain::{Attempt, AttemptId, TrialId, WallMs};
 
-use super::{WireError, attempt_id, check_max, cut, text};
+use super::{WireError, attempt_id, check_max, text, truncate};
 use crate::pb;
 
 /// Maximum size of an encoded batch.
@@ -23,17 +23,17 @@ pub struct Ack {
 
 impl From<ReportBatch> for pb::ReportBatch {
     fn from(batch: ReportBatch) -> pb::ReportBatch {
-        let points = batch.points.into_iter().map(|p| pb::Point {
-            key: p.key,
-            step: p.step,
-            epoch: p.epoch,
-            value: p.value,
-            time_ms: p.time.0,
+        let points = batch.points.into_iter().map(|point| pb::Point {
+            key: point.key,
+            step: point.step,
+            epoch: point.epoch,
+            value: point.value,
+            time_ms: point.time.0,
         });
-        let logs = batch.logs.into_iter().map(|l| pb::LogLine {
-            time_ms: l.time.0,
-            // A prefix or a replaced character may have made the line too long.
-            text: cut(l.text, LOG_LINE_BYTES_MAX),
+        let logs = batch.logs.into_iter().map(|line| pb::LogLine {
+            time_ms: line.time.0,
+            // The line may have grown too long through an added prefix or a replaced character.
+            text: truncate(line.text, LOG_LINE_BYTES_MAX),
         });
 
         let trial = batch.trial;
@@ -59,19 +59,19 @@ impl TryFrom<pb::ReportBatch> for ReportBatch {
         check_max("report.points", m.points.len(), REPORT_POINTS_MAX)?;
         check_max("report.logs", m.logs.len(), REPORT_LINES_MAX)?;
 
-        let points = m.points.into_iter().map(|p| {
+        let points = m.points.into_iter().map(|point| {
             Ok(Point {
-                key: text("report.points.key", p.key, METRIC_NAME_BYTES_MAX)?,
-                step: p.step,
-                epoch: p.epoch,
-                value: p.value,
-                time: WallMs(p.time_ms),
+                key: text("report.points.key", point.key, METRIC_NAME_BYTES_MAX)?,
+                step: point.step,
+                epoch: point.epoch,
+                value: point.value,
+                time: WallMs(point.time_ms),
             })
         });
-        let logs = m.logs.into_iter().map(|l| {
+        let logs = m.logs.into_iter().map(|line| {
             Ok(LogLine {
-                time: WallMs(l.time_ms),
-                text: text("report.logs.text", l.text, LOG_LINE_BYTES_MAX)?,
+                time: WallMs(line.time_ms),
+                text: text("report.logs.text", line.text, LOG_LINE_BYTES_MAX)?,
             })
         });
 

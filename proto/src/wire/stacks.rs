@@ -2,10 +2,10 @@
 
 use bonfire_domain::messages::stacks::{ProcessStack, StacksReply};
 
-use super::{DETAIL_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, cut, text};
+use super::{DETAIL_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, text, truncate};
 use crate::pb;
 
-/// Maximum number of processes in an answer. Further ones are left out.
+/// Maximum number of processes in an answer. Further processes are left out.
 const PROCESSES_MAX: usize = 256;
 
 impl From<StacksReply> for pb::Stacks {
@@ -13,8 +13,8 @@ impl From<StacksReply> for pb::Stacks {
         let process = |process: ProcessStack| pb::stacks::Process {
             pid: process.pid,
             rank: process.rank,
-            command: cut(process.command, NAME_BYTES_MAX),
-            stack: cut(process.stack, DETAIL_BYTES_MAX),
+            command: truncate(process.command, NAME_BYTES_MAX),
+            stack: truncate(process.stack, DETAIL_BYTES_MAX),
         };
         let processes = reply.processes.into_iter().take(PROCESSES_MAX);
         pb::Stacks {

@@ -41,16 +41,16 @@ impl DataFolder {
 
         let ownership = lock_folder(&path)?;
         // The path must be absolute, because programs have a different working directory.
-        let spool = std::path::absolute(path.join("spool")).map_err(failed_at(path.clone()))?;
+        let spool = std::path::absolute(path.join("spool")).map_err(disk_error_at(path.clone()))?;
         kill_leftovers(&spool);
         if config.accounts {
             kill_leftovers(&spool.with_file_name(super::load::ACCOUNTS));
         }
 
         make_private(&path)?;
-        install_module(&path).map_err(failed_at(path.join("python")))?;
-        let cache = Cache::open(&path.join("cache"), config.cache_bytes_max);
-        let cache = cache.map_err(failed_at(path.join("cache")))?;
+        install_module(&path).map_err(disk_error_at(path.join("python")))?;
+        let cache = Cache::open(&path.join("cache"), config.cache_bytes_max)
+            .map_err(disk_error_at(path.join("cache")))?;
 
         Ok(DataFolder {
             path,
@@ -61,8 +61,8 @@ impl DataFolder {
         })
     }
 
-    /// Returns the results that an earlier worker has left unsent. If there are none, sets aside
-    /// the outputs of that worker's attempts.
+    /// Returns the results that an earlier worker has left unsent. If there are none, clears
+    /// `spool`: the outputs of that worker's attempts move to `outputs`, to be stored later.
     pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
         let unsent = self.unsent_file.read();
         if unsent.is_none() {
@@ -72,10 +72,10 @@ impl DataFolder {
         Ok(unsent)
     }
 
-    /// See [`replace_owner`].
+    /// Writes the worker's id into the lock file, and returns the previous id.
     pub fn replace_owner(&mut self, worker: WorkerId) -> Result<Option<WorkerId>, WorkerError> {
         replace_owner(self.ownership.lock_file(), worker)
-            .map_err(failed_at(self.path.join(LOCK_FILE)))
+            .map_err(disk_error_at(self.path.join(LOCK_FILE)))
     }
 }
 
@@ -88,10 +88,11 @@ pub fn worker_without_leftovers(dir: &Path) -> Option<WorkerId> {
         .parse()
         .ok()?;
     let spool = std::path::absolute(dir.join("spool")).ok()?;
-    marked(&spool).is_empty().then_some(WorkerId(id))
+    let leftover_processes = marked(&spool);
+    leftover_processes.is_empty().then_some(WorkerId(id))
 }
 
-fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
+fn disk_error_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
     |source| WorkerError::Disk { path, source }
 }
 
@@ -108,15 +109,17 @@ fn open_to_accounts(dir: &Path) -> io::Result<()> {
         .mode(0o711)
         .create(&parent)?;
 
-    for above in parent.canonicalize()?.ancestors() {
-        let found = above.metadata()?;
+    for ancestor in parent.canonicalize()?.ancestors() {
+        let metadata = ancestor.metadata()?;
+        let mode = metadata.mode();
         // In a folder such as /tmp, the sticky bit protects the entries.
-        let is_open =
-            found.mode() & 0o022 != 0 && (found.mode() & 0o1000 == 0 || above.starts_with(dir));
-        if found.uid() != 0 || is_open || found.mode() & 0o001 == 0 {
+        let is_protected = mode & 0o1000 != 0 && !ancestor.starts_with(dir);
+        let others_can_change = mode & 0o022 != 0 && !is_protected;
+        let others_can_traverse = mode & 0o001 != 0;
+        if metadata.uid() != 0 || others_can_change || !others_can_traverse {
             return Err(io::Error::other(format!(
                 "{} must belong to root, and others must be able to pass through it, but not to change it: use chmod 711, or another --data",
-                above.display()
+                ancestor.display()
             )));
         }
     }

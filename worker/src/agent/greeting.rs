@@ -1,5 +1,6 @@
 //! How the worker describes itself to the coordinator.
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -14,7 +15,8 @@ use bonfire_runtime::machine::{cores, host_name, memory};
 use crate::config::WorkerConfig;
 use crate::gpus::{self, Gpu};
 
-/// The description with which the worker registers. Reads the running binary, so call it only once.
+/// The description with which the worker registers. Call it only once, because it reads the file of
+/// the running binary.
 pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {
     let slot = |device: &str| SlotInfo {
         device: device.to_owned(),
@@ -26,44 +28,39 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
 
     let mut labels = gpus::labels(gpus);
     if config.programs {
-        static VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
-        labels.extend(VERSION.clone().map(|version| (PYTHON.to_owned(), version)));
-        static OWN: LazyLock<Platform> = LazyLock::new(platform);
-        labels.insert(PLATFORM.to_owned(), OWN.to_string());
+        static PYTHON_VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
+        if let Some(version) = PYTHON_VERSION.clone() {
+            labels.insert(PYTHON.to_owned(), version);
+        }
+        static OWN_PLATFORM: LazyLock<Platform> = LazyLock::new(platform);
+        labels.insert(PLATFORM.to_owned(), OWN_PLATFORM.to_string());
     }
 
     labels.extend(config.labels.clone());
     labels.remove(ACCOUNTS);
-    labels.extend(
-        config
-            .accounts
-            .then(|| (ACCOUNTS.to_owned(), "yes".to_owned())),
-    );
-
-    if !config.shared.is_empty() {
-        // Resolve symbolic links, as clients do. A path whose disk is not mounted yet is used as
-        // given.
-        let paths = config.shared.iter().map(|path| {
-            path.canonicalize()
-                .as_ref()
-                .unwrap_or(path)
-                .display()
-                .to_string()
-        });
-        labels.insert(
-            SHARED.to_owned(),
-            paths.into_iter().collect::<Vec<_>>().join(":"),
-        );
+    if config.accounts {
+        labels.insert(ACCOUNTS.to_owned(), "yes".to_owned());
     }
 
-    let runs_programs = if config.programs { "yes" } else { "no" };
-    let models = bonfire_engine::registered().into_iter();
-    labels.extend(models.map(|name| (model_label(&name), "yes".to_owned())));
+    if !config.shared.is_empty() {
+        let paths: Vec<String> = config
+            .shared
+            .iter()
+            .map(|path| resolve_symlinks(path))
+            .collect();
+        labels.insert(SHARED.to_owned(), paths.join(":"));
+    }
+
+    for model in bonfire_engine::registered() {
+        labels.insert(model_label(&model), "yes".to_owned());
+    }
     if bonfire_engine::HAS_TORCH {
         labels.insert(TORCH.to_owned(), "yes".to_owned());
     }
 
+    let runs_programs = if config.programs { "yes" } else { "no" };
     labels.insert(PROGRAMS.to_owned(), runs_programs.to_owned());
+
     WorkerInfo {
         worker,
         name: name(config, worker),
@@ -73,6 +70,15 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
         version: env!("CARGO_PKG_VERSION").to_owned(),
         numerics: bonfire_engine::numerics_class(),
     }
+}
+
+/// Resolves symbolic links, as clients do. A path whose disk is not mounted yet is used as given.
+fn resolve_symlinks(path: &Path) -> String {
+    path.canonicalize()
+        .as_deref()
+        .unwrap_or(path)
+        .display()
+        .to_string()
 }
 
 pub fn name(config: &WorkerConfig, worker: WorkerId) -> String {

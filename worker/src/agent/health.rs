@@ -24,23 +24,25 @@ use self::gpu::{GpuOccupancy, decide_health_condition, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
-use crate::gpus::{Found, GpuMonitor, reload_library};
+use crate::gpus::{DiscoveredGpus, GpuMonitor, reload_library};
 
 /// Time between two readings of a GPU whose memory is being released.
-const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DRIVER_IS_BACK: &str =
     "the driver works now; the worker offers its GPUs as soon as it runs no trial";
 
 /// The health of this worker. Only the `async` methods wait for a driver or a process.
 pub(super) struct Health {
     pub monitor: GpuMonitor,
+    /// The operator's health check command, if one is configured.
     check: Option<Check>,
     engine: Arc<EngineWatch>,
     /// The occupancy of each GPU, keyed by the GPU's name in the fleet.
-    usage: Mutex<BTreeMap<String, GpuOccupancy>>,
+    occupancy: Mutex<BTreeMap<String, GpuOccupancy>>,
+    /// The percentage of a GPU's memory that other processes may use.
     used_percent_max: u64,
     driver: Arc<Mutex<Driver>>,
-    /// Set only if no other worker or program uses the shared memory.
+    /// Set only if `/dev/shm` belongs to this worker alone, as in its own pod.
     shared_memory: Option<Mutex<SharedMemory>>,
     shutdown: CancellationToken,
     _driver_task: AbortOnDropHandle<()>,
@@ -56,35 +58,35 @@ impl Health {
     /// `spool`: the folder for temporary files of attempts.
     pub fn start(
         config: &WorkerConfig,
-        found: &Found,
+        discovery: &DiscoveredGpus,
         spool: &Path,
         shutdown: CancellationToken,
     ) -> Result<Health, WorkerError> {
         let driver = Arc::new(Mutex::new(Driver {
-            error: found.driver_error.clone(),
+            error: discovery.driver_error.clone(),
             has_more_gpus: false,
         }));
         let shared = Arc::clone(&driver);
-        let at_start = found.clone();
+        let at_start = discovery.clone();
         let driver_task = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_error = |error: Option<String>| lock(&shared).error = error;
-            at_start.wait_for_more(on_error).await;
+            at_start.wait_for_new_gpu(on_error).await;
             *lock(&shared) = Driver {
                 error: at_start.driver_error.map(|_| DRIVER_IS_BACK.to_owned()),
                 has_more_gpus: true,
             };
         }));
 
-        let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
+        let devices = discovery.gpus.iter().map(|gpu| gpu.device.clone());
         let watch = |folder| Mutex::new(SharedMemory::new(folder, machine::memory() / 4));
         let (engine, engine_task) = EngineWatch::start(spool);
         Ok(Health {
             shared_memory: machine::pod::own_shared_memory().map(watch),
             engine,
             used_percent_max: used_percent_max(),
-            monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
+            monitor: GpuMonitor::start(&discovery.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
-            usage: Mutex::new(
+            occupancy: Mutex::new(
                 devices
                     .map(|device| (device, GpuOccupancy::Unused))
                     .collect(),
@@ -98,30 +100,39 @@ impl Health {
 
     /// All currently known health conditions of the machine and its GPUs.
     pub fn health_conditions(&self) -> Vec<HealthCondition> {
-        let driver = lock(&self.driver).error.clone();
-        let driver = driver.map(|text| (HealthConditionKind::NoDriver, text));
+        let driver = lock(&self.driver)
+            .error
+            .clone()
+            .map(|text| (HealthConditionKind::NoDriver, text));
         let check = self.check.as_ref().and_then(Check::health_condition);
-        let crowded = self
-            .crowded()
+        let shared_memory_problem = self
+            .shared_memory_problem()
             .map(|text| (HealthConditionKind::Occupied, text));
         let engine = self
             .engine
             .problem()
             .map(|text| (HealthConditionKind::NoEngine, text));
-        let of_machine = [driver, check, crowded, engine]
+        let mut conditions: Vec<HealthCondition> = [driver, check, shared_memory_problem, engine]
             .into_iter()
             .flatten()
-            .map(|found| (None, found));
+            .map(|(kind, text)| HealthCondition {
+                device: None,
+                kind,
+                text,
+            })
+            .collect();
 
-        let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
-        let of_gpus = devices.into_iter().filter_map(|device| {
-            let found = self.of_gpu(&device)?;
-            Some((Some(device), found))
-        });
-
-        let all = of_machine.chain(of_gpus);
-        all.map(|(device, (kind, text))| HealthCondition { device, kind, text })
-            .collect()
+        let devices: Vec<String> = lock(&self.occupancy).keys().cloned().collect();
+        for device in devices {
+            if let Some((kind, text)) = self.gpu_condition(&device) {
+                conditions.push(HealthCondition {
+                    device: Some(device),
+                    kind,
+                    text,
+                });
+            }
+        }
+        conditions
     }
 
     /// Whether restarting the worker would discover GPUs, or facts about GPUs, that it does not
@@ -132,11 +143,11 @@ impl Health {
 
     /// Records which GPUs this worker is using.
     pub fn note_use(&self, is_used: impl Fn(&String) -> bool) {
-        for (device, usage) in lock(&self.usage).iter_mut() {
-            match (is_used(device), *usage) {
-                (true, _) => *usage = GpuOccupancy::Running,
+        for (device, occupancy) in lock(&self.occupancy).iter_mut() {
+            match (is_used(device), *occupancy) {
+                (true, _) => *occupancy = GpuOccupancy::Running,
                 (false, GpuOccupancy::Running) => {
-                    *usage = GpuOccupancy::Freed(Instant::now());
+                    *occupancy = GpuOccupancy::Freed(Instant::now());
                     self.monitor.ask(device);
                 }
                 (false, _) => {}
@@ -151,7 +162,7 @@ impl Health {
         }
     }
 
-    fn crowded(&self) -> Option<String> {
+    fn shared_memory_problem(&self) -> Option<String> {
         let is_crowded = lock(self.shared_memory.as_ref()?).is_crowded;
         is_crowded.then(|| CROWDED.to_owned())
     }
@@ -167,13 +178,13 @@ impl Health {
 
         let is_ready = |memory: &Mutex<SharedMemory>| lock(memory).prepare_start();
         while !self.shared_memory.as_ref().is_none_or(is_ready) {
-            tokio::time::sleep(RELEASE_INTERVAL).await;
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
-        if let Some(problem) = self.crowded() {
+        if let Some(problem) = self.shared_memory_problem() {
             return Some(problem);
         }
 
-        self.look_at(devices).await
+        self.check_gpus(devices).await
     }
 
     /// The container engine for a trial with an image, or the reason why the trial must not start.
@@ -188,7 +199,7 @@ impl Health {
         self: &Arc<Self>,
         devices: Vec<String>,
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
-        if self.check.is_none() && devices.is_empty() && !self.engine.is_wanted() {
+        if self.check.is_none() && devices.is_empty() && !self.engine.is_needed() {
             return None;
         }
 
@@ -197,59 +208,67 @@ impl Health {
         }
 
         // Request the check immediately, so that the next attempt already waits for its result.
-        self.check.iter().for_each(Check::ask);
+        if let Some(check) = &self.check {
+            check.request();
+        }
+
         let health = Arc::clone(self);
         Some(async move {
-            let look = async {
-                if health.engine.is_wanted() {
+            let diagnose = async {
+                if health.engine.is_needed() {
                     let _ = health.engine().await;
                 }
                 health.before_start(&devices).await
             };
-            health.shutdown.run_until_cancelled(look).await;
+            health.shutdown.run_until_cancelled(diagnose).await;
         })
     }
 
     /// Stops the health check if it is running.
     pub fn stop(&self) {
-        self.check.iter().for_each(Check::stop);
+        if let Some(check) = &self.check {
+            check.stop();
+        }
     }
 
-    async fn look_at(&self, devices: &[String]) -> Option<String> {
+    async fn check_gpus(&self, devices: &[String]) -> Option<String> {
         loop {
-            self.monitor.read_again(devices).await;
-            let mut is_open = false;
+            self.monitor.refresh_readings(devices).await;
+            let mut is_checking = false;
             for device in devices {
-                match self.of_gpu(device) {
-                    Some((HealthConditionKind::Checking, _)) => is_open = true,
+                match self.gpu_condition(device) {
+                    Some((HealthConditionKind::Checking, _)) => is_checking = true,
                     Some((_, text)) => return Some(format!("{device}: {text}")),
                     None => {}
                 }
             }
-            if !is_open {
+            if !is_checking {
                 return None;
             }
-            tokio::time::sleep(RELEASE_INTERVAL).await;
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
     }
 
-    fn of_gpu(&self, device: &str) -> Option<(HealthConditionKind, String)> {
-        let usage = *lock(&self.usage).get(device)?;
+    fn gpu_condition(&self, device: &str) -> Option<(HealthConditionKind, String)> {
+        let occupancy = *lock(&self.occupancy).get(device)?;
         let answer = self.monitor.answer(device);
-        decide_health_condition(answer.as_ref(), usage, self.used_percent_max)
+        decide_health_condition(answer.as_ref(), occupancy, self.used_percent_max)
     }
 }
 
 /// Logs the health conditions that have appeared or cleared. A change of only a condition's text is
 /// not logged.
 pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
-    let is_missing = |one: &HealthCondition, others: &[HealthCondition]| {
-        let is_same =
-            |other: &HealthCondition| other.device == one.device && other.kind == one.kind;
-        one.kind != HealthConditionKind::Checking && !others.iter().any(is_same)
+    let is_missing = |condition: &HealthCondition, others: &[HealthCondition]| {
+        let is_same = |other: &HealthCondition| {
+            other.device == condition.device && other.kind == condition.kind
+        };
+        condition.kind != HealthConditionKind::Checking && !others.iter().any(is_same)
     };
 
-    for HealthCondition { device, kind, text } in now.iter().filter(|one| is_missing(one, before)) {
+    for HealthCondition { device, kind, text } in
+        now.iter().filter(|condition| is_missing(condition, before))
+    {
         let place = device.as_deref().unwrap_or("this worker");
         match kind {
             HealthConditionKind::NoDriver => tracing::warn!("{text}"),
@@ -260,7 +279,9 @@ pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
         }
     }
 
-    for HealthCondition { device, text, .. } in before.iter().filter(|one| is_missing(one, now)) {
+    for HealthCondition { device, text, .. } in
+        before.iter().filter(|condition| is_missing(condition, now))
+    {
         let place = device.as_deref().unwrap_or("this worker");
         tracing::info!("{place} no longer has this trouble: {text}");
     }

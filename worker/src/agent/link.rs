@@ -54,7 +54,7 @@ pub struct Link {
     outgoing: mpsc::Sender<FromWorker>,
     pub events: mpsc::Receiver<LinkEvent>,
     pub upstream: watch::Receiver<Option<Upstream>>,
-    /// What the worker runs, for the next hello message.
+    /// What the worker runs. Each new stream begins with a hello message that contains this status.
     status: Arc<Mutex<WorkerStatus>>,
     _task: AbortOnDropHandle<()>,
 }
@@ -95,7 +95,7 @@ impl Link {
     }
 
     /// Whether the outgoing queue has space for another message.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.outgoing.capacity() > 0
     }
 
@@ -148,12 +148,12 @@ struct ControlTask {
 
 impl ControlTask {
     async fn run(mut self, mut to_send: mpsc::Receiver<FromWorker>) {
-        let mut last_logged = String::new();
+        let mut last_logged_reason = String::new();
         loop {
             let reason = match self.open().await {
                 Ok((sender, receiver)) => {
                     self.backoff.reset();
-                    last_logged.clear();
+                    last_logged_reason.clear();
                     // Drop the messages that were queued for the previous stream. The session
                     // resends them.
                     while to_send.try_recv().is_ok() {}
@@ -178,10 +178,12 @@ impl ControlTask {
                     let refused = LinkEvent::Refused {
                         reason: reason.clone(),
                     };
-                    if reason != last_logged && self.event_sender.send(refused).await.is_err() {
+                    if reason != last_logged_reason
+                        && self.event_sender.send(refused).await.is_err()
+                    {
                         return;
                     }
-                    last_logged.clone_from(&reason); // the agent logs it
+                    last_logged_reason.clone_from(&reason); // the agent logs the refusal
                     reason
                 }
                 Err(error @ ClientError::Unreachable { .. }) => {
@@ -190,9 +192,9 @@ impl ControlTask {
                 Err(error) => error.to_string(),
             };
 
-            if reason != last_logged {
+            if reason != last_logged_reason {
                 tracing::warn!(reason, "not connected to a coordinator; trying again");
-                last_logged = reason;
+                last_logged_reason = reason;
             }
 
             tokio::time::sleep(self.backoff.pause()).await;
@@ -221,7 +223,8 @@ impl ControlTask {
         Ok(stream)
     }
 
-    /// Transfers messages in both directions until the stream ends; `None` if the agent has ended.
+    /// Transfers messages in both directions until the stream ends. Returns why the stream has
+    /// ended, or `None` if the agent has ended.
     async fn transfer(
         &mut self,
         sender: SessionSender,
@@ -276,17 +279,17 @@ impl ControlTask {
 pub struct SharedReports {
     reports: Arc<Mutex<Reports>>,
     /// Signals that there are batches to send.
-    has_batches: Arc<Notify>,
+    batches_ready: Arc<Notify>,
     /// Signals that the coordinator has stored batches.
-    has_stored: Arc<Notify>,
+    batches_stored: Arc<Notify>,
 }
 
 impl SharedReports {
     pub fn new(bytes_max: u64) -> SharedReports {
         SharedReports {
             reports: Arc::new(Mutex::new(Reports::new(bytes_max))),
-            has_batches: Arc::default(),
-            has_stored: Arc::default(),
+            batches_ready: Arc::default(),
+            batches_stored: Arc::default(),
         }
     }
 
@@ -294,15 +297,15 @@ impl SharedReports {
         action(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Completes all batches and sends them.
+    /// Closes all open batches, and wakes the task that sends them.
     pub fn flush(&self) {
         self.with(Reports::close_batches);
-        self.has_batches.notify_one();
+        self.batches_ready.notify_one();
     }
 
     /// Waits until the coordinator has stored more batches since the last call.
     pub async fn wait_stored(&self) {
-        self.has_stored.notified().await;
+        self.batches_stored.notified().await;
     }
 
     fn next_from(&self, position: u64) -> Option<(u64, ReportBatch)> {
@@ -311,13 +314,13 @@ impl SharedReports {
 
     fn acknowledge(&self, id: AttemptId, sequence: u64) {
         self.with(|reports| reports.acknowledge(id, sequence));
-        self.has_stored.notify_one();
+        self.batches_stored.notify_one();
     }
 
     /// Sends all reports to the coordinator. Returns when the worker is shutting down.
     pub async fn run(self, mut upstream: watch::Receiver<Option<Upstream>>, seed: u64) {
         let mut backoff = Backoff::for_network(seed);
-        let mut last_logged = String::new();
+        let mut last_logged_reason = String::new();
         loop {
             let Some(coordinator) = current_coordinator(&mut upstream).await else {
                 return;
@@ -329,7 +332,7 @@ impl SharedReports {
                         backoff.reset();
                         tokio::select! {
                             error = self.send_all(sender) => error,
-                            error = self.receive_all(receiver) => error,
+                            error = self.receive_acknowledgements(receiver) => error,
                         }
                     }
                     Err(error) => error,
@@ -341,12 +344,12 @@ impl SharedReports {
                 () = coordinator_left(upstream.clone()) => continue,
             };
             let reason = error.to_string();
-            if reason != last_logged {
+            if reason != last_logged_reason {
                 tracing::warn!(
                     reason,
                     "cannot send metrics and logs; they are kept until the coordinator stores them"
                 );
-                last_logged = reason;
+                last_logged_reason = reason;
             }
 
             tokio::time::sleep(backoff.pause()).await;
@@ -365,12 +368,12 @@ impl SharedReports {
                     }
                     position = next;
                 }
-                None => self.has_batches.notified().await,
+                None => self.batches_ready.notified().await,
             }
         }
     }
 
-    async fn receive_all(&self, mut receiver: ReportReceiver) -> ClientError {
+    async fn receive_acknowledgements(&self, mut receiver: ReportReceiver) -> ClientError {
         loop {
             match receiver.next().await {
                 Ok(Some(ack)) => {
@@ -402,8 +405,8 @@ pub async fn current_coordinator(
 /// coordinator may hang.
 pub async fn coordinator_left(mut upstream: watch::Receiver<Option<Upstream>>) {
     if let Some(first) = current_coordinator(&mut upstream).await {
-        let is_other = |now: &Upstream| now.fleet.address() != first.fleet.address();
-        let moved = upstream.wait_for(|now| now.as_ref().is_some_and(is_other));
+        let is_other = |current: &Upstream| current.fleet.address() != first.fleet.address();
+        let moved = upstream.wait_for(|current| current.as_ref().is_some_and(is_other));
         if moved.await.is_ok() {
             return;
         }

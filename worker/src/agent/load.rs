@@ -40,11 +40,12 @@ use super::blobs::on_cache;
 use super::blobs::server::BlobServer;
 use super::outputs::{LockedTrialFolder, OutputStorage};
 use super::proxy::Proxy;
+use super::run_as::RunAs;
 use crate::gpus::Gpu;
 
 pub use accounts::{ACCOUNTS, Loaders};
 pub use data_files::DataFiles;
-pub use progress::{LoadProgress, Stage};
+pub use progress::{LoadProgress, Stage, StageStatus};
 
 /// Requests of the loader to the agent.
 pub enum LoaderRequest {
@@ -100,7 +101,7 @@ pub struct Loader {
     pub fetcher: BlobFetcher,
     /// The permissions with which all code must run that touches the files of this loader's
     /// attempts.
-    pub rights: super::rights::Rights,
+    pub run_as: RunAs,
     /// The progress of the attempt for which this clone loads.
     pub progress: LoadProgress,
     host: Host,
@@ -108,8 +109,8 @@ pub struct Loader {
     /// The prepared datasets, by the key of their preparation.
     prepared: Arc<Mutex<BTreeMap<Digest, Arc<PreparedData>>>>,
     /// Blobs that an executor needed, but of which the fleet had no intact copy.
-    gone: Arc<Mutex<BTreeSet<Digest>>>,
-    folders: FolderLocks,
+    missing_blobs: Arc<Mutex<BTreeSet<Digest>>>,
+    folder_locks: FolderLocks,
     files: Arc<SharedFiles>,
 }
 
@@ -134,12 +135,12 @@ impl Loader {
             files: Arc::new(SharedFiles::new(fetcher.clone())),
             fetcher,
             progress: LoadProgress::default(),
-            rights: Default::default(),
+            run_as: Default::default(),
             host,
             agent,
             prepared: Arc::default(),
-            gone: Arc::default(),
-            folders: Arc::default(),
+            missing_blobs: Arc::default(),
+            folder_locks: Arc::default(),
         }
     }
 
@@ -192,30 +193,29 @@ impl Loader {
             None => None,
         };
 
-        // Programs read the original files.
-        let (data, mut blob_server) = match order.dataset.filter(|_| program.is_none()) {
-            Some(version) => self.load_rows(&order, spec, version, &mut pins).await?,
-            None => (Vec::new(), None),
+        // Only built-in models need prepared rows. Programs read the dataset's original files.
+        let (data, mut blob_server) = match order.dataset {
+            Some(version) if program.is_none() => {
+                self.load_rows(&order, spec, version, &mut pins).await?
+            }
+            _ => (Vec::new(), None),
         };
 
-        if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
-            program.blobs = Some(
-                blob_server
-                    .insert(self.start_blob_server(Some(order.id))?)
-                    .socket
-                    .clone(),
-            );
+        if order.members.len() > 1
+            && let Some(program) = &mut program
+        {
+            let server = self.start_blob_server(Some(order.id))?;
+            program.blobs = Some(server.socket.clone());
+            blob_server = Some(server);
         }
 
         let mut folder = None;
         if let Some((local, program)) = program.as_mut().zip(spec.program.as_ref()) {
-            let taken = self
-                .take_folder(&order, program)
-                .await
-                .map_err(|e| failed(Failure::Io, format!("cannot create the folders: {e}")))?;
-            local
-                .trial_dir
-                .clone_from(&folder.insert(taken).folder.trial);
+            let locked = self.take_folder(&order, program).await.map_err(|error| {
+                failed(Failure::Io, format!("cannot create the folders: {error}"))
+            })?;
+            local.trial_dir.clone_from(&locked.folder.trial);
+            folder = Some(locked);
         }
 
         let spool = self.spool_of(&order);
@@ -244,11 +244,11 @@ impl Loader {
             .fetcher
             .call(|coordinator| async move { coordinator.fleet.fetch_dataset(version).await })
             .await
-            .map_err(|e| failed(Failure::Io, e))?;
-        let manifest: DatasetManifest = serde_json::from_str(&text).map_err(|e| {
+            .map_err(|error| failed(Failure::Io, error))?;
+        let manifest: DatasetManifest = serde_json::from_str(&text).map_err(|error| {
             failed(
                 Failure::Io,
-                format!("the manifest of the dataset is invalid: {e}"),
+                format!("the manifest of the dataset is invalid: {error}"),
             )
         })?;
         Ok((text, manifest.files))
@@ -273,7 +273,10 @@ impl Loader {
         );
         let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
         self.download(Activity::DownloadingData, &blobs).await?;
-        Ok(blobs.into_iter().map(|b| self.local_blob(b)).collect())
+        Ok(blobs
+            .into_iter()
+            .map(|blob| self.local_blob(blob))
+            .collect())
     }
 
     /// Downloads blobs into the cache, and reports the progress.
@@ -290,24 +293,32 @@ impl Loader {
     }
 
     /// Frees cache space for the files and pins them, if they fit. Returns whether they fit.
-    async fn claim(&self, files: &[DatasetFile], pins: &mut Vec<Pin>) -> Result<bool, AttemptEnd> {
+    async fn try_reserve_cache(
+        &self,
+        files: &[DatasetFile],
+        pins: &mut Vec<Pin>,
+    ) -> Result<bool, AttemptEnd> {
         let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
         let pin = on_cache(&self.fetcher.cache, move |cache| cache.claim(&blobs)).await?;
-        Ok(pin.map(|pin| pins.push(pin)).is_some())
+        let fits = pin.is_some();
+        if let Some(pin) = pin {
+            pins.push(pin);
+        }
+        Ok(fits)
     }
 
-    /// Starts the server that transfers blobs for an executor. `claimant` is the attempt, if the
-    /// server uploads parts of that attempt's shared checkpoints.
+    /// Starts the server that transfers blobs for an executor. `claimant` is the attempt, if it has
+    /// several members that each upload their part of a checkpoint through such a server.
     fn start_blob_server(&self, claimant: Option<AttemptId>) -> Result<BlobServer, AttemptEnd> {
         let spool = self.host.spool.clone();
-        let gone = Arc::clone(&self.gone);
+        let missing_blobs = Arc::clone(&self.missing_blobs);
         let progress = self.progress.clone();
         let mut fetcher = self.fetcher.with_progress(move |_| progress.touch());
         fetcher.claimant = claimant;
-        BlobServer::start(fetcher, spool, gone).map_err(|e| {
+        BlobServer::start(fetcher, spool, missing_blobs).map_err(|error| {
             failed(
                 Failure::Io,
-                format!("cannot open a socket for the executor: {e}"),
+                format!("cannot open a socket for the executor: {error}"),
             )
         })
     }
@@ -325,8 +336,8 @@ fn total_bytes(files: &[DatasetFile]) -> u64 {
 }
 
 fn read_manifest(json: &str) -> Result<PreparedManifest, AttemptEnd> {
-    serde_json::from_str(json).map_err(|e| {
-        let text = format!("the manifest of the prepared data is invalid: {e}");
+    serde_json::from_str(json).map_err(|error| {
+        let text = format!("the manifest of the prepared data is invalid: {error}");
         failed(Failure::Io, text)
     })
 }

@@ -2,7 +2,8 @@
 //! ([`bonfire_domain::session`]), and carries out the actions that the state machine returns.
 //!
 //! The loop never waits for a process or a coordinator. It waits for the disk only to write the
-//! file of unsent results.
+//! file of unsent results, from which the next worker in the data folder sends what this worker
+//! could not.
 
 mod start;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bonfire_domain::messages::order::{HealthCondition, Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::messages::stacks::StacksReply;
-use bonfire_domain::model::allocation::{Departure, Lifetime};
+use bonfire_domain::model::allocation::{ExitReason, Lifetime};
 use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::session::{Session, SessionAction, SessionInput};
 use bonfire_domain::{AttemptId, WorkerId};
@@ -30,7 +31,7 @@ use super::greeting;
 use super::health::{self, Health};
 use super::link::event_queue::EventQueue;
 use super::link::{Link, LinkEvent, SharedReports};
-use super::load::LoaderRequest;
+use super::load::{Loader, LoaderRequest};
 use super::slot::SlotEvents;
 use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
@@ -70,26 +71,26 @@ pub async fn run(
         };
 
         config.name = Some(greeting::name(&config, worker));
-        let find = gpus::find(&config.gpus, &kernels);
-        let Some(found) = shutdown.run_until_cancelled(find).await else {
+        let discover = gpus::find(&config.gpus, &kernels);
+        let Some(discovery) = shutdown.run_until_cancelled(discover).await else {
             return Ok(WorkerEnd::Drained);
         };
 
-        let found = found.map_err(WorkerError::Refused)?;
-        gpus::log(&found.gpus);
+        let discovery = discovery.map_err(WorkerError::Refused)?;
+        gpus::log(&discovery.gpus);
 
         let leave = shutdown.child_token();
-        let health = Health::start(&config, &found, &folder.spool, leave.clone())?;
+        let health = Health::start(&config, &discovery, &folder.spool, leave.clone())?;
         let info = match &unsent {
             Some(unsent) => unsent.info.clone(),
-            None => greeting::worker_info(&config, worker, &found.gpus),
+            None => greeting::worker_info(&config, worker, &discovery.gpus),
         };
 
         let (mut agent, mut inputs) = Agent::start(
             &config,
             info,
             &mut folder,
-            found.gpus,
+            discovery.gpus,
             health,
             unsent.is_some(),
         )?;
@@ -109,11 +110,12 @@ pub async fn run(
         if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
             for loader in agent.supervisors.loaders.all().cloned().collect::<Vec<_>>() {
                 let outputs = loader.outputs();
-                let patience = config.drain_max;
+                let timeout = config.drain_max;
+                // If the account cannot be used, its files stay on the disk.
                 let _ = loader
-                    .rights
-                    .run(async move { outputs.finish(patience).await })
-                    .await; // otherwise the files stay
+                    .run_as
+                    .run(async move { outputs.finish(timeout).await })
+                    .await;
             }
         }
 
@@ -131,12 +133,19 @@ struct Inputs {
     loader_requests: mpsc::Receiver<LoaderRequest>,
 }
 
+/// Identifies the state of the results. When this changes, the file of unsent results is outdated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ResultsVersion {
+    /// The sequence number of the next event.
+    next_sequence: u64,
+    running_attempts: usize,
+}
+
 struct Agent {
     info: WorkerInfo,
     unsent_file: UnsentFile,
-    /// The number of the next event and the count of running attempts when `unsent_file` was last
-    /// written. Once this is set, the file is kept up to date.
-    written_at: Option<(u64, usize)>,
+    /// The version of the results in `unsent_file`. Once this is set, the file is kept up to date.
+    written_version: Option<ResultsVersion>,
     /// The attempts of an earlier worker whose results this worker sends.
     adopted: BTreeSet<AttemptId>,
     clock: Clock,
@@ -145,7 +154,7 @@ struct Agent {
     link: Link,
     /// Pins the blobs of unacknowledged checkpoints in the cache, because the coordinator may have
     /// deleted its copies, and then asks for the blobs again.
-    checkpoint_blobs: Vec<Pin>,
+    checkpoint_pins: Vec<Pin>,
     reports: SharedReports,
     event_queue: EventQueue,
     supervisors: SlotSupervisors,
@@ -153,15 +162,16 @@ struct Agent {
     /// Why the data folder cannot be written.
     disk_error: watch::Receiver<Option<String>>,
     health: Arc<Health>,
-    /// The health conditions that the heartbeats report.
+    /// The health conditions, as the heartbeats report them.
     health_conditions: Vec<HealthCondition>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
-    _keeper_task: AbortOnDropHandle<()>,
+    _output_task: AbortOnDropHandle<()>,
 
     is_connected: bool,
     was_connected: bool,
     must_exit: bool,
+    /// Whether the worker, once it has left the fleet, joins again under a new id.
     joins_again: bool,
 }
 
@@ -179,19 +189,17 @@ impl Agent {
         let mut drain_deadline: Option<tokio::time::Instant> = None;
 
         loop {
-            let is_busy = !self.session.is_idle()
-                || self
-                    .supervisors
-                    .loaders
-                    .all()
-                    .any(super::load::Loader::is_storing);
-            let departure = self
+            let is_busy =
+                !self.session.is_idle() || self.supervisors.loaders.all().any(Loader::is_storing);
+            let exit_reason = self
                 .lifetime
                 .check(self.clock.now(), self.is_connected, is_busy);
 
-            if let Some(departure) = departure.filter(|_| drain_deadline.is_none()) {
-                tracing::info!("the worker ends: {departure}");
-                if departure == Departure::CoordinatorUnreachable
+            if let Some(exit_reason) = exit_reason
+                && drain_deadline.is_none()
+            {
+                tracing::info!("the worker ends: {exit_reason}");
+                if exit_reason == ExitReason::CoordinatorUnreachable
                     && (is_busy || !self.was_connected)
                 {
                     return Ok(WorkerEnd::CoordinatorUnreachable);
@@ -205,8 +213,8 @@ impl Agent {
                 shutdown.cancel();
             }
 
-            let takes_reports = !self.reports.with(|reports| reports.is_full());
-            if drain_deadline.is_some() && self.supervisors.has_advanced(takes_reports) {
+            let accepts_reports = !self.reports.with(|reports| reports.is_full());
+            if drain_deadline.is_some() && self.supervisors.has_made_progress(accepts_reports) {
                 drain_deadline = Some(tokio::time::Instant::now() + drain_max);
             }
 
@@ -231,7 +239,7 @@ impl Agent {
                     self.step(SessionInput::Tick);
                 }
                 Some(event) = self.link.events.recv() => self.handle_link_event(event)?,
-                Some(events) = inputs.slot_events.recv(), if takes_reports => {
+                Some(events) = inputs.slot_events.recv(), if accepts_reports => {
                     self.handle_slot_events(events);
                     for _ in 1..BATCHES_MAX {
                         let Ok(events) = inputs.slot_events.try_recv() else { break };
@@ -255,13 +263,14 @@ impl Agent {
 
             // Whoever has told the worker to stop may kill the worker while it still waits for the
             // coordinator, so the results go to disk now.
-            let is_cut_off = drain_deadline.is_some() && !self.is_connected;
+            let is_draining_offline = drain_deadline.is_some() && !self.is_connected;
             // Once the file of unsent results is in use, each event must be in the file before the
             // event is sent.
-            if (is_cut_off || self.written_at.is_some()) && self.written_at != Some(self.position())
+            if (is_draining_offline || self.written_version.is_some())
+                && self.written_version != Some(self.results_version())
             {
                 let is_complete = self.write_unsent().await && self.supervisors.running() == 0;
-                if is_complete && is_cut_off {
+                if is_complete && is_draining_offline {
                     tracing::info!(
                         "all results are on disk for the next start of this worker; waiting for a coordinator to send them now"
                     );
@@ -270,8 +279,8 @@ impl Agent {
 
             self.flush();
 
-            // If nothing runs and everything was reported, the worker can exit without a
-            // coordinator.
+            // A worker that shuts down need not wait for a coordinator if nothing runs and
+            // everything was reported.
             self.must_exit |=
                 drain_deadline.is_some() && !self.is_connected && self.session.is_idle();
 
@@ -281,26 +290,33 @@ impl Agent {
         }
     }
 
-    /// The current value to compare with [`Agent::written_at`].
-    fn position(&self) -> (u64, usize) {
-        (self.session.next_sequence(), self.supervisors.running())
+    /// The current value to compare with [`Agent::written_version`].
+    fn results_version(&self) -> ResultsVersion {
+        ResultsVersion {
+            next_sequence: self.session.next_sequence(),
+            running_attempts: self.supervisors.running(),
+        }
     }
 
     /// Writes the file of unsent results, or removes the file if all attempts are reported. Returns
     /// whether the file exists.
     async fn write_unsent(&mut self) -> bool {
-        let unsent = (!self.session.status().attempts.is_empty()).then(|| Unsent {
-            info: self.info.clone(),
-            events: self.session.unsent_events(),
-            reports: self.reports.with(|reports| reports.clone()),
-            attempts: self.supervisors.unsent(),
-        });
+        let unsent = if self.session.status().attempts.is_empty() {
+            None
+        } else {
+            Some(Unsent {
+                info: self.info.clone(),
+                events: self.session.unsent_events(),
+                reports: self.reports.with(|reports| reports.clone()),
+                attempts: self.supervisors.unsent(),
+            })
+        };
 
-        // Syncing everything to disk may take long, and a connected worker must send its
-        // heartbeats.
+        // Only a disconnected worker syncs the whole file system. That may take long, and would
+        // delay the heartbeats of a connected worker.
         let file = self.unsent_file.clone();
         let syncs_all = !self.is_connected;
-        self.written_at = Some(self.position());
+        self.written_version = Some(self.results_version());
         let replace = move || file.replace(unsent.as_ref(), syncs_all);
         tokio::task::spawn_blocking(replace).await.unwrap_or(false)
     }
@@ -334,7 +350,7 @@ impl Agent {
                 }
                 order => {
                     if let Order::StopAfterFailure { id } = order {
-                        self.supervisors.note_failure(id);
+                        self.supervisors.note_member_failure(id);
                     }
                     if let Order::Stop { id, save: false } = order
                         && self.adopted.remove(&id)
@@ -392,7 +408,7 @@ impl Agent {
                     status.disk_error = disk_error.unwrap_or_default();
                     status.job_time = self.lifetime.job_time(self.clock.now());
                     status.health_conditions.clone_from(&self.health_conditions);
-                    self.supervisors.describe(&mut status);
+                    self.supervisors.add_to_heartbeat(&mut status);
                     self.link.send_heartbeat(status);
                     vec![]
                 }
@@ -400,7 +416,7 @@ impl Agent {
                 SessionAction::End { slot, id, save } => self.supervisors.end(slot, id, save),
                 SessionAction::Kill { slot, id } => self.supervisors.kill(slot, id),
                 SessionAction::Meet { slot, id, peers } => {
-                    self.supervisors.meet(slot, id, peers);
+                    self.supervisors.send_member_list(slot, id, peers);
                     vec![]
                 }
                 SessionAction::CollectStacks { slot, id, request } => {
@@ -436,20 +452,22 @@ impl Agent {
     /// Queues events for the coordinator. An attempt whose end is among the events reports nothing
     /// more.
     fn queue_events(&mut self, events: Vec<(u64, WorkerEvent)>) {
-        let is_end = |event: &WorkerEvent| matches!(event, WorkerEvent::Ended { .. });
         let ended: Vec<_> = events
             .iter()
-            .filter(|(_, event)| is_end(event))
+            .filter(|(_, event)| matches!(event, WorkerEvent::Ended { .. }))
             .filter_map(|(_, event)| event.attempt())
             .collect();
 
         self.reports.with(|reports| {
             self.event_queue.push(events, reports);
-            ended.into_iter().for_each(|id| reports.end(id));
+            for id in ended {
+                reports.end(id);
+            }
         });
     }
 
     /// Sends metrics and log lines, and the events that need not wait for a metric or a log line.
+    /// Also updates what depends on the session's state, such as lent cores and pinned blobs.
     fn flush(&mut self) {
         self.supervisors.lend_cores();
         self.reports.flush();
@@ -462,17 +480,20 @@ impl Agent {
             ..self.session.status()
         });
 
-        let checkpoints = self.session.unacknowledged_checkpoints();
-        let blobs = checkpoints.flat_map(|(_, checkpoint)| checkpoint.blobs());
-        let digests: Vec<_> = blobs.map(|blob| blob.digest).collect();
-        self.checkpoint_blobs = self
+        let digests: Vec<_> = self
+            .session
+            .unacknowledged_checkpoints()
+            .flat_map(|(_, checkpoint)| checkpoint.blobs())
+            .map(|blob| blob.digest)
+            .collect();
+        self.checkpoint_pins = self
             .supervisors
             .loaders
             .all()
             .map(|loader| loader.fetcher.cache.pin(digests.iter().copied()))
             .collect();
 
-        while self.link.has_room() {
+        while self.link.has_capacity() {
             let events = self
                 .reports
                 .with(|reports| self.event_queue.release(reports));

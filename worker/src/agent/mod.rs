@@ -10,7 +10,7 @@ mod load;
 mod main_loop;
 mod outputs;
 mod proxy;
-mod rights;
+mod run_as;
 mod slot;
 mod stacks;
 mod supervisor;

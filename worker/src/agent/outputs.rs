@@ -6,6 +6,9 @@
 //! selected files. These steps produce the proofs (see `permission`) that `AttemptFolders::delete`
 //! requires. `retained_folders` repeats the steps for files that have stayed on the worker, and for
 //! files that `recovery` finds after a crash.
+//!
+//! A *delivery* is the message that tells the coordinator which outputs were uploaded, and which
+//! were not. A *record* is a file that says which attempt has written a folder.
 
 mod calls;
 mod folder;
@@ -43,6 +46,7 @@ use bonfire_runtime::machine;
 use bonfire_runtime::protocol::spool::packed_checkpoints;
 
 use self::store::FolderStoreTask;
+use self::upload::RefusedFile;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::config::WorkerConfig;
 
@@ -50,9 +54,9 @@ use crate::config::WorkerConfig;
 /// within this time, unless their worker hangs.
 const OTHER_MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
 const OTHER_MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Storing is retried because it can fail temporarily: the coordinator refuses a delivery while it
-/// is deleting an identical blob, and refuses an upload if another member is still writing the
-/// file.
+/// Storing is retried because it can fail temporarily. The coordinator refuses a delivery while it
+/// is deleting an identical blob. It also refuses an upload while another member is still writing
+/// the file.
 const STORE_TRIES_MAX: u32 = 3;
 
 /// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data
@@ -63,6 +67,7 @@ pub struct OutputStorage {
     data_folder: PathBuf,
     /// The name of the worker's machine.
     machine: String,
+    /// Whether the worker exits when it is idle, so that its disk may disappear.
     is_temporary: bool,
     /// See [`OutputRecord::fleet`].
     fleet: String,
@@ -126,10 +131,13 @@ impl OutputStorage {
         }
     }
 
+    /// The value for [`OutputRecord::seal`]. `None` outside the folder of a user account.
     fn seal(&self, Writer { id, trial, .. }: &Writer) -> Option<String> {
+        if !self.belongs_to_account {
+            return None;
+        }
         let text = serde_json::json!([id, trial]).to_string();
-        self.belongs_to_account
-            .then(|| blake3::keyed_hash(&self.seal_key.0, text.as_bytes()).to_string())
+        Some(blake3::keyed_hash(&self.seal_key.0, text.as_bytes()).to_string())
     }
 
     /// Creates the record of an attempt that has not ended yet. `spool` is the attempt's folder.
@@ -165,24 +173,12 @@ impl OutputStorage {
         acknowledged: oneshot::Receiver<()>,
     ) -> OutputReport {
         let LockedTrialFolder { mut folder, lock } = trial_folder;
-        let mut scanned = folder.clone();
+        let scanned = folder.clone();
         let last_full_disk = self.last_full_disk.clone();
-        let scan = move || {
-            let full_disk_cause =
-                error.and_then(|error| last_full_disk.find_cause(&scanned, &error));
-            let is_empty = packed_checkpoints(&scanned.spool).is_empty()
-                && scanned.rank_parts().is_empty()
-                && scanned.list().is_empty()
-                && scanned.links().is_empty();
-            if !is_empty {
-                // Update the record so that, after a crash during the upload, the user is told that
-                // the program had finished. If the write fails, the earlier record is safe too.
-                scanned.record.is_cut_short = true;
-                let _ = scanned.write_record();
-            }
-            (full_disk_cause, is_empty)
-        };
-        let (full_disk_cause, is_empty) = blocking(scan).await;
+        let FolderScan {
+            full_disk_cause,
+            is_empty,
+        } = blocking(move || scan(scanned, error, &last_full_disk)).await;
 
         let (permits, report) = if is_empty || acknowledged.await.is_err() {
             (DeletionPermits::none(), OutputReport::default())
@@ -190,13 +186,13 @@ impl OutputStorage {
             self.store_folder(&mut folder).await
         };
 
-        // The other members may be told to stop only after this attempt's end is reported, so the
-        // report must not wait for those members.
+        // Wait for the other members in the background. They may be told to stop only after this
+        // attempt's end is reported, so a report that waited for them would block them.
         let has_other_members = folder.has_other_members();
         let (moved, has_moved) = oneshot::channel::<()>();
         self.deletions.spawn_blocking(move || {
-            let since = Instant::now();
-            while folder.has_other_members() && since.elapsed() < OTHER_MEMBERS_WAIT_MAX {
+            let started = Instant::now();
+            while folder.has_other_members() && started.elapsed() < OTHER_MEMBERS_WAIT_MAX {
                 std::thread::sleep(OTHER_MEMBERS_POLL_INTERVAL);
             }
             let trash = delete(&folder, &permits);
@@ -205,7 +201,8 @@ impl OutputStorage {
         });
 
         if !has_other_members && !is_empty {
-            // Wait for the move, so that the retained files are at the paths that the notes give.
+            // Wait until the retained files are moved aside, because the notes to the user name
+            // the new paths.
             let _ = has_moved.await;
         }
 
@@ -217,26 +214,22 @@ impl OutputStorage {
 
     /// Stores the files that the fleet accepts. Returns which files may be deleted.
     async fn store_folder(&self, folder: &mut AttemptFolders) -> (DeletionPermits, OutputReport) {
-        let Some(writer) = folder
-            .record
-            .writer
-            .clone()
-            .filter(|writer| self.seal(writer) == folder.record.seal)
-        else {
-            return (DeletionPermits::none(), OutputReport::default());
+        let writer = match &folder.record.writer {
+            Some(writer) if self.seal(writer) == folder.record.seal => writer.clone(),
+            _ => return (DeletionPermits::none(), OutputReport::default()),
         };
 
-        let mut job = FolderStoreTask {
+        let mut task = FolderStoreTask {
             outputs: self,
             folder,
             writer,
             permits: DeletionPermits::none(),
             messages: Vec::new(),
         };
-        let mut result = self.try_to_store(&mut job).await;
+        let mut result = self.try_to_store(&mut task).await;
         for _ in 1..STORE_TRIES_MAX {
             if result.is_err() {
-                result = self.try_to_store(&mut job).await;
+                result = self.try_to_store(&mut task).await;
             }
         }
 
@@ -248,43 +241,41 @@ impl OutputStorage {
                 }
                 error => format!("the worker tries again after this error: {error}"),
             };
-            let left = job
+            let refused: Vec<_> = task
                 .undecided()
                 .await
                 .into_iter()
-                .map(|file| (file, reason.clone()))
+                .map(|file| RefusedFile {
+                    file,
+                    reason: reason.clone(),
+                })
                 .collect();
             let delivery = Delivery {
-                left: job.notes_on(&left),
-                ..Delivery::new(job.writer.clone())
+                left: task.notes_on(&refused),
+                ..Delivery::new(task.writer.clone())
             };
             if calls::deliver(&self.fetcher, &delivery).await.is_err() {
                 report.undelivered.clone_from(&delivery.left);
             }
-            job.messages = delivery.left;
+            task.messages = delivery.left;
             report.has_failed = true;
         }
 
-        (
-            job.permits,
-            OutputReport {
-                messages: job.messages,
-                ..report
-            },
-        )
+        report.messages = task.messages;
+        (task.permits, report)
     }
 
-    async fn try_to_store(&self, job: &mut FolderStoreTask<'_>) -> Result<(), FetchError> {
-        let policy = calls::request_policy(&self.fetcher, &job.writer, 0).await?;
-        let deleted = Permission::by_deletion(job.folder.record.fleet == self.fleet);
+    async fn try_to_store(&self, task: &mut FolderStoreTask<'_>) -> Result<(), FetchError> {
+        let policy = calls::request_policy(&self.fetcher, &task.writer, 0).await?;
+        let deleted = Permission::by_deletion(task.folder.record.fleet == self.fleet);
         match (policy.standing.clone(), deleted) {
-            (WriterStatus::Known(facts), _) => job.store(policy, &facts).await?,
+            (WriterStatus::Known(facts), _) => task.store(policy, &facts).await?,
             (WriterStatus::SweepDeleted, Some(permission)) => {
-                job.permits = DeletionPermits::Everything(permission)
+                task.permits = DeletionPermits::Everything(permission)
             }
-            // This fleet has none of the attempt's checkpoints.
+            // This fleet has none of the attempt's checkpoints, so their files count as outputs.
             (WriterStatus::SweepDeleted | WriterStatus::Unknown, _) => {
-                job.folder.record.is_cut_short = true
+                task.folder.record.is_cut_short = true
             }
         }
         Ok(())
@@ -296,15 +287,46 @@ impl LockedTrialFolder {
     /// record. Must be called before the program starts.
     pub async fn prepare(self) -> io::Result<LockedTrialFolder> {
         blocking(move || {
-            self.folder
-                .trial
-                .parent()
-                .map(std::fs::create_dir_all)
-                .transpose()?;
+            if let Some(parent) = self.folder.trial.parent() {
+                std::fs::create_dir_all(parent)?;
+            }
             recovery::set_aside_leftovers(&self.folder.trial)?;
             self.folder.write_record().map(|()| self)
         })
         .await
+    }
+}
+
+/// The state of an attempt's folders when its program has ended.
+struct FolderScan {
+    full_disk_cause: Option<FullDiskCause>,
+    /// Whether there is nothing to store.
+    is_empty: bool,
+}
+
+/// Examines the folders of a program that has ended. `error`: how the program has failed, if it
+/// has. Does blocking I/O.
+fn scan(
+    mut folder: AttemptFolders,
+    error: Option<String>,
+    last_full_disk: &full_disk::LastFullDisk,
+) -> FolderScan {
+    let full_disk_cause = error.and_then(|error| last_full_disk.find_cause(&folder, &error));
+
+    let is_empty = packed_checkpoints(&folder.spool).is_empty()
+        && folder.rank_parts().is_empty()
+        && folder.list().is_empty()
+        && folder.links().is_empty();
+    if !is_empty {
+        // Update the record so that, after a crash during the upload, the user is told that the
+        // program had finished. If the write fails, the earlier record is safe too.
+        folder.record.is_cut_short = true;
+        let _ = folder.write_record();
+    }
+
+    FolderScan {
+        full_disk_cause,
+        is_empty,
     }
 }
 
@@ -317,8 +339,8 @@ fn delete(folder: &AttemptFolders, permits: &DeletionPermits) -> Vec<PathBuf> {
     })
 }
 
-/// A digest with which a later worker checks that it has the same secret values. The digest is too
-/// short to confirm a guess of a secret.
+/// A digest with which a later worker checks that it has the same secret values. The digest is
+/// short on purpose, so that nobody can use it to confirm a guessed secret.
 fn digest_of_secrets(names: &[String]) -> String {
     Digest::of(secrets_of(names).join("\n").as_bytes()).hex()[..6].to_owned()
 }

@@ -5,8 +5,8 @@
 //! coordinator, with the trial as the MLflow run, and have the permissions of the attempt. Metrics
 //! are also written to the trial's metrics file, so that the search can use them.
 //!
-//! Retraining jobs use the fleet's own client, which sends the secret as its token. All calls of
-//! these jobs are forwarded, including gRPC calls.
+//! Retraining jobs and hand-over jobs use the fleet's own client, which sends the secret as its
+//! token. All calls of these jobs are forwarded, including gRPC calls.
 //!
 //! With `data.stream`, a program gets a second URL, which [`files`] serves.
 
@@ -47,7 +47,7 @@ use super::link::{Upstream, coordinator_left, current_coordinator};
 const BODY_BYTES_MAX: usize = 32 << 20;
 /// How long a call waits for a coordinator. Clients try again later.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(20);
-/// An attempt must start within this time after its address was created.
+/// An attempt must start within this time after its URL was created.
 const START_TIMEOUT: Duration = Duration::from_secs(3_600);
 const GET_EXPERIMENT: &str = "/api/2.0/mlflow/experiments/get-by-name?";
 const GET_RUN: &str = "/api/2.0/mlflow/runs/get?";
@@ -59,20 +59,21 @@ struct Client {
     run: String,
     /// Tells the coordinator for which attempt a call is made.
     attempt: HeaderValue,
+    /// Whether the program is a retraining job or a hand-over job, which may make any call.
     is_job: bool,
     metrics_file: PathBuf,
     steps: StepNumbers,
     created: Instant,
-    /// The experiment that the program has set, as a query; empty if there is none. `None` after
-    /// the program has started its run.
+    /// The experiment that the program has set, as a URL query; empty if there is none. `None`
+    /// after the program has started its run.
     experiment: Option<String>,
 }
 
 impl Client {
-    /// MLflow's client refuses to start the trial's run if the program has set a different
-    /// experiment, so the proxy first moves the run to that experiment. Returns the path of the
-    /// call that moves the run.
-    fn move_run(&mut self, path: &str) -> Option<String> {
+    /// Notes a call of the program. If the call starts the trial's run, and the program has set an
+    /// experiment, returns the path of a call that moves the run to that experiment. Without the
+    /// move, MLflow's client would refuse to start the run.
+    fn call_to_move_run(&mut self, path: &str) -> Option<String> {
         let experiment = self.experiment.as_mut()?;
         if let Some(query) = path.strip_prefix(GET_EXPERIMENT) {
             query.clone_into(experiment);
@@ -104,7 +105,7 @@ impl Proxy {
     /// There is no free port.
     pub fn start(
         upstream: watch::Receiver<Option<Upstream>>,
-        rights: &super::rights::Rights,
+        run_as: &super::run_as::RunAs,
     ) -> io::Result<Proxy> {
         let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
         listener.set_nonblocking(true)?;
@@ -113,9 +114,9 @@ impl Proxy {
 
         let clients = Arc::default();
         let streams = Arc::default();
-        let task = rights.spawn(serve(
+        let task = run_as.spawn(serve(
             listener,
-            rights.is_of_account(),
+            run_as.is_of_account(),
             Arc::clone(&clients),
             Arc::clone(&streams),
             upstream,
@@ -128,7 +129,7 @@ impl Proxy {
         })
     }
 
-    /// Creates an address for a trial, and returns the environment variables for MLflow's client.
+    /// Creates a URL for a trial, and returns the environment variables for MLflow's client.
     ///
     /// - `from`: the checkpoint from which the trial continues.
     /// - `is_job`: whether the trial is a retraining job, or the hand-over job of a step.
@@ -177,7 +178,7 @@ impl Proxy {
             .into())
     }
 
-    /// Creates an address at which a program reads its files, as long as the caller keeps `stream`.
+    /// Creates a URL at which a program reads its files, as long as the caller keeps `stream`.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -207,17 +208,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Whether the other end of a local connection belongs to the account of this thread.
-fn is_own(stream: &tokio::net::TcpStream) -> bool {
-    let ends = stream.peer_addr().ok().zip(stream.local_addr().ok());
+fn is_from_own_account(stream: &tokio::net::TcpStream) -> bool {
+    let endpoints = stream.peer_addr().ok().zip(stream.local_addr().ok());
     let uid = nix::unistd::geteuid().as_raw();
     machine::sockets::all()
         .iter()
-        .any(|socket| Some((socket.local, socket.remote)) == ends && socket.uid == uid)
+        .any(|socket| Some((socket.local, socket.remote)) == endpoints && socket.uid == uid)
 }
 
 async fn serve(
     listener: TcpListener,
-    is_of_account: bool,
+    only_own_account: bool,
     clients: Arc<Clients>,
     streams: Arc<Streams>,
     upstream: watch::Receiver<Option<Upstream>>,
@@ -229,7 +230,7 @@ async fn serve(
             continue;
         };
 
-        if is_of_account && !is_own(&stream) {
+        if only_own_account && !is_from_own_account(&stream) {
             continue;
         }
 
@@ -241,11 +242,11 @@ async fn serve(
         let service = service_fn(move |request: Request<Incoming>| {
             let clients = Arc::clone(&clients);
             let upstream = upstream.clone();
-            let for_files = call_for_files(request.uri().path(), &streams);
+            let files_call = parse_files_call(request.uri().path(), &streams);
             async move {
                 // Calls for files do not fail when the coordinator changes: they wait for the next
                 // coordinator.
-                if let Some((stream, call)) = for_files {
+                if let Some(FilesCall { stream, call }) = files_call {
                     return Ok(files::respond(stream, &call, request).await);
                 }
                 Ok::<_, Infallible>(tokio::select! {
@@ -266,12 +267,19 @@ async fn serve(
     }
 }
 
-/// Parses a path below a URL from [`Proxy::add_stream`]. Returns the stream, if its attempt is
-/// still running, and the rest of the path.
-fn call_for_files(path: &str, streams: &Streams) -> Option<(Option<Arc<FileStream>>, String)> {
+/// A request to a URL from [`Proxy::add_stream`].
+struct FilesCall {
+    /// `None` if the stream's attempt has ended.
+    stream: Option<Arc<FileStream>>,
+    /// The path below the URL.
+    call: String,
+}
+
+fn parse_files_call(path: &str, streams: &Streams) -> Option<FilesCall> {
     let (secret, rest) = path.strip_prefix('/')?.split_once('/')?;
     let call = rest.strip_prefix("files/")?.to_owned();
-    Some((lock(streams).get(secret).and_then(Weak::upgrade), call))
+    let stream = lock(streams).get(secret).and_then(Weak::upgrade);
+    Some(FilesCall { stream, call })
 }
 
 /// Whether `path` is a call of MLflow's client or of `bonfire serve`. The coordinator decides which
@@ -341,14 +349,15 @@ async fn respond(
         return error_response(StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND", message);
     }
 
-    let coordinator = current_coordinator(&mut upstream);
-    let coordinator = tokio::time::timeout(COORDINATOR_TIMEOUT, coordinator).await;
+    let coordinator =
+        tokio::time::timeout(COORDINATOR_TIMEOUT, current_coordinator(&mut upstream)).await;
     let Ok(Some(coordinator)) = coordinator else {
         return unavailable();
     };
 
-    let move_run = |client: &mut Client| client.move_run(&path);
-    let call = lock(clients).get_mut(&secret).and_then(move_run);
+    let call = lock(clients)
+        .get_mut(&secret)
+        .and_then(|client| client.call_to_move_run(&path));
     if let Some(call) = call {
         let update = Request::post("/").header(forwarded_for::HEADER, attempt.clone());
         if let Ok(update) = update.body(Full::<Bytes>::default()) {
@@ -374,6 +383,7 @@ async fn respond(
                 format!("the request is incomplete or has more than {BODY_BYTES_MAX} bytes");
             return error_response(StatusCode::BAD_REQUEST, "INVALID_PARAMETER_VALUE", &message);
         };
+
         let body = body.to_bytes();
         let request = Request::from_parts(parts, Full::new(body.clone()));
         let response = coordinator.blobs.forward(request, &path).await;
@@ -440,7 +450,7 @@ mod tests {
             (&set, None),
             (&start, None),
         ] {
-            assert_eq!(client.move_run(path).as_deref(), expected);
+            assert_eq!(client.call_to_move_run(path).as_deref(), expected);
         }
     }
 }

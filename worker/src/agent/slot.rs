@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::cause::{Evidence, KillReason, decide_end};
 use self::process::{Process, ProcessOutput};
-use self::termination::Ending;
+use self::termination::Termination;
 use self::usage::UsageMeter;
 use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
@@ -128,13 +128,14 @@ struct CurrentAttempt {
     /// Set if the attempt was told to end. The value says whether the attempt may write a
     /// checkpoint first.
     requested_end: Option<bool>,
-    /// When the attempt last used the CPU. Only updated for a member that need not print anything.
+    /// When the attempt last used the CPU. Only updated for the members of a program other than the
+    /// first, which may print nothing even when they are healthy.
     last_busy: Instant,
     /// Whether several workers run the attempt.
-    has_others: bool,
+    is_multi_worker: bool,
     usage: UsageMeter,
     program: Option<RunningProgram>,
-    ending: Ending,
+    termination: Termination,
 }
 
 struct SlotState {
@@ -153,12 +154,13 @@ struct SlotState {
     /// Events that the agent has not taken yet. Nothing more is read from the process until the
     /// agent takes these events.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
+    /// Whether the slot's task must end the process, and start a new one when needed.
     must_replace: bool,
     /// Environment variables for the process, if the attempt or preparation needs a dedicated
     /// process.
-    own_variables: Option<Vec<(String, String)>>,
-    /// Whether the process was started with `own_variables`, and so serves only one attempt or
-    /// preparation.
+    dedicated_variables: Option<Vec<(String, String)>>,
+    /// Whether the process was started with `dedicated_variables`, and so serves only one attempt
+    /// or preparation.
     is_single_use: bool,
 }
 
@@ -175,7 +177,7 @@ impl SlotState {
             memory: 0,
             unsent_events: Vec::new(),
             must_replace: false,
-            own_variables: None,
+            dedicated_variables: None,
             is_single_use: false,
         }
     }
@@ -185,22 +187,24 @@ impl SlotState {
     }
 
     /// The environment variables of the attempt or preparation that waits for a dedicated process.
-    fn own_variables(&self) -> Option<&[(String, String)]> {
-        self.own_variables.as_deref().filter(|_| self.has_work())
+    fn dedicated_variables(&self) -> Option<&[(String, String)]> {
+        self.dedicated_variables
+            .as_deref()
+            .filter(|_| self.has_work())
     }
 
     /// Decides whether the next work needs a new process: work with `variables` shares its process
     /// with no other work. Must be called before an attempt or a preparation begins.
     fn select_process(&mut self, variables: Option<Vec<(String, String)>>) {
-        if variables.is_some() || self.own_variables().is_some() {
+        if variables.is_some() || self.dedicated_variables().is_some() {
             self.must_replace = true;
             self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
         }
-        self.own_variables = variables;
+        self.dedicated_variables = variables;
     }
 
     fn launch(&self) -> Launch {
-        let variables = self.own_variables().unwrap_or_default();
+        let variables = self.dedicated_variables().unwrap_or_default();
         self.config.launch.with_variables(variables)
     }
 
@@ -217,7 +221,7 @@ impl SlotState {
         }
         self.kill_reason = None;
         self.memory = 0;
-        self.is_single_use = self.own_variables().is_some();
+        self.is_single_use = self.dedicated_variables().is_some();
         self.process = Some(process);
     }
 
@@ -241,7 +245,7 @@ impl SlotState {
     fn handle_order(&mut self, order: SlotOrder) {
         let order = match order {
             SlotOrder::Begin { begin, limits } => {
-                self.select_process(own_variables(&begin));
+                self.select_process(dedicated_variables(&begin));
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {
                     id: begin.order.id,
@@ -251,10 +255,10 @@ impl SlotState {
                     last_progress: now,
                     requested_end: None,
                     last_busy: now,
-                    has_others: begin.order.members.len() > 1,
+                    is_multi_worker: begin.order.members.len() > 1,
                     usage: UsageMeter::default(),
                     program: RunningProgram::of(&begin),
-                    ending: Ending::default(),
+                    termination: Termination::default(),
                 });
 
                 if let Some(process) = &mut self.process {
@@ -367,7 +371,7 @@ impl SlotState {
             return;
         }
 
-        self.follow_ending(&mut message);
+        self.update_termination(&mut message);
         let id = self.current.as_ref().map(|current| current.id);
         match &message {
             ExecutorMessage::Ended(end) => {
@@ -386,11 +390,11 @@ impl SlotState {
                 self.must_replace |= self.kill_reason.take().is_some();
                 if let Some(process) = &mut self.process {
                     process.attempts += 1;
-                    let is_worn = process.attempts >= self.config.attempts_max
+                    let must_recycle = process.attempts >= self.config.attempts_max
                         || (self.memory > self.config.idle_memory_max && !is_program);
                     // The failure of a program does not affect its executor.
                     self.must_replace |=
-                        (!is_normal && !is_program) || is_worn || self.is_single_use;
+                        (!is_normal && !is_program) || must_recycle || self.is_single_use;
                 }
             }
             // The key must match: if an attempt ends before its data is prepared, the next attempt
@@ -400,8 +404,8 @@ impl SlotState {
                 self.must_replace |= self.is_single_use;
             }
             ExecutorMessage::Progress => return,
-            // The user of an account can control that account's executor, so the executor must not
-            // be able to supply data for other users.
+            // Drop prepared data that the slot has not asked for. The user of an account can
+            // control that account's executor, and must not be able to supply data for other users.
             ExecutorMessage::PreparedPiece { .. } if self.preparing.is_none() => return,
             _ => {}
         }
@@ -420,7 +424,7 @@ impl SlotState {
             kill_reason: self.kill_reason.take(),
             status,
             memory: self.memory,
-            memory_max: current.and_then(|c| c.limits.memory),
+            memory_max: current.and_then(|current| current.limits.memory),
             kernel_oom,
             lines,
         })
@@ -444,11 +448,9 @@ impl SlotState {
 }
 
 /// The environment variables of an attempt that needs a dedicated process.
-fn own_variables(begin: &Begin) -> Option<Vec<(String, String)>> {
-    if let Some(name) = begin
-        .program
-        .as_ref()
-        .and_then(|program| program.account.clone())
+fn dedicated_variables(begin: &Begin) -> Option<Vec<(String, String)>> {
+    if let Some(program) = &begin.program
+        && let Some(name) = program.account.clone()
     {
         return Some(vec![(account::VARIABLE.to_owned(), name)]);
     }

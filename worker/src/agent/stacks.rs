@@ -18,12 +18,13 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The start of the name of the file that `sitecustomize.py` opens. The id of the process follows.
+/// The name prefix of the file that `sitecustomize.py` opens for a process's stacks. The id of the
+/// process follows.
 const FILE_PREFIX: &str = "bonfire-stacks-";
 /// Timeout for each of the two methods, `py-spy` and `faulthandler`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The stacks are complete if nothing was added to them for this long.
-const QUIET: Duration = Duration::from_millis(50);
+const QUIET_PERIOD: Duration = Duration::from_millis(50);
 const PROCESSES_MAX: usize = 256;
 const STACK_BYTES_MAX: u64 = 1 << 20;
 const COMMAND_CHARS_MAX: usize = 120;
@@ -50,85 +51,107 @@ pub async fn collect_stacks(
     pids: Vec<u32>,
     work: &Path,
     secrets: &[String],
-    may_spy: bool,
+    may_use_py_spy: bool,
 ) -> Vec<ProcessStack> {
     let mut tasks = JoinSet::new();
-    let with_file = pids.into_iter().map(|pid| (pid, stack_file(pid)));
-    let python = with_file.filter(|(pid, file)| file.is_some() || is_python(*pid));
-    for (pid, file) in python.take(PROCESSES_MAX) {
-        tasks.spawn(async move { (pid, threads_of(pid, file, may_spy).await) });
+    let python_processes = pids
+        .into_iter()
+        .map(|pid| (pid, stack_file(pid)))
+        .filter(|(pid, file)| file.is_some() || is_python(*pid))
+        .take(PROCESSES_MAX);
+    for (pid, file) in python_processes {
+        tasks.spawn(async move { (pid, threads_of(pid, file, may_use_py_spy).await) });
     }
 
-    let mut found = tasks.join_all().await;
-    found.sort_by_key(|(pid, _)| *pid);
-
-    let describe = |(pid, threads): (u32, Option<Vec<Thread>>)| {
-        let stack = threads.map_or_else(|| NO_STACK.to_owned(), |threads| text(&threads, work));
-        let command = redact(&words_of(pid, "cmdline").join(" "), secrets);
-        let environment = words_of(pid, "environ");
-        let rank = environment.iter().find_map(|v| v.strip_prefix("RANK="));
-        ProcessStack {
-            pid,
-            rank: rank.and_then(|rank| rank.parse().ok()),
-            command: command
-                .replace('\n', " ")
-                .chars()
-                .take(COMMAND_CHARS_MAX)
-                .collect(),
-            stack: redact(&stack, secrets),
-        }
-    };
-
-    found.into_iter().map(describe).collect()
+    let mut dumps = tasks.join_all().await;
+    dumps.sort_by_key(|(pid, _)| *pid);
+    dumps
+        .into_iter()
+        .map(|(pid, threads)| process_stack(pid, threads, work, secrets))
+        .collect()
 }
 
-/// The open file to which a process writes its stacks. A forked process also has the files of its
-/// ancestors.
+/// Describes a process and its threads, without the secrets.
+fn process_stack(
+    pid: u32,
+    threads: Option<Vec<Thread>>,
+    work: &Path,
+    secrets: &[String],
+) -> ProcessStack {
+    let stack = threads.map_or_else(|| NO_STACK.to_owned(), |threads| text(&threads, work));
+    let command = redact(&words_of(pid, "cmdline").join(" "), secrets);
+    let environment = words_of(pid, "environ");
+    let rank = environment
+        .iter()
+        .find_map(|variable| variable.strip_prefix("RANK="));
+
+    ProcessStack {
+        pid,
+        rank: rank.and_then(|rank| rank.parse().ok()),
+        command: command
+            .replace('\n', " ")
+            .chars()
+            .take(COMMAND_CHARS_MAX)
+            .collect(),
+        stack: redact(&stack, secrets),
+    }
+}
+
+/// The open file to which a process writes its stacks. The name must contain the process's own id,
+/// because a forked process also has its ancestors' files open.
 fn stack_file(pid: u32) -> Option<PathBuf> {
     let name = format!("/{FILE_PREFIX}{pid} (deleted)");
-    let found = open_files(pid).find(|(_, to)| to.to_string_lossy().ends_with(&name));
-    found.map(|(link, _)| link)
+    open_files(pid)
+        .find(|(_, target)| target.to_string_lossy().ends_with(&name))
+        .map(|(link, _)| link)
 }
 
-async fn threads_of(pid: u32, file: Option<PathBuf>, may_spy: bool) -> Option<Vec<Thread>> {
-    match timeout(TIMEOUT, async { may_spy.then(|| ask_py_spy(pid))?.await }).await {
-        Ok(Some(threads)) => Some(threads),
-        // `py-spy` is not installed, or is not allowed to read other processes.
-        _ => timeout(TIMEOUT, ask_process(pid, &file?)).await.ok()?,
+async fn threads_of(pid: u32, file: Option<PathBuf>, may_use_py_spy: bool) -> Option<Vec<Thread>> {
+    if may_use_py_spy && let Ok(Some(threads)) = timeout(TIMEOUT, dump_with_py_spy(pid)).await {
+        return Some(threads);
     }
+
+    // `py-spy` is not installed, or is not allowed to read other processes.
+    timeout(TIMEOUT, dump_with_faulthandler(pid, &file?))
+        .await
+        .ok()?
 }
 
-async fn ask_py_spy(pid: u32) -> Option<Vec<Thread>> {
+async fn dump_with_py_spy(pid: u32) -> Option<Vec<Thread>> {
     let mut command = tokio::process::Command::new("py-spy");
     command.args(["dump", "--nonblocking", "--json", "--pid", &pid.to_string()]);
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let mut threads: Vec<Thread> = serde_json::from_slice(&output.await.ok()?.stdout).ok()?;
-    threads.reverse(); // both ways list the newest thread first
-    Some(threads).filter(|threads| !threads.is_empty())
+    threads.reverse(); // both methods list the newest thread first
+    if threads.is_empty() {
+        None
+    } else {
+        Some(threads)
+    }
 }
 
-async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
+async fn dump_with_faulthandler(pid: u32, file: &Path) -> Option<Vec<Thread>> {
     // Check the file before reading it: the process may have pointed its descriptor at a file that
     // only the worker is allowed to read.
-    let found = File::options()
+    let handle = File::options()
         .read(true)
         .custom_flags(libc::O_PATH)
         .open(file)
         .ok()?;
     let owner = std::fs::metadata(format!("/proc/{pid}")).ok()?.uid();
-    found
-        .metadata()
-        .ok()
-        .filter(|file| file.is_file() && file.nlink() == 0 && file.uid() == owner)?;
+    let metadata = handle.metadata().ok()?;
+    if !metadata.is_file() || metadata.nlink() != 0 || metadata.uid() != owner {
+        return None;
+    }
 
-    let mut file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
+    let mut file = File::open(format!("/proc/self/fd/{}", handle.as_raw_fd())).ok()?;
     file.seek(SeekFrom::End(0)).ok()?;
     tree::send(pid, Signal::SIGURG);
 
     let mut file = file.take(STACK_BYTES_MAX);
     let mut bytes = Vec::new();
     loop {
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         if file.read_to_end(&mut bytes).ok()? == 0 && bytes.ends_with(b"\n") {
             return Some(parse(&String::from_utf8_lossy(&bytes)));
         }
@@ -137,20 +160,21 @@ async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
 
 /// Parses what `faulthandler` has written.
 fn parse(dump: &str) -> Vec<Thread> {
-    let frame = |line: &str| {
-        let (filename, rest) = line.strip_prefix("  File \"")?.rsplit_once("\", line ")?;
-        let (line, name) = rest.split_once(" in ")?;
-        Some(Frame {
-            name: name.to_owned(),
-            filename: filename.to_owned(),
-            line: line.parse().unwrap_or(0),
-        })
-    };
     let thread = |text: &str| Thread {
         thread_name: None,
-        frames: text.lines().filter_map(frame).collect(),
+        frames: text.lines().filter_map(parse_frame).collect(),
     };
     dump.rsplit("\n\n").map(thread).collect()
+}
+
+fn parse_frame(line: &str) -> Option<Frame> {
+    let (filename, rest) = line.strip_prefix("  File \"")?.rsplit_once("\", line ")?;
+    let (line, name) = rest.split_once(" in ")?;
+    Some(Frame {
+        name: name.to_owned(),
+        filename: filename.to_owned(),
+        line: line.parse().unwrap_or(0),
+    })
 }
 
 fn text(threads: &[Thread], work: &Path) -> String {

@@ -59,10 +59,10 @@ pub(super) enum TaskResult {
         id: AttemptId,
         lost_step: Option<u64>,
     },
-    Kept {
+    OutputsStored {
         slot: Slot,
         id: AttemptId,
-        kept: OutputReport,
+        report: OutputReport,
     },
     /// The health check of the machine after this attempt's failure has finished.
     Diagnosed { slot: Slot, id: AttemptId },
@@ -86,9 +86,15 @@ struct SlotSupervisor {
     /// The attempts on this slot. All but the last attempt have released the slot, and only upload.
     attempts: Vec<ActiveAttempt>,
     preparing: Option<Preparing>,
-    /// How many attempts in a row this slot has handed back unstarted because of a health
-    /// condition.
-    hand_backs: u32,
+    /// How many attempts in a row this slot has handed back to the coordinator without starting
+    /// them, because of a health condition.
+    consecutive_hand_backs: u32,
+}
+
+impl SlotSupervisor {
+    fn attempt_mut(&mut self, id: AttemptId) -> Option<&mut ActiveAttempt> {
+        self.attempts.iter_mut().find(|attempt| attempt.id == id)
+    }
 }
 
 /// Data that an executor is preparing, with the channel to the loader that waits for the data.
@@ -111,7 +117,7 @@ impl SlotSupervisors {
             orders,
             attempts: Vec::new(),
             preparing: None,
-            hand_backs: 0,
+            consecutive_hand_backs: 0,
         };
         SlotSupervisors {
             supervisors: orders.into_iter().map(supervisor).collect(),
@@ -137,7 +143,7 @@ impl SlotSupervisors {
             return vec![];
         };
 
-        let hand_backs = supervisor.hand_backs;
+        let consecutive_hand_backs = supervisor.consecutive_hand_backs;
         let log_prefix = if order.members.is_empty() {
             String::new()
         } else {
@@ -195,13 +201,16 @@ impl SlotSupervisors {
             let load = async {
                 // The container engine is checked first, because the image may be a large download.
                 let engine = if spec.has_image() {
-                    Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?)
+                    Some(
+                        allow_start(|| health.engine(), &reports, id, consecutive_hand_backs)
+                            .await?,
+                    )
                 } else {
                     None
                 };
 
                 let load = loader
-                    .rights
+                    .run_as
                     .clone()
                     .run(Box::pin(async move { loader.load(order, &spec).await }));
                 let mut loaded = load
@@ -211,8 +220,8 @@ impl SlotSupervisors {
                     program.engine = engine;
                 }
 
-                let look = || async { health.before_start(&devices).await.map_or(Ok(()), Err) };
-                allow_start(look, &reports, id, hand_backs).await?;
+                let check = || async { health.before_start(&devices).await.map_or(Ok(()), Err) };
+                allow_start(check, &reports, id, consecutive_hand_backs).await?;
                 Ok::<_, AttemptEnd>(loaded)
             };
 
@@ -264,29 +273,30 @@ impl SlotSupervisors {
 
     /// Passes the member list of an attempt to its executor, unless the executor already has that
     /// list.
-    pub(super) fn meet(&mut self, slot: Slot, id: AttemptId, peers: Vec<Peer>) {
+    pub(super) fn send_member_list(&mut self, slot: Slot, id: AttemptId, peers: Vec<Peer>) {
         let Some((orders, attempt)) = self.orders_and_attempt(slot, id) else {
             return;
         };
-        let Some((_, known_ids)) = &mut attempt.listening else {
+        let Some(endpoint) = &mut attempt.listening else {
             return;
         };
 
         let ids: Vec<u16> = peers.iter().map(|peer| peer.number).collect();
         let order = SlotOrder::Executor(ExecutorOrder::Meet(peers));
         // If the queue is full, the coordinator repeats the order later.
-        if *known_ids != ids && orders.try_send(order).is_ok() {
-            *known_ids = ids;
+        if endpoint.known_members != ids && orders.try_send(order).is_ok() {
+            endpoint.known_members = ids;
         }
     }
 
     fn attempts(&self) -> impl Iterator<Item = &ActiveAttempt> {
-        let supervisors = self.supervisors.iter();
-        supervisors.flat_map(|supervisor| &supervisor.attempts)
+        self.supervisors
+            .iter()
+            .flat_map(|supervisor| &supervisor.attempts)
     }
 
     /// Adds to a heartbeat what the attempts wait for, and the load of the GPUs.
-    pub(super) fn describe(&self, status: &mut WorkerStatus) {
+    pub(super) fn add_to_heartbeat(&self, status: &mut WorkerStatus) {
         status.gpus = self.health.monitor.loads();
         for attempt in self.attempts() {
             status.loading.extend(attempt.loading());
@@ -324,11 +334,11 @@ impl SlotSupervisors {
                 topic,
                 text,
             } => {
-                let warned = event_input(slot, WorkerEvent::Warned { id, topic, text });
-                self.attempt(slot, id)
-                    .map(|_| warned)
-                    .into_iter()
-                    .collect::<Vec<_>>()
+                if self.attempt(slot, id).is_some() {
+                    vec![event_input(slot, WorkerEvent::Warned { id, topic, text })]
+                } else {
+                    vec![]
+                }
             }
             LoaderRequest::Prepared {
                 slot,
@@ -351,8 +361,11 @@ impl SlotSupervisors {
                 match result {
                     Ok(loaded) => {
                         attempt.blob_server = loaded.blob_server;
-                        // From now on, the attempt's folder may have outputs.
-                        attempt.spool.take_if(|_| loaded.folder.is_some());
+                        // From now on, the attempt's folder may have outputs, so it must not be
+                        // deleted as a temporary folder.
+                        if loaded.folder.is_some() {
+                            attempt.spool = None;
+                        }
                         attempt.folder = loaded.folder;
                         attempt.data_files = loaded.data_files;
                         return self.send_begin(slot, loaded.begin, loaded.pins);
@@ -361,7 +374,7 @@ impl SlotSupervisors {
                         attempt.loading = None;
                         attempt.progress.is_handed_back = end == AttemptEnd::Yielded;
                         attempt.end = Some(end.clone());
-                        self.make_room_if_write_failed(&end);
+                        self.free_disk_space_if_write_failed(&end);
                     }
                 }
                 self.advance(slot, id)
@@ -376,7 +389,7 @@ impl SlotSupervisors {
             TaskResult::UploadedAgain { id, lost_step } => {
                 vec![SessionInput::UploadedAgain { id, lost_step }]
             }
-            TaskResult::Kept { slot, id, kept } => self.report_kept(slot, id, kept),
+            TaskResult::OutputsStored { slot, id, report } => self.report_outputs(slot, id, report),
             TaskResult::Diagnosed { slot, id } => {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.diagnosis = Diagnosis::Done;
@@ -387,24 +400,24 @@ impl SlotSupervisors {
     }
 
     /// If a write has failed, deletes cached blobs, because the disk may be full.
-    fn make_room_if_write_failed(&self, end: &AttemptEnd) {
+    fn free_disk_space_if_write_failed(&self, end: &AttemptEnd) {
         if let AttemptEnd::Failed {
             failure: Failure::Io,
             ..
         } = end
         {
-            self.make_room(false); // the failure may have another cause
+            self.free_disk_space(false); // the failure may have another cause
         }
     }
 
     /// Frees disk space in the cache of each loader. `is_full`: whether the disk is known to be
     /// full.
-    fn make_room(&self, is_full: bool) {
+    fn free_disk_space(&self, is_full: bool) {
         for loader in self.loaders.all() {
             let fetcher = loader.fetcher.clone();
             loader
-                .rights
-                .spawn(async move { fetcher.make_room(is_full).await });
+                .run_as
+                .spawn(async move { fetcher.evict_unpinned(is_full).await });
         }
     }
 

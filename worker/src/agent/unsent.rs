@@ -2,8 +2,8 @@
 //! sends the results under the old worker's id, leaves, and then joins as a new worker. To the
 //! coordinator, it looks as if the old worker has reconnected.
 //!
-//! The results are saved in a file. That file must cover every event that was sent, or the next
-//! worker would reuse their sequence numbers for other events.
+//! The results are saved in a file. That file must account for every event that was already sent.
+//! Otherwise the next worker would give the same sequence numbers to other events.
 
 use std::fs::{self, File};
 use std::io;
@@ -33,8 +33,9 @@ pub(super) struct Unsent {
 #[derive(Clone)]
 pub(super) struct UnsentFile {
     path: PathBuf,
-    /// The first bytes of the file. They depend on the token, because trials of another fleet have
-    /// the same ids, and on the folder, because the file contains absolute paths.
+    /// The first bytes of the file; a file with another header is not used. The header depends on
+    /// the token, because trials of another fleet have the same ids. It also depends on the folder,
+    /// because the file contains absolute paths.
     header: Digest,
 }
 
@@ -50,8 +51,9 @@ impl UnsentFile {
     /// Reads the file. `None` if it is missing or unusable; an unusable file logs a warning.
     pub fn read(&self) -> Option<Unsent> {
         let bytes = fs::read(&self.path).ok()?;
-        let body = bytes.strip_prefix(self.header.0.as_slice());
-        let unsent = body.and_then(|body| postcard::from_bytes(body).ok());
+        let unsent = bytes
+            .strip_prefix(self.header.0.as_slice())
+            .and_then(|body| postcard::from_bytes(body).ok());
         if unsent.is_none() {
             tracing::warn!(
                 "an earlier worker in this folder has left results, but it had another token, path or version; \
@@ -71,21 +73,24 @@ impl UnsentFile {
             }
             None => {}
         }
-        // If the folder cannot be changed, no worker starts in it.
+
+        // An error can be ignored: no worker starts in a folder that cannot be changed, so nobody
+        // would read the outdated file.
         let _ = fs::remove_file(&self.path);
         false
     }
 
     fn write(&self, unsent: &Unsent, syncs_all: bool) -> io::Result<()> {
         let bytes = postcard::to_extend(unsent, self.header.0.to_vec());
-        let part = self.path.with_extension("part");
-        fs::write(&part, bytes.map_err(io::Error::other)?)?;
+        let temporary = self.path.with_extension("part");
+        fs::write(&temporary, bytes.map_err(io::Error::other)?)?;
         if syncs_all {
-            nix::unistd::syncfs(File::open(&part)?)?;
+            nix::unistd::syncfs(File::open(&temporary)?)?;
         } else {
-            File::open(&part)?.sync_all()?;
+            File::open(&temporary)?.sync_all()?;
         }
-        fs::rename(part, &self.path)?;
+
+        fs::rename(temporary, &self.path)?;
         File::open(self.path.with_file_name("."))?.sync_all()
     }
 }

@@ -5,9 +5,9 @@
 //! trial is at fault.
 //!
 //! Blocks with a large alignment are carved out of ordinary blocks. glibc's `posix_memalign` needs
-//! a free block that is larger than the block it returns, so it cannot reuse a returned block after
-//! that is freed. The packed matrices of each training step would leave holes of up to a third of
-//! the memory.
+//! a free block that is larger than the block it returns. So once a block is freed, it is too small
+//! for the next request of the same size. Each training step allocates such blocks for its packed
+//! matrices, and the holes would take up to a third of the memory.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -36,12 +36,14 @@ pub(super) fn exit_if_out_of_memory() {
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller guarantees a size above zero.
-        aligned(layout, |whole| unsafe { System.alloc(whole) })
+        aligned(layout, |enclosing| unsafe { System.alloc(enclosing) })
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        aligned(layout, |whole| unsafe { System.alloc_zeroed(whole) })
+        aligned(layout, |enclosing| unsafe {
+            System.alloc_zeroed(enclosing)
+        })
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
@@ -49,7 +51,7 @@ unsafe impl GlobalAlloc for Allocator {
         // valid one.
         unsafe {
             if layout.align() <= SYSTEM_ALIGN {
-                return checked(System.realloc(block, layout, size), size);
+                return exit_if_null(System.realloc(block, layout, size), size);
             }
             let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !new.is_null() {
@@ -67,8 +69,8 @@ unsafe impl GlobalAlloc for Allocator {
             if layout.align() <= SYSTEM_ALIGN {
                 return System.dealloc(block, layout);
             }
-            let whole = block.cast::<*mut u8>().sub(1).read();
-            System.dealloc(whole, padded(layout).unwrap_unchecked());
+            let enclosing = block.cast::<*mut u8>().sub(1).read();
+            System.dealloc(enclosing, padded(layout).unwrap_unchecked());
         }
     }
 }
@@ -84,23 +86,25 @@ fn padded(layout: Layout) -> Option<Layout> {
 #[inline]
 fn aligned(layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
     if layout.align() <= SYSTEM_ALIGN {
-        return checked(allocate(layout), layout.size());
+        return exit_if_null(allocate(layout), layout.size());
     }
-    let whole = padded(layout).map_or(std::ptr::null_mut(), allocate);
-    if checked(whole, layout.size()).is_null() {
-        return whole;
+
+    let enclosing = padded(layout).map_or(std::ptr::null_mut(), allocate);
+    if exit_if_null(enclosing, layout.size()).is_null() {
+        return enclosing;
     }
+
     // SAFETY: the distance is at least `SYSTEM_ALIGN`, which leaves room for an address, and at
     // most the padding.
     unsafe {
-        let block = whole.add(layout.align() - whole.addr() % layout.align());
-        block.cast::<*mut u8>().sub(1).write(whole);
+        let block = enclosing.add(layout.align() - enclosing.addr() % layout.align());
+        block.cast::<*mut u8>().sub(1).write(enclosing);
         block
     }
 }
 
 #[inline]
-fn checked(block: *mut u8, bytes: usize) -> *mut u8 {
+fn exit_if_null(block: *mut u8, bytes: usize) -> *mut u8 {
     if block.is_null() && IS_EXECUTOR.load(Ordering::Relaxed) {
         exit(bytes);
     }
@@ -111,10 +115,11 @@ fn checked(block: *mut u8, bytes: usize) -> *mut u8 {
 #[cold]
 fn exit(bytes: usize) -> ! {
     let mut text = [0_u8; 80];
-    let mut free = &mut text[..];
-    let _ = writeln!(free, "the system refused {bytes} bytes of memory");
-    let free = free.len();
-    let message = &text[..text.len() - free];
+    let mut unused = &mut text[..];
+    let _ = writeln!(unused, "the system refused {bytes} bytes of memory");
+    let unused_bytes = unused.len();
+    let message = &text[..text.len() - unused_bytes];
+
     // SAFETY: pointer and length belong to a slice, and `_exit` runs no other code.
     unsafe {
         libc::write(libc::STDERR_FILENO, message.as_ptr().cast(), message.len());

@@ -51,7 +51,7 @@ pub(super) enum LoadError {
 
 /// Writes the parts of each model, and then `manifest`, into `dir`. Holds only 4 MiB in memory.
 ///
-/// Returns the blob of the manifest and those of all chunks, without duplicates.
+/// Returns the manifest's blob, and the chunks' blobs without duplicates.
 ///
 /// `on_full_disk` is called when the disk is full. The callback waits, and returns whether to
 /// retry.
@@ -60,44 +60,49 @@ pub(super) enum LoadError {
 /// Errors of the disk or the device. All files are deleted then.
 pub(super) fn write(
     dir: &Path,
+    manifest: CheckpointManifest,
+    snapshots: Vec<Snapshot>,
+    on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
+) -> io::Result<(BlobRef, Vec<BlobRef>)> {
+    let result = write_files(dir, manifest, snapshots, on_full_disk);
+    if result.is_err() {
+        // If this fails, the files are deleted with the attempt's folder.
+        let _ = fs::remove_dir_all(dir);
+    }
+    result
+}
+
+fn write_files(
+    dir: &Path,
     mut manifest: CheckpointManifest,
     snapshots: Vec<Snapshot>,
     on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
 ) -> io::Result<(BlobRef, Vec<BlobRef>)> {
-    let created = retry_if_full(on_full_disk, || fs::create_dir_all(dir));
-    let written = created.and_then(|()| {
-        let mut chunks = ChunkWriter {
-            dir,
-            on_full_disk,
-            buffer: Vec::with_capacity(CHUNK_BYTES),
-            hash: blake3::Hasher::new(),
-            parts: Vec::new(),
-            model: 0,
-        };
+    retry_if_full(on_full_disk, || fs::create_dir_all(dir))?;
 
-        for (model, snapshot) in snapshots.into_iter().enumerate() {
-            chunks.model = model;
-            snapshot(&mut chunks)?;
-        }
-        chunks.end_chunk()?;
-
-        let ChunkWriter {
-            parts,
-            on_full_disk,
-            ..
-        } = chunks;
-        manifest.parts = parts;
-        let chunks = chunks_of(&manifest)?;
-        let json = serde_json::to_vec(&manifest).map_err(io::Error::other)?;
-        Ok((write_blob(dir, &json, on_full_disk)?, chunks))
-    });
-
-    if written.is_err() {
-        // If this fails, the files are deleted with the attempt's folder.
-        let _ = fs::remove_dir_all(dir);
+    let mut writer = ChunkWriter {
+        dir,
+        on_full_disk,
+        buffer: Vec::with_capacity(CHUNK_BYTES),
+        hash: blake3::Hasher::new(),
+        parts: Vec::new(),
+        model: 0,
+    };
+    for (model, snapshot) in snapshots.into_iter().enumerate() {
+        writer.model = model;
+        snapshot(&mut writer)?;
     }
+    writer.end_chunk()?;
 
-    written
+    let ChunkWriter {
+        parts,
+        on_full_disk,
+        ..
+    } = writer;
+    manifest.parts = parts;
+    let chunks = chunks_of(&manifest)?;
+    let json = serde_json::to_vec(&manifest).map_err(io::Error::other)?;
+    Ok((write_blob(dir, &json, on_full_disk)?, chunks))
 }
 
 /// Splits the data of a snapshot into chunks, and writes each one.
@@ -108,7 +113,7 @@ struct ChunkWriter<'a> {
     buffer: Vec<u8>,
     /// The hash of the data already written to the current chunk's file.
     hash: blake3::Hasher,
-    /// The last part is still being written.
+    /// The parts so far. The last of them is still being written.
     parts: Vec<CheckpointPart>,
     /// Index of the current model.
     model: usize,
@@ -120,8 +125,7 @@ impl ChunkWriter<'_> {
         let path = self.dir.join(INCOMPLETE);
         let offset = self.hash.count();
         retry_if_full(self.on_full_disk, || {
-            let mut options = File::options();
-            let file = options
+            let file = File::options()
                 .write(true)
                 .create(true)
                 .truncate(offset == 0)
@@ -131,6 +135,7 @@ impl ChunkWriter<'_> {
                 let _ = file.set_len(offset);
             })
         })?;
+
         self.hash.update(&self.buffer);
         self.buffer.clear();
         Ok(())
@@ -155,8 +160,10 @@ impl ChunkWriter<'_> {
         retry_if_full(self.on_full_disk, || fs::rename(&from, &to))?;
         self.hash.reset();
 
-        let part = self.parts.last_mut();
-        let part = part.ok_or_else(|| io::Error::other("bytes before any part"))?;
+        let part = self
+            .parts
+            .last_mut()
+            .ok_or_else(|| io::Error::other("bytes before any part"))?;
         part.bytes += blob.bytes;
         part.chunks.push(blob);
         Ok(())
@@ -181,8 +188,8 @@ impl Sink for ChunkWriter<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let free = CHUNK_BYTES - self.buffer.len();
-            let (fitting, rest) = bytes.split_at(free.min(bytes.len()));
-            self.buffer.extend_from_slice(fitting);
+            let (head, rest) = bytes.split_at(free.min(bytes.len()));
+            self.buffer.extend_from_slice(head);
             bytes = rest;
             if self.buffer.len() == CHUNK_BYTES {
                 self.flush()?;
@@ -241,14 +248,19 @@ pub(super) fn read<T>(
     let part = find_part(checkpoint, part_name(WEIGHTS, model))?;
     let mut weights = Vec::with_capacity(part.bytes as usize);
     let mut reader = PartReader::new(checkpoint, part);
-    // A read error is recorded in `reader.damage`.
+    // A read error is recorded in `reader.first_error`.
     let _ = reader.read_to_end(&mut weights);
-    reader.damage.map_or(Ok(()), Err)?;
+    if let Some(error) = reader.first_error {
+        return Err(error);
+    }
 
     let part = find_part(checkpoint, part_name(OPTIMIZER, model))?;
     let mut reader = PartReader::new(checkpoint, part);
     let loaded = load(weights, &mut reader);
-    reader.damage.map_or(Ok(loaded), Err)
+    match reader.first_error {
+        Some(error) => Err(error),
+        None => Ok(loaded),
+    }
 }
 
 /// Reads a part of a checkpoint from the files of its chunks. Each chunk is checked before its
@@ -258,7 +270,7 @@ struct PartReader<'a> {
     chunks: std::slice::Iter<'a, BlobRef>,
     current: Option<(Digest, BufReader<File>)>,
     /// The first error. All later reads fail with it, too.
-    damage: Option<LoadError>,
+    first_error: Option<LoadError>,
 }
 
 impl<'a> PartReader<'a> {
@@ -267,7 +279,7 @@ impl<'a> PartReader<'a> {
             checkpoint,
             chunks: part.chunks.iter(),
             current: None,
-            damage: None,
+            first_error: None,
         }
     }
 
@@ -275,12 +287,14 @@ impl<'a> PartReader<'a> {
         loop {
             if let Some((digest, file)) = &mut self.current {
                 let digest = *digest;
-                let read = file.read(buffer);
-                let count = read.map_err(|source| LoadError::Read { digest, source })?;
+                let count = file
+                    .read(buffer)
+                    .map_err(|source| LoadError::Read { digest, source })?;
                 if count > 0 || buffer.is_empty() {
                     return Ok(count);
                 }
             }
+
             let Some(chunk) = self.chunks.next() else {
                 return Ok(0);
             };
@@ -292,11 +306,11 @@ impl<'a> PartReader<'a> {
 
 impl Read for PartReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = match self.damage.take() {
-            Some(damage) => Err(damage),
+        let result = match self.first_error.take() {
+            Some(error) => Err(error),
             None => self.read_checked(buffer),
         };
-        read.map_err(|damage| io::Error::other(self.damage.insert(damage).to_string()))
+        result.map_err(|error| io::Error::other(self.first_error.insert(error).to_string()))
     }
 }
 
@@ -327,10 +341,15 @@ impl<I: Iterator<Item = Vec<u8>>> Read for ChunkReader<I> {
 }
 
 fn find_part(checkpoint: &LocalCheckpoint, name: String) -> Result<&CheckpointPart, LoadError> {
-    let mut parts = checkpoint.manifest.parts.iter();
-    let Some(part) = parts.find(|part| part.name == name) else {
+    let Some(part) = checkpoint
+        .manifest
+        .parts
+        .iter()
+        .find(|part| part.name == name)
+    else {
         return Err(LoadError::NoPart(name));
     };
+
     let found = part.chunks.iter().map(|chunk| chunk.bytes).sum();
     if found != part.bytes {
         return Err(LoadError::Length {
@@ -343,10 +362,12 @@ fn find_part(checkpoint: &LocalCheckpoint, name: String) -> Result<&CheckpointPa
 }
 
 fn open_chunk(checkpoint: &LocalCheckpoint, digest: Digest) -> Result<File, LoadError> {
-    let mut files = checkpoint.files.iter();
-    let file = files
+    let file = checkpoint
+        .files
+        .iter()
         .find(|file| file.blob.digest == digest)
         .ok_or(LoadError::NoChunk { digest })?;
+
     let unreadable = |source| LoadError::Read { digest, source };
     let found = blob_of(&file.path).map_err(unreadable)?.digest;
     if found != digest {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bonfire_domain::model::arguments::name_folders;
+use bonfire_domain::model::arguments::fill_name_and_file_patterns;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::spec::ModelSpec;
@@ -26,15 +26,15 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
 use super::allocator::exit_if_out_of_memory;
-use super::builtin::bin_cache::KeptBins;
+use super::builtin::bin_cache::BinCache;
 use super::builtin::{noop, prepare, train};
 use crate::gpus;
 
 /// Runs an executor until the agent kills it or the agent exits.
 pub fn executor_main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(2).collect();
-    if let [word, task] = &arguments[..]
-        && word == gpus::TASK_ARGUMENT
+    if let [first, task] = &arguments[..]
+        && first == gpus::TASK_ARGUMENT
     {
         return gpus::task_main(task);
     }
@@ -49,8 +49,8 @@ pub fn executor_main() -> ExitCode {
     // Without a name, tools such as `top` would show "exe", the file from which this process was
     // started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
-    // Ends this process if the thread that started it ends without closing the pipe. Old kernels do
-    // not support it.
+    // The kernel kills this process if the thread that started it ends without closing the pipe.
+    // The error is ignored, because old kernels do not support this.
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     sigterm::watch();
     memory::raise_oom_score();
@@ -84,13 +84,12 @@ pub fn executor_main() -> ExitCode {
         specs: SpecCache::default(),
         numerics: OnceCell::new(),
         programs: ProgramRunner::default(),
-        bins: KeptBins::default(),
+        bins: BinCache::default(),
     }
     .run()
 }
 
-/// Takes over stdout as the pipe to the agent. Anything printed to stdout afterwards goes to the
-/// log.
+/// Takes over stdout as the pipe to the agent. Later output to stdout goes to the log.
 fn take_stdout() -> std::io::Result<File> {
     // Child processes must not inherit the pipe.
     let pipe = std::io::stdout().as_fd().try_clone_to_owned()?;
@@ -114,8 +113,8 @@ struct Executor {
     /// Numerics class of this process. Determined when a trial needs it for the first time.
     numerics: OnceCell<String>,
     programs: ProgramRunner,
-    /// Empty unless the last attempt trained trees.
-    bins: KeptBins,
+    /// The binned training rows of the last attempt. Empty unless that attempt trained trees.
+    bins: BinCache,
 }
 
 impl Executor {
@@ -154,8 +153,10 @@ impl Executor {
     }
 
     fn train(&mut self, begin: Begin) -> AttemptEnd {
-        let sweep_spec = self.specs.read(&begin.order);
-        let specs = sweep_spec.and_then(|spec| Ok((with_parameters(&spec, &begin.order)?, spec)));
+        let specs = self.specs.read(&begin.order).and_then(|sweep_spec| {
+            let spec = with_parameters(&sweep_spec, &begin.order)?;
+            Ok((spec, sweep_spec))
+        });
         let (mut spec, sweep_spec) = match specs {
             Ok(specs) => specs,
             Err(detail) => return failed(Failure::Unusable, detail),
@@ -165,13 +166,17 @@ impl Executor {
             self.free_bins();
         }
         if let Some(program) = &mut spec.program {
-            name_folders(program, &begin.order.label, &begin.order.parameters);
+            fill_name_and_file_patterns(program, &begin.order.label, &begin.order.parameters);
         }
 
-        let judged_metrics = sweep_spec.secondary_metrics().into_iter();
+        let judged_metrics = sweep_spec
+            .secondary_metrics()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
         let trial = Trial {
             spec,
-            judged_metrics: judged_metrics.map(str::to_owned).collect(),
+            judged_metrics,
             retention: Arc::new(QueueRetention::new(&sweep_spec, &begin.order).into()),
             is_reporter: Cell::new(begin.order.id.attempt.member() == 0),
             unreported: RefCell::default(),
@@ -208,9 +213,11 @@ impl Executor {
     fn prepare(&mut self, order: &PrepareOrder) {
         self.programs.free_memory();
         self.free_bins();
+
         let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(order, &self.outbox)));
-        let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));
+        let manifest = prepared.unwrap_or_else(|panic| Err(end_after_panic(panic.as_ref())));
         memory::return_freed();
+
         self.outbox.send(&ExecutorMessage::Prepared {
             key: order.key,
             manifest,
@@ -221,13 +228,13 @@ impl Executor {
 /// Runs an attempt, and turns a panic into a failure of the attempt. The agent then replaces this
 /// process.
 fn catch_panic(attempt: impl FnOnce() -> AttemptEnd) -> AttemptEnd {
-    catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|panic| from_panic(panic.as_ref()))
+    catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|panic| end_after_panic(panic.as_ref()))
 }
 
-fn from_panic(panic: &(dyn std::any::Any + Send)) -> AttemptEnd {
+fn end_after_panic(panic: &(dyn std::any::Any + Send)) -> AttemptEnd {
     match TrainError::from_backend(panic_text(panic)) {
         TrainError::Backend(text) => failed(Failure::Panicked, text),
-        full_gpu => train::from_train_error(full_gpu),
+        out_of_gpu_memory => train::from_train_error(out_of_gpu_memory),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use super::Gpu;
+use super::{Card, Gpu};
 
 /// The GPUs that this process may open, numbered as by ROCr. `root`: the root of the file system.
 pub(super) fn all(root: &Path) -> Vec<Gpu> {
@@ -11,16 +11,15 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
         return Vec::new();
     }
 
-    let nodes = root.join("sys/class/kfd/kfd/topology/nodes");
-    let nodes = (0..).map(|node| nodes.join(node.to_string()));
-    let mut found = Vec::new();
-    for node in nodes.take_while(|node| node.exists()) {
+    let topology = root.join("sys/class/kfd/kfd/topology/nodes");
+    let nodes = (0..)
+        .map(|node| topology.join(node.to_string()))
+        .take_while(|node| node.exists());
+    let mut gpus = Vec::new();
+    for node in nodes {
         let properties = fs::read_to_string(node.join("properties")).unwrap_or_default();
-        let value = |key: &str| -> u64 {
-            let mut lines = properties.lines().filter_map(|line| line.split_once(' '));
-            let value = lines.find(|(name, _)| *name == key);
-            value.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
-        };
+        let value = |key: &str| property(&properties, key);
+
         // CPUs are listed as nodes, too. A container lists all GPUs, but only has the device files
         // of its own GPUs.
         let device_file = root.join(format!("dev/dri/renderD{}", value("drm_render_minor")));
@@ -28,7 +27,7 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
             continue;
         }
 
-        let number = found.len();
+        let number = gpus.len();
         let id = match value("unique_id") {
             0 => number.to_string(),
             id => format!("GPU-{id:016x}"),
@@ -39,22 +38,36 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
         let slot = location >> 3 & 31;
         let function = location & 7;
 
-        found.push(Gpu {
-            card: Some((number, id.clone())),
+        gpus.push(Gpu {
+            card: Some(Card {
+                number,
+                uuid: id.clone(),
+            }),
             id,
             pci_address: Some(format!("{domain:04x}:{bus:02x}:{slot:02x}.{function}")),
             ..Gpu::unlisted(&format!("rocm:{number}"))
         });
     }
 
-    // The partitions of a GPU may share its UUID.
-    if found.windows(2).any(|pair| pair[0].id == pair[1].id) {
-        (0..)
-            .zip(&mut found)
-            .for_each(|(number, gpu)| gpu.id = number.to_string());
+    // The partitions of a GPU may share its UUID, which then cannot select one. Use numbers
+    // instead.
+    if gpus.windows(2).any(|pair| pair[0].id == pair[1].id) {
+        for (number, gpu) in gpus.iter_mut().enumerate() {
+            gpu.id = number.to_string();
+        }
     }
 
-    found
+    gpus
+}
+
+/// A number from a node's `properties` file. 0 if the key is missing.
+fn property(properties: &str, key: &str) -> u64 {
+    properties
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .find(|(name, _)| *name == key)
+        .and_then(|(_, value)| value.parse().ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -86,8 +99,8 @@ mod tests {
             write(&format!("dev/{file}"), "");
         }
         let shown = |gpu: Gpu| format!("{} {} {}", gpu.device, gpu.id, gpu.pci_address.unwrap());
-        let found: Vec<String> = all(root.path()).into_iter().map(shown).collect();
+        let gpus: Vec<String> = all(root.path()).into_iter().map(shown).collect();
         let first = "rocm:0 GPU-00000000000000ab 0001:c3:01.0";
-        assert_eq!(found, [first, "rocm:1 1 0000:03:00.0"]);
+        assert_eq!(gpus, [first, "rocm:1 1 0000:03:00.0"]);
     }
 }

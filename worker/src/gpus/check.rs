@@ -22,8 +22,8 @@ pub use report::{CheckReport, GpuReport, ModelReport, SpeedReport};
 use speed::{Speed, SpeedTest};
 use training::{CheckTraining, Trained, TrainingPart};
 
-/// The fraction of the tolerances that applies to a GPU without TF32. A single ReLU that is flipped
-/// by rounding must still pass.
+/// A GPU without TF32 (a reduced precision for f32 matrices) gets only this fraction of the
+/// tolerances. That still allows for a single ReLU that is flipped by rounding.
 const TRUE_F32_SHARE: f64 = 0.1;
 
 /// The CPU's reference steps, by network name. Each step is slow to compute, and is reused for all
@@ -37,24 +37,28 @@ type StepsOnCpu = BTreeMap<&'static str, Trained>;
 /// - `progress`: gets the device, the model and the precision of each check.
 ///
 /// # Errors
-/// `wanted` names a GPU that the machine does not have.
+/// `selection` names a GPU that the machine does not have.
 pub async fn check_gpus(
-    wanted: &Gpus,
+    selection: &Gpus,
     with_speed: bool,
     folder: &Path,
     progress: impl Fn(&str, &str, &str),
 ) -> Result<CheckReport, String> {
-    let mut reports = Vec::new();
-    let found = find(wanted, folder).await?;
-    if let Some(error) = found.driver_error.filter(|_| found.gpus.is_empty()) {
+    let discovered = find(selection, folder).await?;
+    if discovered.gpus.is_empty()
+        && let Some(error) = discovered.driver_error
+    {
         return Err(error);
     }
+
+    let mut reports = Vec::new();
     let mut on_cpu = StepsOnCpu::new();
-    for gpu in found.gpus {
+    for gpu in discovered.gpus {
         let mut report = GpuReport::new(&gpu);
-        if let Some(local) = &gpu.for_models {
+        if let Some(local) = &gpu.for_builtin_models {
             let progress = |model: &str, precision: &str| progress(&gpu.device, model, precision);
-            // TF32 and bf16 came with the same generation of NVIDIA's GPUs.
+            // TF32 and bf16 came with the same generation of NVIDIA's GPUs, so a GPU without bf16
+            // computes in true f32.
             let has_true_f32 = matches!(local.device, DeviceSpec::Cuda(_)) && !gpu.support.has_bf16;
             report.models = check_models(local, has_true_f32, folder, &progress).await;
             if with_speed {
@@ -76,10 +80,11 @@ async fn check_models(
     for (model, precision) in CASES {
         let mut report = ModelReport {
             model: model.name(),
-            precision: name_of(precision),
+            precision: precision_name(precision),
             ..ModelReport::default()
         };
         progress(report.model, report.precision);
+
         let is_true_f32 = has_true_f32 && precision == Precision::F32;
         let tolerance_share = if is_true_f32 { TRUE_F32_SHARE } else { 1.0 };
         match check_model(model, precision, tolerance_share, gpu, folder, &mut report).await {
@@ -119,24 +124,24 @@ async fn check_model(
         let task = task(precision, &gpu.device, part);
         task.run::<Trained>(&gpu.variables).await
     };
-    let is_resumed = model.is_resumed(precision);
+    let checks_resume = model.checks_resume(precision);
     let compared = TrainingPart::Compared {
-        measures_speed: is_resumed,
+        measures_speed: checks_resume,
     };
     let on_gpu = train(compared.clone()).await?;
     report.samples_per_second = on_gpu.samples_per_second;
-    let on_cpu = task(Precision::F32, &DeviceSpec::Cpu, compared);
-    let on_cpu = run_on_cpu(on_cpu).await?;
+    let on_cpu = run_on_cpu(task(Precision::F32, &DeviceSpec::Cpu, compared)).await?;
     report.cpu_samples_per_second = on_cpu.samples_per_second;
 
     let differences = Differences::between(&on_gpu, &on_cpu);
     report.loss_difference = Some(differences.loss);
     report.gradient_difference = Some(differences.gradient);
-    if is_resumed {
+
+    if checks_resume {
         let file = folder.join("checkpoint");
-        let whole = train(TrainingPart::Uninterrupted(file.clone())).await?;
+        let uninterrupted = train(TrainingPart::Uninterrupted(file.clone())).await?;
         let resumed = train(TrainingPart::Resumed(file)).await?;
-        report.exact_resume = Some(whole.weights == resumed.weights);
+        report.exact_resume = Some(uninterrupted.weights == resumed.weights);
     }
 
     differences.check(precision, tolerance_share)?;
@@ -167,7 +172,7 @@ async fn check_networks(
         for precision in [Precision::F32, Precision::Bf16, Precision::F16] {
             let mut report = SpeedReport {
                 model,
-                precision: name_of(precision),
+                precision: precision_name(precision),
                 batch: speed::ROWS,
                 ..SpeedReport::default()
             };
@@ -218,14 +223,14 @@ async fn check_network(
     let task = GpuTask::Step(Box::new(test.clone()));
     let on_gpu = task.run::<Trained>(&gpu.variables).await?;
     let on_cpu = match on_cpu.entry(report.model) {
-        Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(place) => {
+        Entry::Occupied(entry) => entry.into_mut(),
+        Entry::Vacant(entry) => {
             let task = GpuTask::Step(Box::new(SpeedTest {
                 precision: Precision::F32,
                 device: DeviceSpec::Cpu,
                 ..test
             }));
-            place.insert(run_on_cpu(task).await?)
+            entry.insert(run_on_cpu(task).await?)
         }
     };
 
@@ -235,7 +240,7 @@ async fn check_network(
     differences.check(precision, 1.0)
 }
 
-fn name_of(precision: Precision) -> &'static str {
+fn precision_name(precision: Precision) -> &'static str {
     match precision {
         Precision::F32 => "f32",
         Precision::Bf16 => "bf16",

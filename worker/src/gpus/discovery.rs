@@ -9,28 +9,30 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The GPUs of a worker.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct DiscoveredGpus {
     pub gpus: Vec<Gpu>,
     /// Set if a driver is installed, but does not start.
     pub driver_error: Option<String>,
 }
 
-impl Found {
-    /// Waits until the driver describes a GPU that it could not describe at startup. Calls
-    /// `on_error` with the driver's error after each try.
-    pub async fn wait_for_more(&self, on_error: impl Fn(Option<String>)) {
+impl DiscoveredGpus {
+    /// Waits until the driver describes a GPU that it could not describe at startup. If the driver
+    /// did not start back then, calls `on_error` with the driver's error after each try.
+    pub async fn wait_for_new_gpu(&self, on_error: impl Fn(Option<String>)) {
         let lost: Vec<&Gpu> = self.gpus.iter().filter(|gpu| gpu.was_lost).collect();
         let had_error = self.driver_error.is_some();
         if lost.is_empty() && !had_error {
             return std::future::pending().await;
         }
+
         loop {
             tokio::time::sleep(RETRY_INTERVAL).await;
             let listed = nvidia::list().await;
             if had_error {
                 on_error(listed.as_ref().err().cloned());
             }
-            let is_new = |now: &Gpu| had_error || lost.iter().any(|gpu| is_same(gpu, now));
+            let is_new =
+                |current: &Gpu| had_error || lost.iter().any(|gpu| is_same_gpu(gpu, current));
             if listed.iter().flatten().any(is_new) {
                 return;
             }
@@ -38,67 +40,74 @@ impl Found {
     }
 }
 
-/// Like [`variables`], but queries the driver again if the listing from startup may not suffice.
-/// Also returns whether a request for numeric ids, if any, was met. A number that might name
-/// another GPU is never returned.
+/// Like [`variables`], but queries the driver again if the listing from startup may be outdated.
+///
+/// With `wants_numbers`, the variables select GPUs by number instead of by UUID, but only if all
+/// numbers are certain. The second result is `false` if numbers were wanted and are not certain.
 pub async fn current_variables(
     devices: &[&str],
     all: &[Gpu],
     wants_numbers: bool,
 ) -> (Vec<(String, String)>, bool) {
     let mut all = all.to_vec();
-    // With AMD's GPUs, `CUDA_VISIBLE_DEVICES` always has numbers.
+    // Only NVIDIA's GPUs need an update: with AMD's, `CUDA_VISIBLE_DEVICES` always has numbers.
     let is_chosen = |gpu: &&mut Gpu| gpu.is_nvidia() && devices.contains(&gpu.device.as_str());
     let mut chosen: Vec<&mut Gpu> = all.iter_mut().filter(is_chosen).collect();
+
     let mut is_fulfilled = true;
     if chosen.iter().any(|gpu| wants_numbers || gpu.was_lost) {
-        let listed = nvidia::list_in_time().await.unwrap_or_default();
-        is_fulfilled = rename(&mut chosen, &listed, wants_numbers);
+        let listed = nvidia::list_with_timeout().await.unwrap_or_default();
+        is_fulfilled = update_ids(&mut chosen, &listed, wants_numbers);
     }
     (variables(devices, &all), is_fulfilled)
 }
 
 /// Gives GPUs the ids that currently select them. Returns `false` if numeric ids were wanted but
 /// could not be given.
-fn rename(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool {
+fn update_ids(chosen: &mut [&mut Gpu], listed: &[Gpu], wants_numbers: bool) -> bool {
     let mut numbers: Vec<Option<usize>> = Vec::new();
     for gpu in chosen.iter_mut() {
-        match listed.iter().find(|now| is_same(gpu, now)) {
-            Some(now) => {
-                gpu.id.clone_from(&now.id);
-                numbers.push(now.cuda_number);
+        match listed.iter().find(|current| is_same_gpu(gpu, current)) {
+            Some(current) => {
+                gpu.id.clone_from(&current.id);
+                numbers.push(current.cuda_number);
             }
             // If no driver can tell, use the numbers from the configuration.
             None => numbers.push(gpu.id.parse().ok()),
         }
     }
-    let numbers: Option<Vec<usize>> = numbers.into_iter().collect();
-    match numbers.filter(|_| wants_numbers) {
-        Some(numbers) => {
-            for (gpu, number) in chosen.iter_mut().zip(numbers) {
-                gpu.id = number.to_string();
-            }
-            true
-        }
-        None => !wants_numbers,
+
+    if !wants_numbers {
+        return true;
     }
+    let Some(numbers) = numbers.into_iter().collect::<Option<Vec<usize>>>() else {
+        return false;
+    };
+    for (gpu, number) in chosen.iter_mut().zip(numbers) {
+        gpu.id = number.to_string();
+    }
+    true
 }
 
-/// Whether a GPU from startup is the GPU that the driver now describes. Only a GPU that had no UUID
-/// is matched by number.
-fn is_same(gpu: &Gpu, now: &Gpu) -> bool {
+/// Whether `gpu`, which was listed at startup, is the GPU that the driver now describes as
+/// `current`. Only a GPU that had no UUID is matched by number.
+fn is_same_gpu(gpu: &Gpu, current: &Gpu) -> bool {
     let had_uuid = gpu.card.is_some() && !gpu.was_lost;
-    !now.was_lost && (now.id == gpu.id || (!had_uuid && now.has_name(&gpu.id)))
+    !current.was_lost && (current.id == gpu.id || (!had_uuid && current.has_name(&gpu.id)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gpus::Card;
 
     fn gpu(index: usize, uuid: &str, cuda_number: Option<usize>) -> Gpu {
         Gpu {
             id: uuid.to_owned(),
-            card: Some((index, uuid.to_owned())),
+            card: Some(Card {
+                number: index,
+                uuid: uuid.to_owned(),
+            }),
             cuda_number,
             ..Gpu::unlisted(&index.to_string())
         }
@@ -107,7 +116,7 @@ mod tests {
     #[track_caller]
     fn check(mut chosen: Vec<Gpu>, listed: &[Gpu], wants_numbers: bool, expected: (&str, bool)) {
         let mut each: Vec<&mut Gpu> = chosen.iter_mut().collect();
-        let is_fulfilled = rename(&mut each, listed, wants_numbers);
+        let is_fulfilled = update_ids(&mut each, listed, wants_numbers);
         let ids: Vec<&str> = chosen.iter().map(|gpu| gpu.id.as_str()).collect();
         assert_eq!((ids.join(",").as_str(), is_fulfilled), expected);
     }

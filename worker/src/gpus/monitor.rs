@@ -11,22 +11,21 @@ use std::time::{Duration, Instant};
 use bonfire_domain::messages::order::GpuLoad;
 
 use super::nvidia::GpuProcess;
-use super::{Gpu, nvidia};
+use super::{Card, Gpu, nvidia};
 
 /// Drivers report the load of at most the last second, so the load is read several times for each
 /// point of a metric.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 3;
 /// The interval at which to poll for the driver's answer.
-const WAIT_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What a driver reports about a GPU. For a MIG slice, that is only the memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Reading {
     pub load_percent: Option<f64>,
     pub memory_used_bytes: Option<u64>,
-    /// The part of the used memory that belongs to this worker's processes, as far as the driver
-    /// tells.
+    /// The part of the used memory that the driver attributes to this worker's processes.
     pub memory_own_bytes: u64,
     pub memory_bytes: Option<u64>,
     pub power_watts: Option<f64>,
@@ -34,7 +33,8 @@ pub struct Reading {
 
 /// The latest answer of the driver about a GPU.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct DriverAnswer {
+    /// When the query began.
     pub asked: Instant,
     /// The reading, or why the GPU cannot be used.
     pub reading: Result<Reading, String>,
@@ -43,14 +43,15 @@ pub struct Answer {
 #[derive(Default)]
 struct MonitorState {
     readings: VecDeque<Reading>,
-    last: Option<Answer>,
-    asking_since: Option<Instant>,
+    last: Option<DriverAnswer>,
+    /// When the pending query began. `None` between queries.
+    pending_since: Option<Instant>,
 }
 
 impl MonitorState {
-    fn answer(&self, now: Instant) -> Option<Answer> {
-        match self.asking_since {
-            Some(since) if now >= since + nvidia::ANSWER_MAX => Some(Answer {
+    fn answer(&self, now: Instant) -> Option<DriverAnswer> {
+        match self.pending_since {
+            Some(since) if now >= since + nvidia::ANSWER_MAX => Some(DriverAnswer {
                 asked: now,
                 reading: Err(nvidia::no_answer()),
             }),
@@ -59,7 +60,7 @@ impl MonitorState {
     }
 }
 
-struct Watched {
+struct MonitoredGpu {
     gpu: Gpu,
     state: Arc<Mutex<MonitorState>>,
     /// Makes the GPU's thread take a reading at once. The thread ends when this sender is dropped.
@@ -68,7 +69,7 @@ struct Watched {
 
 pub struct GpuMonitor {
     /// By the name of the GPU in the fleet.
-    gpus: BTreeMap<String, Watched>,
+    gpus: BTreeMap<String, MonitoredGpu>,
     processes: Arc<Mutex<Vec<GpuProcess>>>,
 }
 
@@ -76,23 +77,25 @@ impl GpuMonitor {
     /// # Errors
     /// No thread can be started.
     pub fn start(gpus: &[Gpu]) -> std::io::Result<GpuMonitor> {
-        let mut all = BTreeMap::new();
+        let mut monitored = BTreeMap::new();
         for gpu in gpus {
-            let (wake, woken) = mpsc::sync_channel(1);
+            let (wake, wake_receiver) = mpsc::sync_channel(1);
             let state = Arc::new(Mutex::new(MonitorState::default()));
-            let own = gpu.clone();
-            let shared = Arc::clone(&state);
-            let thread = std::thread::Builder::new().name("gpus".into());
-            thread.spawn(move || watch(&own, &shared, &woken))?;
-            all.insert(
+            let thread_gpu = gpu.clone();
+            let thread_state = Arc::clone(&state);
+            std::thread::Builder::new()
+                .name("gpus".into())
+                .spawn(move || watch(&thread_gpu, &thread_state, &wake_receiver))?;
+            monitored.insert(
                 gpu.device.clone(),
-                Watched {
+                MonitoredGpu {
                     gpu: gpu.clone(),
                     state,
                     wake,
                 },
             );
         }
+
         let processes = Arc::default();
         if gpus.iter().any(|gpu| gpu.is_nvidia() && gpu.card.is_some()) {
             let shared = Arc::downgrade(&processes);
@@ -100,72 +103,82 @@ impl GpuMonitor {
                 .name("gpus".into())
                 .spawn(move || watch_processes(&shared))?;
         }
+
         Ok(GpuMonitor {
-            gpus: all,
+            gpus: monitored,
             processes,
         })
     }
 
-    /// Finds a process among `pids` that was last seen on a GPU outside `own`. Returns the process
-    /// id and the name of that GPU.
-    pub fn on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
-        let is_own = |(number, uuid): &(usize, String)| {
-            let mut gpus = own.iter().filter_map(|device| self.gpus.get(device));
-            // A GPU that was lost at startup has no known UUID, except for a UUID given in the
-            // configuration.
-            gpus.any(|Watched { gpu, .. }| {
+    /// Finds a process among `pids` that was last seen on a GPU other than the GPUs named in `own`.
+    /// Returns the process id and the name of that GPU.
+    pub fn process_on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
+        let processes = lock(&self.processes);
+        let process = processes
+            .iter()
+            .find(|process| pids.contains(&process.pid) && !self.is_card_of(&process.card, own))?;
+        Some((process.pid, format!("cuda:{}", process.card.number)))
+    }
+
+    /// Whether one of `devices` is this card, or a slice of this card.
+    fn is_card_of(&self, card: &Card, devices: &[String]) -> bool {
+        let Card { number, uuid } = card;
+        // The UUID of a GPU that was lost at startup is unknown, unless the configuration gives it.
+        // So also compare the number, and the configured id.
+        devices
+            .iter()
+            .filter_map(|device| self.gpus.get(device))
+            .any(|MonitoredGpu { gpu, .. }| {
                 gpu.has_name(uuid) || gpu.id == number.to_string() || uuid.starts_with(&gpu.id)
             })
-        };
-        let processes = lock(&self.processes);
-        let found = processes
-            .iter()
-            .find(|process| pids.contains(&process.pid) && !is_own(&process.card))?;
-        Some((found.pid, format!("cuda:{}", found.card.0)))
     }
 
     /// The mean load and power of the latest readings, and the last memory use.
     pub fn reading(&self, device: &str) -> Reading {
-        let combined = |gpu: &Watched| combine(&lock(&gpu.state).readings);
+        let combined = |gpu: &MonitoredGpu| combine(&lock(&gpu.state).readings);
         self.gpus.get(device).map(combined).unwrap_or_default()
     }
 
     /// The GPUs whose load is known.
     pub fn loads(&self) -> Vec<GpuLoad> {
-        let loads = self.gpus.keys().filter_map(|device| {
-            let reading = self.reading(device);
-            Some(GpuLoad {
-                device: device.clone(),
-                load_percent: reading.load_percent?.round() as u32,
-                memory_used_bytes: reading.memory_used_bytes.unwrap_or(0),
-                memory_bytes: reading.memory_bytes.unwrap_or(0),
-            })
-        });
-        loads.collect()
+        self.gpus
+            .keys()
+            .filter_map(|device| self.load(device))
+            .collect()
+    }
+
+    fn load(&self, device: &str) -> Option<GpuLoad> {
+        let reading = self.reading(device);
+        Some(GpuLoad {
+            device: device.to_owned(),
+            load_percent: reading.load_percent?.round() as u32,
+            memory_used_bytes: reading.memory_used_bytes.unwrap_or(0),
+            memory_bytes: reading.memory_bytes.unwrap_or(0),
+        })
     }
 
     /// The driver's latest answer about a GPU. `None` before the first answer.
-    pub fn answer(&self, device: &str) -> Option<Answer> {
+    pub fn answer(&self, device: &str) -> Option<DriverAnswer> {
         lock(&self.gpus.get(device)?.state).answer(Instant::now())
     }
 
-    /// Requests a prompt new reading of a GPU.
+    /// Makes a GPU's thread take a new reading without waiting for its interval.
     pub fn ask(&self, device: &str) {
         if let Some(gpu) = self.gpus.get(device) {
-            let _ = gpu.wake.try_send(()); // if the channel is full, somebody has already asked
+            let _ = gpu.wake.try_send(()); // if the channel is full, a reading is already requested
         }
     }
 
     /// Waits until each of these GPUs has an answer newer than this call, or the driver counts as
     /// hung.
-    pub async fn read_again(&self, devices: &[String]) {
+    pub async fn refresh_readings(&self, devices: &[String]) {
         let now = Instant::now();
         devices.iter().for_each(|device| self.ask(device));
         for device in devices {
             while self.gpus.contains_key(device)
                 && self.answer(device).is_none_or(|answer| answer.asked < now)
             {
-                tokio::time::sleep(WAIT_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -187,21 +200,23 @@ fn combine(readings: &VecDeque<Reading>) -> Reading {
     }
 }
 
-fn watch(gpu: &Gpu, state: &Mutex<MonitorState>, woken: &Receiver<()>) {
+fn watch(gpu: &Gpu, state: &Mutex<MonitorState>, wake_receiver: &Receiver<()>) {
     loop {
         let asked = Instant::now();
-        lock(state).asking_since = Some(asked);
+        lock(state).pending_since = Some(asked);
         let reading = read(gpu);
+
         let mut state = lock(state);
         if state.readings.len() == READINGS_MAX {
             state.readings.pop_front();
         }
         let measured = reading.clone().unwrap_or_default();
         state.readings.push_back(measured);
-        state.last = Some(Answer { asked, reading });
-        state.asking_since = None;
+        state.last = Some(DriverAnswer { asked, reading });
+        state.pending_since = None;
         drop(state);
-        if woken.recv_timeout(READ_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
+
+        if wake_receiver.recv_timeout(READ_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return;
         }
     }
@@ -225,37 +240,42 @@ fn read(gpu: &Gpu) -> Result<Reading, String> {
     let Some(address) = &gpu.pci_address else {
         return Ok(Reading::default());
     };
+
     let devices = Path::new("/sys/bus/pci/devices");
-    // The partitions of a GPU are further functions in its address, and have no folder.
-    let whole = address.rsplit_once('.').map_or("", |(whole, _)| whole);
-    if devices.exists() && !devices.join(format!("{whole}.0")).exists() {
+    // The partitions of a GPU are additional PCI functions of its address, and have no folder. So
+    // look for function 0.
+    let card_address = address
+        .rsplit_once('.')
+        .map_or("", |(card_address, _)| card_address);
+    if devices.exists() && !devices.join(format!("{card_address}.0")).exists() {
         Err("the kernel no longer lists it".to_owned())
     } else {
         Ok(read_amd(&devices.join(address)))
     }
 }
 
-/// `folder`: where the kernel describes the device.
+/// The number in a file of `/sys`.
+fn read_number(folder: &Path, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(folder.join(name)).ok()?;
+    text.trim().parse().ok()
+}
+
+/// Reads an AMD GPU from the `folder` in which the kernel describes the device.
 fn read_amd(folder: &Path) -> Reading {
-    let number = |folder: &Path, name: &str| {
-        fs::read_to_string(folder.join(name))
-            .ok()?
-            .trim()
-            .parse::<u64>()
-            .ok()
-    };
     let mut sensors = fs::read_dir(folder.join("hwmon"))
         .into_iter()
         .flatten()
         .flatten();
     let microwatts = sensors.find_map(|sensor| {
-        number(&sensor.path(), "power1_average").or_else(|| number(&sensor.path(), "power1_input"))
+        read_number(&sensor.path(), "power1_average")
+            .or_else(|| read_number(&sensor.path(), "power1_input"))
     });
+
     Reading {
-        load_percent: number(folder, "gpu_busy_percent").map(|percent| percent as f64),
-        memory_used_bytes: number(folder, "mem_info_vram_used"),
+        load_percent: read_number(folder, "gpu_busy_percent").map(|percent| percent as f64),
+        memory_used_bytes: read_number(folder, "mem_info_vram_used"),
         memory_own_bytes: 0,
-        memory_bytes: number(folder, "mem_info_vram_total"),
+        memory_bytes: read_number(folder, "mem_info_vram_total"),
         power_watts: microwatts.map(|microwatts| microwatts as f64 / 1e6),
     }
 }
@@ -268,7 +288,7 @@ mod tests {
     fn a_question_without_an_answer_becomes_one() {
         let asked = Instant::now();
         let state = MonitorState {
-            asking_since: Some(asked),
+            pending_since: Some(asked),
             ..MonitorState::default()
         };
         assert!(state.answer(asked + nvidia::ANSWER_MAX / 2).is_none());

@@ -20,7 +20,7 @@ use nvml_wrapper::{Device, Nvml};
 use tokio::sync::oneshot;
 
 use self::library::open;
-use super::{Gpu, Reading};
+use super::{Card, Gpu, Reading};
 
 /// After this time, a driver counts as hung. A driver that must first wake eight GPUs may need
 /// several seconds.
@@ -32,7 +32,7 @@ pub(super) fn no_answer() -> String {
 }
 
 /// Like [`list`], but gives up on a driver that hangs.
-pub(super) async fn list_in_time() -> Result<Vec<Gpu>, String> {
+pub(super) async fn list_with_timeout() -> Result<Vec<Gpu>, String> {
     let listed = tokio::time::timeout(ANSWER_MAX, list()).await;
     listed.unwrap_or_else(|_| Err(no_answer()))
 }
@@ -44,21 +44,23 @@ pub(super) async fn list_in_time() -> Result<Vec<Gpu>, String> {
 /// The driver is installed, but does not start.
 pub(super) async fn list() -> Result<Vec<Gpu>, String> {
     let (sender, listed) = oneshot::channel();
-    // A plain thread, because the process would wait for a hung tokio thread on exit.
-    let thread = std::thread::Builder::new().name("gpus".into());
-    let started = thread.spawn(move || sender.send(all()).is_ok());
-    started.map_err(|error| format!("cannot start a thread that asks the driver: {error}"))?;
+    // Uses a plain thread: at exit, tokio would wait for its own blocking threads, even if one
+    // hangs.
+    std::thread::Builder::new()
+        .name("gpus".into())
+        .spawn(move || sender.send(all()).is_ok())
+        .map_err(|error| format!("cannot start a thread that asks the driver: {error}"))?;
     listed.await.unwrap_or_else(|_| Err(no_answer()))
 }
 
-fn not_started(error: &NvmlError) -> String {
-    let why = match error {
+fn start_error_text(error: &NvmlError) -> String {
+    let reason = match error {
         NvmlError::LibRmVersionMismatch => {
             "driver/library version mismatch; after an update, restart the machine".to_owned()
         }
         error => error.to_string(),
     };
-    format!("NVIDIA's driver does not start: {why}")
+    format!("NVIDIA's driver does not start: {reason}")
 }
 
 /// Whether an error means that the GPU is broken, rather than that the query is at fault.
@@ -80,19 +82,25 @@ fn all() -> Result<Vec<Gpu>, String> {
     };
 
     let driver = nvml.sys_driver_version().ok();
-    let mut found = Vec::new();
-    // CUDA numbers the GPUs that it can open. Whether CUDA counts a lost GPU or a GPU in MIG mode
-    // is not known.
-    let mut next_number = Some(0);
+    let mut gpus = Vec::new();
+    // CUDA numbers the GPUs that it can open. It is not known whether CUDA counts a lost GPU or a
+    // GPU in MIG mode, so the GPUs after such a GPU get no number.
+    let mut next_cuda_number = Some(0);
 
-    for index in 0..nvml.device_count().map_err(|error| not_started(&error))? {
+    for index in 0..nvml
+        .device_count()
+        .map_err(|error| start_error_text(&error))?
+    {
         let opened = nvml.device_by_index(index);
         let (uuid, card) = match opened.and_then(|card| Ok((uuid_of(&card, index)?, card))) {
             Ok(opened) => opened,
             Err(error) if is_broken(&error) => {
-                next_number = None;
-                found.push(Gpu {
-                    card: Some((index as usize, index.to_string())),
+                next_cuda_number = None;
+                gpus.push(Gpu {
+                    card: Some(Card {
+                        number: index as usize,
+                        uuid: index.to_string(),
+                    }),
                     driver: driver.clone(),
                     was_lost: true,
                     ..Gpu::unlisted(&index.to_string())
@@ -108,13 +116,12 @@ fn all() -> Result<Vec<Gpu>, String> {
         }
 
         let describe = |device: &Device<'_>, name: &str| Gpu {
-            card: Some((index as usize, uuid.clone())),
+            card: Some(Card {
+                number: index as usize,
+                uuid: uuid.clone(),
+            }),
             name: device.name().ok(),
-            memory: match device.memory_info() {
-                // A GPU with unified memory, such as GB10, has no memory of its own.
-                Err(NvmlError::NotSupported) if !is_mig_slice(name) => Some(machine::memory()),
-                memory => memory.ok().map(|memory| memory.total),
-            },
+            memory: total_memory(device, name),
             driver: driver.clone(),
             ..Gpu::unlisted(name)
         };
@@ -125,23 +132,32 @@ fn all() -> Result<Vec<Gpu>, String> {
             .filter_map(|slice| Some(describe(&slice, &slice.uuid().ok()?)))
             .collect();
         if !slices.is_empty() || card.mig_mode().is_ok_and(|mode| mode.current != 0) {
-            next_number = None;
-            found.extend(slices);
+            next_cuda_number = None;
+            gpus.extend(slices);
             continue;
         }
 
         let pci = card.pci_info().ok();
-        found.push(Gpu {
+        gpus.push(Gpu {
             id: uuid.clone(),
             pci_address: pci.map(|p| format!("{:04x}:{:02x}:{:02x}.0", p.domain, p.bus, p.device)),
-            cuda_number: next_number,
+            cuda_number: next_cuda_number,
             ..describe(&card, &index.to_string())
         });
 
-        next_number = next_number.map(|number| number + 1);
+        next_cuda_number = next_cuda_number.map(|number| number + 1);
     }
 
-    Ok(found)
+    Ok(gpus)
+}
+
+/// The memory of the GPU or MIG slice with this name, in bytes.
+fn total_memory(device: &Device<'_>, name: &str) -> Option<u64> {
+    match device.memory_info() {
+        // A GPU with unified memory, such as GB10, has no memory of its own.
+        Err(NvmlError::NotSupported) if !is_mig_slice(name) => Some(machine::memory()),
+        memory => memory.ok().map(|memory| memory.total),
+    }
 }
 
 /// The GPU's UUID, or its number if the driver does not report a UUID.
@@ -168,9 +184,11 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
         };
     };
 
-    let read =
-        locate(&nvml, gpu).and_then(|device| Ok((measure(&device)?, damage(&nvml, gpu, &device))));
-    let reading = match read {
+    let result = locate(&nvml, gpu).and_then(|device| {
+        let reading = measure(&device)?;
+        Ok((reading, memory_damage(&nvml, gpu, &device)))
+    });
+    let reading = match result {
         Ok((_, Some(damage))) => Err(format!("the driver reports damaged memory{damage}")),
         Ok((reading, None)) => Ok(reading),
         Err(NvmlError::GpuLost) => Err("the driver reports it as lost".to_owned()),
@@ -181,47 +199,48 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
         Err(_) => Ok(Reading::default()),
     };
 
-    library::keep(nvml, &gpu.device, reading.is_err());
+    library::cache_session(nvml, &gpu.device, reading.is_err());
     reading
 }
 
-/// What is wrong with the memory of a GPU, and what to do. The A100 and later GPUs remap rows;
-/// earlier GPUs retire pages.
-fn damage(nvml: &Nvml, gpu: &Gpu, device: &Device<'_>) -> Option<&'static str> {
+/// What is wrong with the memory of a GPU, and what to do, as the end of a sentence. To work around
+/// damage, the A100 and later GPUs remap memory rows; earlier GPUs retire pages.
+fn memory_damage(nvml: &Nvml, gpu: &Gpu, device: &Device<'_>) -> Option<&'static str> {
     // The driver reports memory damage only for whole GPUs.
-    let card = gpu
-        .card
-        .as_ref()
-        .filter(|_| is_mig_slice(&gpu.device))
-        .and_then(|(_, uuid)| nvml.device_by_uuid(uuid.as_str()).ok());
-    let card = card.as_ref().unwrap_or(device);
-    let is_set = |field| {
-        let samples = card.field_values_for(&[FieldId(field)]).unwrap_or_default();
-        let mut values = samples
-            .into_iter()
-            .flatten()
-            .flat_map(|sample| sample.value);
-        values.any(|value| matches!(value, SampleValue::U32(1..) | SampleValue::U64(1..)))
+    let parent = match &gpu.card {
+        Some(card) if is_mig_slice(&gpu.device) => nvml.device_by_uuid(card.uuid.as_str()).ok(),
+        _ => None,
     };
+    let card = parent.as_ref().unwrap_or(device);
+
     let errors = card.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
-    if is_set(NVML_FI_DEV_REMAPPED_FAILURE) {
+    if is_field_set(card, NVML_FI_DEV_REMAPPED_FAILURE) {
         Some(" (a row remapping has failed); have the GPU replaced")
-    } else if is_set(NVML_FI_DEV_REMAPPED_PENDING) {
+    } else if is_field_set(card, NVML_FI_DEV_REMAPPED_PENDING) {
         Some(" (a row remapping is pending); reset the GPU")
     } else if errors.is_ok_and(|count| count > 0) {
         Some(" (uncorrected ECC errors); reset the GPU")
+    } else if card.are_pages_pending_retired().unwrap_or(false) {
+        Some("; reset the GPU")
     } else {
-        card.are_pages_pending_retired()
-            .ok()?
-            .then_some("; reset the GPU")
+        None
     }
+}
+
+/// Whether the driver reports a value above zero for a field.
+fn is_field_set(card: &Device<'_>, field: u32) -> bool {
+    let samples = card.field_values_for(&[FieldId(field)]).unwrap_or_default();
+    samples
+        .into_iter()
+        .flatten()
+        .flat_map(|sample| sample.value)
+        .any(|value| matches!(value, SampleValue::U32(1..) | SampleValue::U64(1..)))
 }
 
 /// A process that computes on a GPU.
 pub(super) struct GpuProcess {
     pub pid: u32,
-    /// As [`Gpu::card`].
-    pub card: (usize, String),
+    pub card: Card,
 }
 
 /// The processes on all GPUs, also on the GPUs that this worker does not offer.
@@ -229,19 +248,29 @@ pub(super) fn processes() -> Vec<GpuProcess> {
     let Ok(Some(nvml)) = open() else {
         return Vec::new();
     };
-    let of_card = |index: u32| {
-        let device = nvml.device_by_index(index).ok()?;
-        let card = (index as usize, uuid_of(&device, index).ok()?);
-        let running = device.running_compute_processes().ok()?.into_iter();
-        Some(running.map(move |process| GpuProcess {
-            pid: process.pid,
-            card: card.clone(),
-        }))
-    };
     (0..nvml.device_count().unwrap_or(0))
-        .filter_map(of_card)
+        .filter_map(|index| processes_on(&nvml, index))
         .flatten()
         .collect()
+}
+
+/// The processes on the GPU with this index. `None` if a query fails.
+fn processes_on(nvml: &Nvml, index: u32) -> Option<Vec<GpuProcess>> {
+    let device = nvml.device_by_index(index).ok()?;
+    let card = Card {
+        number: index as usize,
+        uuid: uuid_of(&device, index).ok()?,
+    };
+    let processes = device
+        .running_compute_processes()
+        .ok()?
+        .into_iter()
+        .map(|process| GpuProcess {
+            pid: process.pid,
+            card: card.clone(),
+        })
+        .collect();
+    Some(processes)
 }
 
 fn locate<'a>(nvml: &'a Nvml, gpu: &Gpu) -> Result<Device<'a>, NvmlError> {
@@ -251,18 +280,22 @@ fn locate<'a>(nvml: &'a Nvml, gpu: &Gpu) -> Result<Device<'a>, NvmlError> {
     if let Ok(index) = gpu.id.parse() {
         return nvml.device_by_index(index);
     }
-    let at = |index: u32| -> Result<Device<'a>, NvmlError> {
+
+    let try_index = |index: u32| -> Result<Device<'a>, NvmlError> {
         let device = nvml.device_by_index(index)?;
-        let is_it = device.uuid()?.starts_with(&gpu.id);
-        is_it.then_some(device).ok_or(NvmlError::NotFound)
-    };
-    match gpu.card.as_ref().map(|(index, _)| at(*index as u32)) {
-        // If a GPU is removed, the indices of the later GPUs shift down.
-        None | Some(Err(NvmlError::NotFound | NvmlError::InvalidArg)) => {
-            let found = (0..nvml.device_count()?).find_map(|index| at(index).ok());
-            found.ok_or(NvmlError::NotFound)
+        if device.uuid()?.starts_with(&gpu.id) {
+            Ok(device)
+        } else {
+            Err(NvmlError::NotFound)
         }
-        Some(found) => found,
+    };
+    match gpu.card.as_ref().map(|card| try_index(card.number as u32)) {
+        // If a GPU is removed, the indices of the later GPUs shift down.
+        None | Some(Err(NvmlError::NotFound | NvmlError::InvalidArg)) => (0..nvml
+            .device_count()?)
+            .find_map(|index| try_index(index).ok())
+            .ok_or(NvmlError::NotFound),
+        Some(result) => result,
     }
 }
 
@@ -277,9 +310,9 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
     };
 
     let processes = device.running_compute_processes().unwrap_or_default();
-    let own = processes
+    let own_bytes = processes
         .iter()
-        .filter(|one| is_descendant(one.pid))
+        .filter(|process| is_descendant(process.pid))
         .map(|process| match process.used_gpu_memory {
             UsedGpuMemory::Used(bytes) => bytes,
             UsedGpuMemory::Unavailable => 0,
@@ -289,7 +322,7 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
     Ok(Reading {
         load_percent: rates.map(|rates| f64::from(rates.gpu)),
         memory_used_bytes: memory.as_ref().map(|memory| memory.used),
-        memory_own_bytes: own.sum(),
+        memory_own_bytes: own_bytes.sum(),
         memory_bytes: memory.map(|memory| memory.total),
         power_watts: milliwatts.map(|milliwatts| f64::from(milliwatts) / 1e3),
     })

@@ -15,8 +15,14 @@ use super::task::GpuTask;
 use super::toolkit::{self, Toolkit};
 use super::{Gpu, cache, variables};
 
-/// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
-type Tested = Result<(LocalGpu, bool), ProbeFailure>;
+type ProbeResult = Result<UsableGpu, ProbeFailure>;
+
+/// A GPU that built-in models can use.
+struct UsableGpu {
+    local: LocalGpu,
+    /// Whether the GPU computes in bf16.
+    has_bf16: bool,
+}
 
 #[derive(Clone)]
 struct ProbeFailure {
@@ -34,7 +40,7 @@ impl<T: Into<String>> From<T> for ProbeFailure {
 }
 
 pub(super) struct Probe {
-    /// For compiled kernels, and for links to toolkits.
+    /// Holds compiled kernels, and symlinks to CUDA toolkits.
     folder: PathBuf,
     vulkan: OnceCell<Vec<VulkanGpu>>,
     toolkits: OnceCell<Vec<Toolkit>>,
@@ -49,7 +55,7 @@ impl Probe {
         }
     }
 
-    /// The GPUs that Vulkan has.
+    /// The GPUs that Vulkan lists.
     pub async fn vulkan(&self) -> &[VulkanGpu] {
         let list = || async {
             if HAS_GPU {
@@ -69,96 +75,101 @@ impl Probe {
             let probe = Arc::clone(&probe);
             tests.spawn(async move { (position, probe.test(position, gpu).await) });
         }
+
         let mut tested = tests.join_all().await;
         tested.sort_by_key(|(position, _)| *position);
         tested.into_iter().map(|(_, gpu)| gpu).collect()
     }
 
     async fn test(&self, position: usize, mut gpu: Gpu) -> Gpu {
-        let (tested, cuda_problem) = if !HAS_GPU {
+        let (result, cuda_failure) = if !HAS_GPU {
             (Err(DeviceError::NoGpu.to_string().into()), None)
         } else if gpu.was_lost {
             let problem = "it was lost when the worker started, and is tested once it is back and the worker runs no trial";
             (Err(problem.into()), None)
         } else if gpu.is_nvidia() {
-            match self.with_cuda(position, &gpu).await {
-                Ok(tested) => (Ok(tested), None),
-                Err(problem) => (self.with_vulkan(&gpu).await, Some(problem)),
+            match self.test_with_cuda(position, &gpu).await {
+                Ok(usable) => (Ok(usable), None),
+                Err(failure) => (self.test_with_vulkan(&gpu).await, Some(failure)),
             }
         } else {
-            (self.with_vulkan(&gpu).await, None)
+            (self.test_with_vulkan(&gpu).await, None)
         };
 
-        let failure = cuda_problem.or_else(|| tested.as_ref().err().cloned());
+        let failure = cuda_failure.or_else(|| result.as_ref().err().cloned());
+        let usable = result.ok();
         gpu.support = GpuSupport {
-            numerics: tested.as_ref().ok().map(|(gpu, _)| gpu.numerics.clone()),
-            has_bf16: matches!(tested, Ok((_, true))),
+            numerics: usable.as_ref().map(|usable| usable.local.numerics.clone()),
+            has_bf16: usable.as_ref().is_some_and(|usable| usable.has_bf16),
             problem: failure.as_ref().map(|failure| failure.problem.clone()),
         };
         gpu.failure_details = failure.map(|failure| failure.details).unwrap_or_default();
-        gpu.for_models = tested.ok().map(|(gpu, _)| gpu);
+        gpu.for_builtin_models = usable.map(|usable| usable.local);
         gpu
     }
 
     /// Tries the toolkits that fit the driver, until one works. Another toolkit may support an
     /// older or newer GPU.
-    async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
+    async fn test_with_cuda(&self, position: usize, gpu: &Gpu) -> ProbeResult {
         let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
         let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
         let cuda = described.map_err(|error| ProbeFailure {
             problem: error.text,
             details: error.details,
         })?;
+
         let find = || async {
-            let found = tokio::task::spawn_blocking(toolkit::find_all);
-            found.await.unwrap_or_default()
+            tokio::task::spawn_blocking(toolkit::find_all)
+                .await
+                .unwrap_or_default()
         };
         let toolkits = self.toolkits.get_or_init(find).await;
-        let mut problem = None;
 
+        let mut first_failure = None;
         for toolkit in toolkits.iter().filter(|toolkit| toolkit.fits(&cuda)) {
             let links = self.folder.join(format!("toolkit-{position}"));
-            let linked = toolkit.link_into(&links);
-            linked.map_err(|error| format!("{}: {error}", links.display()))?;
+            toolkit
+                .link_into(&links)
+                .map_err(|error| format!("{}: {error}", links.display()))?;
+
             let (major, minor) = toolkit.version;
-            let name = &cuda.name;
-            let capability = cuda.capability;
-            let mut libraries = links.join("lib").display().to_string();
-            let others = std::env::var("LD_LIBRARY_PATH").ok();
-            libraries.extend(others.filter(|o| !o.is_empty()).map(|o| format!(":{o}")));
+            let libraries = library_path(&links);
             let folder = cache::folder_for_database(&self.folder);
             let mut variables = cache_variables(&folder.join(format!("nvrtc-{major}.{minor}")));
             variables.extend(selection.iter().cloned());
-
             variables.push(("CUDA_PATH".to_owned(), links.display().to_string()));
             variables.push(("LD_LIBRARY_PATH".to_owned(), libraries));
+
+            let name = &cuda.name;
+            let capability = cuda.capability;
             let local = LocalGpu {
                 device: DeviceSpec::Cuda(0),
                 numerics: format!("{name} (sm_{capability}, CUDA with NVRTC {major}.{minor})"),
                 variables,
             };
             match run_test(local, cuda.has_bf16()).await {
-                Ok(tested) => return Ok(tested),
-                Err(mut failed) => {
-                    failed
+                Ok(usable) => return Ok(usable),
+                Err(mut failure) => {
+                    failure
                         .details
                         .insert(0, format!("compiler: {}", toolkit.nvrtc().display()));
-                    problem = problem.or(Some(failed));
+                    first_failure = first_failure.or(Some(failure));
                 }
             }
         }
 
-        Err(problem.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits).into()))
+        Err(first_failure.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits).into()))
     }
 
-    async fn with_vulkan(&self, gpu: &Gpu) -> Tested {
-        let mut all = (0u16..).zip(self.vulkan().await);
-        let found = all.find(|(number, vulkan)| match &gpu.pci_address {
+    async fn test_with_vulkan(&self, gpu: &Gpu) -> ProbeResult {
+        let mut vulkan_gpus = (0u16..).zip(self.vulkan().await);
+        let entry = vulkan_gpus.find(|(number, vulkan)| match &gpu.pci_address {
             Some(address) => vulkan.pci_address == *address,
             None => gpu.device == format!("gpu:{number}"),
         });
         let missing = "it has no driver for Vulkan; on Debian or Ubuntu, run this, and restart the worker: apt install mesa-vulkan-drivers";
-        let (number, vulkan) = found.ok_or(missing)?;
+        let (number, vulkan) = entry.ok_or(missing)?;
+
         let local = LocalGpu {
             device: DeviceSpec::Gpu(Some(number)),
             numerics: format!("{} (Vulkan with {})", vulkan.name, vulkan.driver.trim()),
@@ -168,20 +179,37 @@ impl Probe {
     }
 }
 
-/// Makes the tensor library and the drivers keep compiled kernels in a folder. Each compiler needs
-/// its own folder.
+/// The worker's `LD_LIBRARY_PATH`, with the libraries of the toolkit in `links` in front.
+fn library_path(links: &Path) -> String {
+    let toolkit_libraries = links.join("lib").display().to_string();
+    match std::env::var("LD_LIBRARY_PATH") {
+        Ok(inherited) if !inherited.is_empty() => format!("{toolkit_libraries}:{inherited}"),
+        _ => toolkit_libraries,
+    }
+}
+
+/// Environment variables that make burn and the drivers keep compiled kernels in `folder`. Each
+/// compiler needs its own folder.
 fn cache_variables(folder: &Path) -> Vec<(String, String)> {
     let _ = std::fs::create_dir_all(folder); // without it, each trial compiles its kernels
     let variable = |name: &str| (name.to_owned(), folder.display().to_string());
     ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
 }
 
-/// `has_bf16`: the value to assume if the GPU has too little free memory for the test. The GPU is
-/// still offered, since its memory may be free later.
-async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
+/// Tests a GPU in a new process.
+///
+/// If the GPU has too little free memory for the test, it is still offered, since its memory may be
+/// free later. `has_bf16` is the value to assume in that case.
+async fn run_test(gpu: LocalGpu, has_bf16: bool) -> ProbeResult {
     match GpuTask::Test(gpu.device.clone()).run(&gpu.variables).await {
-        Ok(has_bf16) => Ok((gpu, has_bf16)),
-        Err(error) if error.is_out_of_memory => Ok((gpu, has_bf16)),
+        Ok(has_bf16) => Ok(UsableGpu {
+            local: gpu,
+            has_bf16,
+        }),
+        Err(error) if error.is_out_of_memory => Ok(UsableGpu {
+            local: gpu,
+            has_bf16,
+        }),
         Err(error) => Err(ProbeFailure {
             problem: format!("the test of {} failed: {}", gpu.numerics, error.text),
             details: error.details,

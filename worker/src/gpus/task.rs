@@ -19,7 +19,7 @@ use crate::launch::Launch;
 
 /// With this argument and a [`GpuTask`] as JSON, an executor runs the task and prints its result.
 pub const TASK_ARGUMENT: &str = "gpu";
-/// Maximum length of an error. A compiler's error quotes the whole kernel.
+/// Maximum length of an error. Without a limit, a compiler's error would quote the whole kernel.
 const ERROR_CHARS_MAX: usize = 200;
 /// A report keeps this many lines from the start, and from the end, of a long error or log.
 const EXCERPT_LINES: usize = 15;
@@ -55,10 +55,14 @@ impl GpuTaskError {
     pub fn new(text: &str) -> GpuTaskError {
         let words: Vec<&str> = text.split_whitespace().collect();
         let line = words.join(" ");
-        let is_cut = line.chars().count() > ERROR_CHARS_MAX;
+        let is_truncated = line.chars().count() > ERROR_CHARS_MAX;
         GpuTaskError {
             text: line.chars().take(ERROR_CHARS_MAX).collect(),
-            details: if is_cut { excerpt(text) } else { Vec::new() },
+            details: if is_truncated {
+                excerpt(text)
+            } else {
+                Vec::new()
+            },
             is_out_of_memory: false,
             is_unsupported: false,
         }
@@ -73,10 +77,10 @@ fn excerpt(text: &str) -> Vec<String> {
         .filter(|line| !line.trim().is_empty())
         .map(|line| line.chars().take(EXCERPT_LINE_CHARS_MAX).collect())
         .collect();
-    let left_out = EXCERPT_LINES..lines.len().saturating_sub(EXCERPT_LINES);
-    if left_out.len() > 1 {
-        let note = format!("({} lines are left out)", left_out.len());
-        lines.splice(left_out, [note]);
+    let omitted = EXCERPT_LINES..lines.len().saturating_sub(EXCERPT_LINES);
+    if omitted.len() > 1 {
+        let note = format!("({} lines are left out)", omitted.len());
+        lines.splice(omitted, [note]);
     }
     lines
 }
@@ -99,13 +103,9 @@ impl GpuTask {
         let task = json!(self).to_string();
         launch.args.extend([TASK_ARGUMENT.into(), task.into()]);
 
-        let seconds = if matches!(
-            self,
-            GpuTask::Train(_) | GpuTask::Speed(_) | GpuTask::Step(_)
-        ) {
-            1_800
-        } else {
-            120
+        let seconds = match self {
+            GpuTask::Train(_) | GpuTask::Speed(_) | GpuTask::Step(_) => 1_800,
+            GpuTask::DescribeCuda | GpuTask::ListVulkan | GpuTask::Test(_) => 120,
         };
         let output = tokio::time::timeout(Duration::from_secs(seconds), launch.command().output());
         let output = match output.await {
@@ -154,6 +154,7 @@ pub fn task_main(task: &str) -> ExitCode {
     let Ok(task) = serde_json::from_str::<GpuTask>(task) else {
         return ExitCode::FAILURE;
     };
+
     let result = catch_unwind(|| task.execute())
         .unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))))
         .map_err(|error| GpuTaskError {
@@ -161,6 +162,7 @@ pub fn task_main(task: &str) -> ExitCode {
             is_unsupported: matches!(error, TrainError::Unsupported { .. }),
             ..GpuTaskError::new(&error.to_string())
         });
+
     let written = writeln!(std::io::stdout(), "\n{}", json!(result));
     written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -1,5 +1,5 @@
-//! Finds what CUDA needs beside the driver: the compiler NVRTC and some headers. They come with the
-//! CUDA toolkit and with NVIDIA's wheels.
+//! Finds what CUDA needs besides the driver: the compiler NVRTC and some headers. Both the CUDA
+//! toolkit and NVIDIA's Python wheels provide these files.
 
 use std::fs;
 use std::io;
@@ -11,8 +11,8 @@ use bonfire_engine::CudaGpu;
 
 /// A header or a folder from each of the packages that kernels include.
 const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "cuda/std"];
-/// Where a toolkit has its libraries and headers: as NVIDIA, conda or Debian installs it, or as a
-/// wheel of CUDA 13.
+/// The folders of a toolkit's libraries and headers, in the installations of NVIDIA, conda and
+/// Debian, and in a wheel of CUDA 13.
 const LAYOUTS: [(&str, &str); 6] = [
     ("lib64", "include"),
     ("targets/x86_64-linux/lib", "targets/x86_64-linux/include"),
@@ -22,8 +22,8 @@ const LAYOUTS: [(&str, &str); 6] = [
     ("lib", "include"),
 ];
 
-/// The file in the folder `nvvm` from which burn's default compiler takes functions such as `exp`.
-/// NVRTC does not need the file.
+/// A file in the folder `nvvm`. Burn's default compiler takes functions such as `exp` from this
+/// file. NVRTC does not need the file.
 const LIBDEVICE: &str = "libdevice/libdevice.10.bc";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,27 +41,38 @@ pub(super) struct Toolkit {
 /// places.
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let named: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
+    let explicit_roots: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
         .into_iter()
         .filter_map(variable)
         .collect();
-    let mut usual: Vec<_> = variable("CONDA_PREFIX").into_iter().collect();
-    usual.extend(children(Path::new("/usr/local"), "cuda"));
-    usual.extend(["/opt/cuda", "/usr"].map(PathBuf::from));
-    find_in(&named, &python_folders(), &usual)
+    let mut default_roots: Vec<_> = variable("CONDA_PREFIX").into_iter().collect();
+    default_roots.extend(children(Path::new("/usr/local"), "cuda"));
+    default_roots.extend(["/opt/cuda", "/usr"].map(PathBuf::from));
+    find_in(&explicit_roots, &python_folders(), &default_roots)
 }
 
-fn find_in(named: &[PathBuf], packages: &[PathBuf], usual: &[PathBuf]) -> Vec<Toolkit> {
-    let mut found: Vec<Toolkit> = named.iter().flat_map(|root| in_folder(root)).collect();
-    found.extend(packages.iter().flat_map(|folder| in_wheels(folder)));
-    found.extend(usual.iter().flat_map(|root| in_folder(root)));
-    // Wheels may lack `nvvm`. A burn project run by hand would find the machine's `nvvm` folder,
-    // but with our `CUDA_PATH` burn looks nowhere else.
-    let of_machine = named.iter().chain(usual).find_map(|root| nvvm_in(root));
-    for toolkit in found.iter_mut().filter(|toolkit| toolkit.nvvm.is_none()) {
-        toolkit.nvvm.clone_from(&of_machine);
+fn find_in(
+    explicit_roots: &[PathBuf],
+    packages: &[PathBuf],
+    default_roots: &[PathBuf],
+) -> Vec<Toolkit> {
+    let mut toolkits: Vec<Toolkit> = explicit_roots
+        .iter()
+        .flat_map(|root| in_folder(root))
+        .collect();
+    toolkits.extend(packages.iter().flat_map(|folder| in_wheels(folder)));
+    toolkits.extend(default_roots.iter().flat_map(|root| in_folder(root)));
+
+    // Wheels may lack `nvvm`, so use the machine's. A burn project that is run by hand would find
+    // that folder itself. But the worker sets `CUDA_PATH`, and burn then looks nowhere else.
+    let system_nvvm = explicit_roots
+        .iter()
+        .chain(default_roots)
+        .find_map(|root| nvvm_in(root));
+    for toolkit in toolkits.iter_mut().filter(|toolkit| toolkit.nvvm.is_none()) {
+        toolkit.nvvm.clone_from(&system_nvvm);
     }
-    found
+    toolkits
 }
 
 /// Finds the `nvvm` folder under `root`. The second layout is Debian's.
@@ -72,13 +83,16 @@ fn nvvm_in(root: &Path) -> Option<PathBuf> {
         .find(|nvvm| nvvm.join(LIBDEVICE).exists())
 }
 
-/// The Python package folders of the environment in which this binary is installed, and of
-/// `python3`.
+/// The folders with Python packages: those of the environment in which this binary is installed,
+/// and those that `python3` searches.
 fn python_folders() -> Vec<PathBuf> {
     let binary = std::env::current_exe().unwrap_or_default();
     let libraries = binary.ancestors().nth(2).map(|prefix| prefix.join("lib"));
     let versions = libraries.iter().flat_map(|lib| children(lib, "python3"));
-    let mut folders: Vec<PathBuf> = versions.map(|v| v.join("site-packages")).collect();
+    let mut folders: Vec<PathBuf> = versions
+        .map(|version| version.join("site-packages"))
+        .collect();
+
     let mut python = Command::new("python3");
     python.args(["-c", "import sys; print(*sys.path, sep='\\n')"]);
     if let Ok(output) = python.stdin(Stdio::null()).output() {
@@ -90,28 +104,35 @@ fn python_folders() -> Vec<PathBuf> {
 }
 
 fn in_folder(root: &Path) -> Option<Toolkit> {
-    let complete =
-        |(lib, include)| Toolkit::new(root.join(lib), vec![root.join(include)], nvvm_in(root));
-    LAYOUTS.into_iter().find_map(complete)
+    LAYOUTS.into_iter().find_map(|(lib, include)| {
+        Toolkit::new(root.join(lib), vec![root.join(include)], nvvm_in(root))
+    })
 }
 
 /// The wheels of CUDA 13 and later share a folder. The wheels of CUDA 12 have one folder each.
 fn in_wheels(packages: &Path) -> Vec<Toolkit> {
     let nvidia = packages.join("nvidia");
-    let shared = children(&nvidia, "cu1").into_iter();
+    let shared_roots = children(&nvidia, "cu1");
+
     let headers =
         ["cuda_runtime", "cuda_nvcc", "cuda_cccl"].map(|wheel| nvidia.join(wheel).join("include"));
     let nvvm = nvvm_in(&nvidia.join("cuda_nvcc"));
-    let separate = Toolkit::new(nvidia.join("cuda_nvrtc/lib"), headers.into(), nvvm);
-    let shared = shared.filter_map(|root| in_folder(&root));
-    shared.chain(separate).collect()
+    let cuda_12 = Toolkit::new(nvidia.join("cuda_nvrtc/lib"), headers.into(), nvvm);
+
+    shared_roots
+        .into_iter()
+        .filter_map(|root| in_folder(&root))
+        .chain(cuda_12)
+        .collect()
 }
 
 /// The entries of a folder whose names begin with `prefix`, sorted.
 fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
-    let mut paths: Vec<PathBuf> = named.map(|entry| entry.path()).collect();
+    let mut paths: Vec<PathBuf> = entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+        .map(|entry| entry.path())
+        .collect();
     paths.sort();
     paths
 }
@@ -119,52 +140,50 @@ fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
 impl Toolkit {
     /// `None` if something is missing.
     fn new(libraries: PathBuf, headers: Vec<PathBuf>, nvvm: Option<PathBuf>) -> Option<Toolkit> {
-        // Only the name of this library has the minor version.
+        // NVRTC's minor version appears only in the name of this library.
         let prefix = "libnvrtc-builtins.so.";
         let version = children(&libraries, prefix).iter().find_map(|path| {
             let mut numbers = path.file_name()?.to_str()?[prefix.len()..].split('.');
             Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
         })?;
+
         let toolkit = Toolkit {
             version,
             libraries,
             headers,
             nvvm,
         };
-        let has = |header: &&str| {
-            let mut folders = toolkit.headers.iter();
-            folders.any(|f| f.join(header).exists() || f.join("cccl").join(header).exists())
-        };
-        (toolkit.nvrtc().exists() && HEADERS.iter().all(has)).then_some(toolkit)
+        let is_complete =
+            toolkit.nvrtc().exists() && HEADERS.iter().all(|header| toolkit.has_header(header));
+        is_complete.then_some(toolkit)
+    }
+
+    fn has_header(&self, header: &str) -> bool {
+        self.headers
+            .iter()
+            .any(|folder| folder.join(header).exists() || folder.join("cccl").join(header).exists())
     }
 
     pub fn nvrtc(&self) -> PathBuf {
-        let major = self.version.0;
+        let (major, _) = self.version;
         self.libraries.join(format!("libnvrtc.so.{major}"))
     }
 
-    /// A driver cannot load kernels from a compiler that is newer than itself.
+    /// Whether the GPU's driver can load this toolkit's kernels. A driver cannot load kernels from
+    /// a compiler that is newer than the driver.
     pub fn fits(&self, gpu: &CudaGpu) -> bool {
         (12, 0) <= self.version && self.version <= gpu.driver
     }
 
-    /// Fills `folder` with links in the layout that the tensor library expects: all headers in
-    /// `include`, NVRTC in `lib` under the name that is tried first, and `nvvm`.
+    /// Fills `folder` with symlinks in the layout that burn expects: all headers in `include`,
+    /// NVRTC in `lib` under the name that burn tries first, and `nvvm`.
     ///
     /// # Errors
     /// Errors of the file system.
     pub fn link_into(&self, folder: &Path) -> io::Result<()> {
-        let _ = fs::remove_dir_all(folder); // links from an earlier start
+        let _ = fs::remove_dir_all(folder); // may hold symlinks from an earlier start
         let lib = folder.join("lib");
         let include = folder.join("include");
-        let link = |original: &Path, folder: &Path| {
-            fs::create_dir_all(folder)?;
-            let link = folder.join(original.file_name().unwrap_or_default());
-            match symlink(std::path::absolute(original)?, link) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-                _ => Ok(()),
-            }
-        };
         for header in self.headers.iter().flat_map(|folder| children(folder, "")) {
             link(&header, &include)?;
         }
@@ -178,9 +197,18 @@ impl Toolkit {
     }
 }
 
-/// Says what is missing if none of the toolkits that were `found` fits a GPU, and how to install
-/// it.
-pub(super) fn explain_missing(gpu: &CudaGpu, found: &[Toolkit]) -> String {
+/// Creates a symlink to `original` in `folder`, unless `folder` already has an entry of that name.
+fn link(original: &Path, folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    let link = folder.join(original.file_name().unwrap_or_default());
+    match symlink(std::path::absolute(original)?, link) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Says what is missing if none of the installed `toolkits` fits a GPU, and how to install it.
+pub(super) fn explain_missing(gpu: &CudaGpu, toolkits: &[Toolkit]) -> String {
     let (major, minor) = gpu.driver;
     let (packages, version) = match gpu.driver {
         (..12, _) => {
@@ -189,22 +217,23 @@ pub(super) fn explain_missing(gpu: &CudaGpu, found: &[Toolkit]) -> String {
             );
         }
         (13.., _) if gpu.capability >= 75 => (["nvrtc", "runtime", "crt", "cccl"], (13, 0)),
-        (12, 7) => (CUDA_12, (12, 6)), // 12.7 was only a driver
-        driver => (CUDA_12, driver.min((12, 8))),
+        (12, 7) => (CUDA_12_PACKAGES, (12, 6)), // 12.7 was only a driver
+        driver => (CUDA_12_PACKAGES, driver.min((12, 8))),
     };
     let package = |name| format!("nvidia-cuda-{name}~={}.{}.0", version.0, version.1);
     let packages = packages.map(package).join(" ");
-    let what = match found.first() {
+
+    let problem = match toolkits.first() {
         Some(Toolkit { version, .. }) => format!(
             "NVRTC {}.{} does not fit the driver, which supports CUDA 12.0 to {major}.{minor}",
             version.0, version.1
         ),
         None => "CUDA's compiler NVRTC or its headers are missing".to_owned(),
     };
-    format!("{what}; run this, and restart the worker: pip install {packages}")
+    format!("{problem}; run this, and restart the worker: pip install {packages}")
 }
 
-const CUDA_12: [&str; 4] = ["nvrtc-cu12", "runtime-cu12", "nvcc-cu12", "cccl-cu12"];
+const CUDA_12_PACKAGES: [&str; 4] = ["nvrtc-cu12", "runtime-cu12", "nvcc-cu12", "cccl-cu12"];
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetFile, Preparation};
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::checkpoint::{Checkpoint, CheckpointManifest};
-use bonfire_domain::model::metric::{Point, ROWS_COMPLETE, measures_time};
+use bonfire_domain::model::metric::{Point, ROWS_COMPLETE, measures_time_or_memory};
 use bonfire_domain::spec::Spec;
 use bonfire_runtime::protocol::frames::{
     Begin, LocalBlob, LocalCheckpoint, LocalData, WrittenCheckpoint,
@@ -138,7 +138,7 @@ impl Training {
 /// All metrics that do not measure time, by name and step.
 fn metrics(attempts: &[&AttemptEvents]) -> BTreeMap<(String, u64), u64> {
     let points = attempts.iter().flat_map(|events| &events.points);
-    let points = points.filter(|point| !measures_time(&point.key));
+    let points = points.filter(|point| !measures_time_or_memory(&point.key));
     points
         .map(|p| ((p.key.clone(), p.step), p.value.to_bits()))
         .collect()

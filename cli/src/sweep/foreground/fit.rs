@@ -73,7 +73,7 @@ impl Foreground {
             let Some(fits) = fit::capacity_on_workers(spec, &fleet) else {
                 return Ok(());
             };
-            if self.workers.is_none() && fit::fits_when_all_are_back(spec, &fleet) {
+            if self.workers.is_none() && fit::fits_any_known_worker(spec, &fleet) {
                 return Ok(());
             }
 

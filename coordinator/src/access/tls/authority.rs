@@ -26,7 +26,7 @@ pub(crate) const AUTHORITY_KEY: &str = "authority.key";
 
 /// A certificate is valid for this long before and after it is issued, so that clients with a wrong
 /// clock accept it. Apple's systems allow 825 days in total (<https://support.apple.com/103769>).
-const VALID_EACH_WAY: Duration = Duration::from_secs(365 * 86_400);
+const VALIDITY_MARGIN: Duration = Duration::from_secs(365 * 86_400);
 /// Age at which a certificate is renewed.
 const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
@@ -41,14 +41,14 @@ pub(super) struct Authority {
 pub(super) struct Issued {
     pub(super) key: Arc<CertifiedKey>,
     names: BTreeSet<String>,
-    time: SystemTime,
+    issued_at: SystemTime,
 }
 
 impl Issued {
-    /// Whether a new certificate is needed, which includes the case that the clock was set far
-    /// back.
+    /// Whether a new certificate is needed: the names have changed, the certificate is old, or the
+    /// clock was set far back.
     pub(super) fn is_outdated(&self, names: &BTreeSet<String>, now: SystemTime) -> bool {
-        let age = now.duration_since(self.time);
+        let age = now.duration_since(self.issued_at);
         self.names != *names || age.unwrap_or_else(|e| e.duration()) >= AGE_MAX
     }
 }
@@ -97,29 +97,33 @@ impl Authority {
         server.use_authority_key_identifier_extension = true;
         server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let epoch = date_time_ymd(1970, 1, 1);
         let since_epoch = now
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
-        server.not_before = epoch + since_epoch.saturating_sub(VALID_EACH_WAY);
-        server.not_after = epoch + since_epoch + VALID_EACH_WAY;
+        server.not_before = epoch + since_epoch.saturating_sub(VALIDITY_MARGIN);
+        server.not_after = epoch + since_epoch + VALIDITY_MARGIN;
+
         let key = KeyPair::generate().map_err(failed)?;
         let signed = server.signed_by(&key, &self.issuer).map_err(failed)?;
         let key =
             PrivateKeyDer::try_from(key.serialize_der()).map_err(|e| unusable(&self.path, &e))?;
+
         // Workers and commands find the authority in the chain, by its fingerprint.
         let chain = vec![signed.der().clone(), self.certificate.clone()];
-        let key = CertifiedKey::from_der(chain, key, &ring::default_provider());
+        let key = CertifiedKey::from_der(chain, key, &ring::default_provider())
+            .map_err(|e| unusable(&self.path, &e))?;
         Ok(Issued {
-            key: Arc::new(key.map_err(|e| unusable(&self.path, &e))?),
+            key: Arc::new(key),
             names,
-            time: now,
+            issued_at: now,
         })
     }
 }
 
-/// Parameters of the authority's certificate. The parameters must not change: new certificates
-/// refer to them, and have to match the stored certificate of an older authority.
+/// Parameters of the authority's certificate. They must never change. Each start builds the issuer
+/// from them, and the issuer must match the certificate that an earlier version has stored.
 fn parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters

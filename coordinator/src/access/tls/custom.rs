@@ -15,18 +15,21 @@ use crate::config::data_dir::io_error;
 use crate::config::error::StartError;
 
 pub(super) struct CustomCertificate {
-    /// The files with the chain and the key.
-    files: (PathBuf, PathBuf),
+    chain_file: PathBuf,
+    key_file: PathBuf,
     current: Arc<CertifiedKey>,
     /// Why the files could not be used at the last reload. Empty if the files were usable.
     problem: String,
 }
 
 impl CustomCertificate {
-    pub(super) fn open(files: (PathBuf, PathBuf)) -> Result<CustomCertificate, StartError> {
+    pub(super) fn open(
+        (chain_file, key_file): (PathBuf, PathBuf),
+    ) -> Result<CustomCertificate, StartError> {
         Ok(CustomCertificate {
-            current: Arc::new(read(&files.0, &files.1)?),
-            files,
+            current: Arc::new(read(&chain_file, &key_file)?),
+            chain_file,
+            key_file,
             problem: String::new(),
         })
     }
@@ -38,12 +41,12 @@ impl CustomCertificate {
     /// Reads the files again. Keeps the current certificate if the files cannot be used, for
     /// example because only one of the two has been replaced so far.
     pub(super) fn reload(&mut self) {
-        match read(&self.files.0, &self.files.1) {
-            Ok(found) => {
+        match read(&self.chain_file, &self.key_file) {
+            Ok(loaded) => {
                 self.problem.clear();
-                if found.cert != self.current.cert {
-                    tracing::info!(file = %self.files.0.display(), "the new certificate is used");
-                    self.current = Arc::new(found);
+                if loaded.cert != self.current.cert {
+                    tracing::info!(file = %self.chain_file.display(), "the new certificate is used");
+                    self.current = Arc::new(loaded);
                 }
             }
             Err(error) if error.to_string() == self.problem => {}
@@ -57,8 +60,9 @@ impl CustomCertificate {
 
 fn read(chain_file: &Path, key_file: &Path) -> Result<CertifiedKey, StartError> {
     let text = fs::read(chain_file).map_err(|e| io_error(chain_file, e))?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let chain = chain.map_err(|e| unusable(chain_file, &e))?;
+    let chain = CertificateDer::pem_slice_iter(&text)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|e| unusable(chain_file, &e))?;
     if chain.is_empty() {
         return Err(unusable(chain_file, &"it does not contain a certificate"));
     }

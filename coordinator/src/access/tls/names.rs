@@ -10,7 +10,7 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use crate::config::{CoordinatorConfig, is_valid_name};
 
 pub(super) struct Names {
-    /// `certificate_names`, and the hosts in `join`.
+    /// The setting `certificate_names`, and the hosts in the setting `join`.
     configured: Vec<String>,
     listen: IpAddr,
     /// The names that the other coordinators report.
@@ -19,7 +19,10 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new(config: &CoordinatorConfig) -> Names {
-        let joined = config.join.iter().map(|at| address::host(at).to_owned());
+        let joined = config
+            .join
+            .iter()
+            .map(|peer| address::host(peer).to_owned());
         Names {
             configured: joined.chain(config.certificate_names.clone()).collect(),
             listen: config.listen.ip(),
@@ -36,9 +39,12 @@ impl Names {
         } else {
             vec![self.listen]
         };
-        let addresses = addresses.iter().map(IpAddr::to_string);
-        let names = self.configured.iter().cloned().chain(addresses);
-        names.chain([host.trim().to_owned()]).collect()
+        self.configured
+            .iter()
+            .cloned()
+            .chain(addresses.iter().map(IpAddr::to_string))
+            .chain([host.trim().to_owned()])
+            .collect()
     }
 
     /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the other names
@@ -55,14 +61,18 @@ impl Names {
 /// The addresses of this machine. Link-local IPv6 addresses are left out: they come and go with
 /// containers, and browsers cannot use them.
 fn interface_addresses() -> Vec<IpAddr> {
-    let ip = |interface: InterfaceAddress| {
-        let address = interface.address?;
-        let v6 = address
-            .as_sockaddr_in6()
-            .map(|at| at.ip())
-            .filter(|ip| !ip.is_unicast_link_local());
-        let v4 = address.as_sockaddr_in().map(|at| IpAddr::from(at.ip()));
-        v4.or(v6.map(IpAddr::from))
-    };
-    getifaddrs().into_iter().flatten().filter_map(ip).collect()
+    getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter_map(usable_address)
+        .collect()
+}
+
+fn usable_address(interface: InterfaceAddress) -> Option<IpAddr> {
+    let address = interface.address?;
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some(IpAddr::from(v4.ip()));
+    }
+    let v6 = address.as_sockaddr_in6()?.ip();
+    (!v6.is_unicast_link_local()).then_some(IpAddr::from(v6))
 }

@@ -23,7 +23,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// To whom a token belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub(crate) enum TokenHolder {
     /// The fleet's own token.
     Fleet,
     Named(String, Role),
@@ -35,36 +35,69 @@ pub(crate) struct Tokens(Arc<TokensInner>);
 
 struct TokensInner {
     data: PathBuf,
-    files: Mutex<Files>,
-    valid: watch::Sender<Valid>,
+    files: Mutex<FileCache>,
+    valid: watch::Sender<ValidTokens>,
 }
 
 /// What was last read from the files.
 #[derive(Default)]
-struct Files {
-    /// Inode, size and modification time of the file from which `named` was read. `None` if there
-    /// was no file.
-    version: Option<(u64, u64, Option<SystemTime>)>,
+struct FileCache {
+    /// The version of the file from which `named` was read. `None` if there was no file.
+    version: Option<FileVersion>,
     named: Vec<NamedToken>,
     /// Why a file could not be read. Empty if both files were readable.
     problem: String,
 }
 
+/// The metadata that shows whether a file has changed.
 #[derive(PartialEq, Eq)]
-struct Valid {
+struct FileVersion {
+    inode: u64,
+    bytes: u64,
+    modified: Option<SystemTime>,
+}
+
+#[derive(PartialEq, Eq)]
+struct ValidTokens {
     fleet: Token,
     /// The holders of named tokens, by the digest of the secret.
-    named: BTreeMap<Digest, Holder>,
+    named: BTreeMap<Digest, TokenHolder>,
     /// The limits of submitters, by name. Includes submitters whose tokens are revoked or expired,
     /// because their sweeps keep running.
     submitters: BTreeMap<String, UserLimits>,
+    /// The Unix account of each user who has one, by the name of the token.
     accounts: BTreeMap<String, String>,
 }
 
-impl Valid {
-    fn find(&self, secret: &[u8]) -> Option<Holder> {
+impl ValidTokens {
+    fn new(fleet: Token, tokens: &[NamedToken], now: WallMs) -> ValidTokens {
+        ValidTokens {
+            fleet,
+            named: tokens
+                .iter()
+                .filter(|token| token.is_valid(now))
+                .map(|token| {
+                    (
+                        token.digest,
+                        TokenHolder::Named(token.name.clone(), token.role),
+                    )
+                })
+                .collect(),
+            submitters: tokens
+                .iter()
+                .filter(|token| token.role == Role::Submitter)
+                .map(|token| (token.name.clone(), token.limits.unwrap_or_default()))
+                .collect(),
+            accounts: tokens
+                .iter()
+                .filter_map(|token| Some((token.name.clone(), token.account.clone()?)))
+                .collect(),
+        }
+    }
+
+    fn find(&self, secret: &[u8]) -> Option<TokenHolder> {
         if secret.ct_eq(self.fleet.expose().as_bytes()).into() {
-            return Some(Holder::Fleet);
+            return Some(TokenHolder::Fleet);
         }
         // This lookup needs no constant time: the time for comparing digests reveals nothing about
         // the secrets.
@@ -76,8 +109,8 @@ impl Tokens {
     /// Reads the tokens of a data directory, and follows their changes in a task until all clones
     /// are dropped.
     ///
-    /// - `fleet`: the fleet's token. Its fingerprint is kept, even if the file has another
-    ///   fingerprint.
+    /// - `fleet`: the fleet's token. It keeps its fingerprint of the certificate authority, even if
+    ///   the token file has another one.
     pub(crate) fn watch(data: &Path, fleet: Token) -> Tokens {
         let tokens = Tokens::read(data, fleet);
         let weak = Arc::downgrade(&tokens.0);
@@ -91,16 +124,14 @@ impl Tokens {
     }
 
     pub(super) fn read(data: &Path, fleet: Token) -> Tokens {
-        let named = BTreeMap::new();
-        let submitters = BTreeMap::new();
         let tokens = Tokens(Arc::new(TokensInner {
             data: data.to_owned(),
             files: Mutex::default(),
-            valid: watch::Sender::new(Valid {
-                accounts: BTreeMap::new(),
+            valid: watch::Sender::new(ValidTokens {
                 fleet,
-                named,
-                submitters,
+                named: BTreeMap::new(),
+                submitters: BTreeMap::new(),
+                accounts: BTreeMap::new(),
             }),
         }));
         tokens.update(system_time());
@@ -118,7 +149,7 @@ impl Tokens {
     }
 
     /// The holder of the token with this secret; `None` if the token is not valid.
-    pub(crate) fn find(&self, secret: &[u8]) -> Option<Holder> {
+    pub(crate) fn find(&self, secret: &[u8]) -> Option<TokenHolder> {
         let find = || self.0.valid.borrow().find(secret);
         find().or_else(|| {
             // The token may have been created since the last check.
@@ -141,8 +172,10 @@ impl Tokens {
     /// The GPU limit of each user who has a limit.
     pub(crate) fn gpu_limits(&self) -> BTreeMap<String, u32> {
         let valid = self.0.valid.borrow();
-        let all = valid.submitters.iter();
-        all.filter_map(|(name, limits)| Some((name.clone(), limits.gpus_max?)))
+        valid
+            .submitters
+            .iter()
+            .filter_map(|(name, limits)| Some((name.clone(), limits.gpus_max?)))
             .collect()
     }
 
@@ -175,7 +208,11 @@ impl Tokens {
         }
 
         let metadata = fs::metadata(data.join(FILE)).ok();
-        let version = metadata.map(|file| (file.ino(), file.len(), file.modified().ok()));
+        let version = metadata.map(|file| FileVersion {
+            inode: file.ino(),
+            bytes: file.len(),
+            modified: file.modified().ok(),
+        });
         if version != files.version {
             match all(data) {
                 Ok(named) => {
@@ -190,35 +227,12 @@ impl Tokens {
             let text = "cannot read a file of tokens; its last readable version stays in effect";
             tracing::error!(error = problem, "{text}");
         }
-
         files.problem = problem;
-        let named = files
-            .named
-            .iter()
-            .filter(|token| token.is_valid(now))
-            .map(|t| (t.digest, Holder::Named(t.name.clone(), t.role)))
-            .collect();
-        let submitters = files
-            .named
-            .iter()
-            .filter(|t| t.role == Role::Submitter)
-            .map(|t| (t.name.clone(), t.limits.unwrap_or_default()))
-            .collect();
-
-        let found = Valid {
-            accounts: files
-                .named
-                .iter()
-                .filter_map(|token| Some((token.name.clone(), token.account.clone()?)))
-                .collect(),
-            fleet,
-            named,
-            submitters,
-        };
 
         // Each open stream wakes up on a send, so the tokens are only sent if they have changed.
-        if *valid.borrow() != found {
-            valid.send_replace(found);
+        let current = ValidTokens::new(fleet, &files.named, now);
+        if *valid.borrow() != current {
+            valid.send_replace(current);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The tokens of the jobs of pools. A token is stored before its job is requested, and revoked when
-//! the job is gone. So the valid tokens are also the list of jobs that a new leader has to look
-//! for.
+//! Tokens for the jobs that pools request from a cluster, such as Slurm. Each job runs one worker.
+//!
+//! A token is stored before its job is requested, and revoked when the job is gone. So the valid
+//! tokens are also the list of jobs that a new leader has to look for.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,17 +13,17 @@ use super::{FILE, NamedToken, Role, TokensError, all, change, digest};
 use crate::config::data_dir::{DataDir, random_token, write_private};
 
 /// Users cannot give a token a name that begins like this.
-const PREFIX: &str = "job:";
+const TOKEN_NAME_PREFIX: &str = "job:";
 /// How long a revoked token stays in the file, so that other coordinators learn about the
 /// revocation.
-const REVOKED_KEPT_MS: u64 = 3_600_000;
+const REVOKED_RETENTION_MS: u64 = 3_600_000;
 
 /// The file with the [`DataDir::identity`] of the directory in which the jobs were started.
-const IDENTITY: &str = "identity";
+const IDENTITY_FILE: &str = "identity";
 
 /// The job to which the token with this name belongs.
 pub(crate) fn job_of(token: &str) -> Option<&str> {
-    token.strip_prefix(PREFIX)
+    token.strip_prefix(TOKEN_NAME_PREFIX)
 }
 
 /// Changes of the tokens of jobs, which are written together.
@@ -60,10 +61,11 @@ pub(crate) fn inherited(data: &Path) -> Result<BTreeSet<String>, TokensError> {
 /// The file of tokens cannot be changed.
 pub fn inherit_jobs(data: &Path) -> Result<BTreeSet<String>, TokensError> {
     change(data, |tokens| {
-        let of_jobs = tokens
-            .iter_mut()
-            .filter(|token| job_of(&token.name).is_some());
-        of_jobs.for_each(|token| token.is_inherited = true);
+        for token in tokens {
+            if job_of(&token.name).is_some() {
+                token.is_inherited = true;
+            }
+        }
         Ok(())
     })?;
     inherited(data)
@@ -71,18 +73,18 @@ pub fn inherit_jobs(data: &Path) -> Result<BTreeSet<String>, TokensError> {
 
 /// Calls [`inherit_jobs`] if this directory is not the one in which a coordinator ran last.
 pub(crate) fn inherit_if_copied(data: &DataDir) -> Result<(), TokensError> {
-    let path = data.path().join(IDENTITY);
+    let path = data.path().join(IDENTITY_FILE);
     let identity = data.identity();
     match std::fs::read_to_string(&path) {
         Ok(stored) if stored == identity => return Ok(()),
         Ok(_) => drop(inherit_jobs(data.path())?),
-        Err(_) => {} // it is new, restored, or from an earlier version
+        Err(_) => {} // the directory is new, restored, or from an earlier version
     }
     Ok(write_private(&path, identity.as_bytes())?)
 }
 
-/// Stores the changes. Returns the new tokens without a fingerprint, each with its stored record,
-/// in the order of `changes.created`.
+/// Stores the changes. Returns the new tokens, each with its stored record, in the order of
+/// `changes.created`. The tokens do not yet have the certificate authority's fingerprint.
 pub(crate) fn store(
     data: &Path,
     changes: &JobChanges,
@@ -94,7 +96,7 @@ pub(crate) fn store(
         let named = NamedToken {
             limits: None,
             account: None,
-            name: format!("{PREFIX}{job}"),
+            name: format!("{TOKEN_NAME_PREFIX}{job}"),
             role: Role::Worker,
             digest: digest(&token),
             created: now,
@@ -114,7 +116,7 @@ pub(crate) fn store(
                     token.revoked = Some(token.next_change(now))
                 }
                 Some(job) if changes.joined.contains(job) => {
-                    // Other coordinators only take over a token with a later time.
+                    // `created` is advanced, because other coordinators only merge a later version.
                     token.created = token.next_change(now);
                     token.has_joined = true;
                     token.is_inherited = false;
@@ -130,7 +132,7 @@ pub(crate) fn store(
 }
 
 pub(super) fn remove_old(tokens: &mut Vec<NamedToken>, now: WallMs) {
-    let is_old = |revoked: WallMs| now.0.saturating_sub(revoked.0) > REVOKED_KEPT_MS;
+    let is_old = |revoked: WallMs| now.0.saturating_sub(revoked.0) > REVOKED_RETENTION_MS;
     tokens.retain(|token| job_of(&token.name).is_none() || !token.revoked.is_some_and(is_old));
 }
 
@@ -174,7 +176,12 @@ mod tests {
             []
         );
 
-        store(leader.path(), &none(), WallMs(now.0 + 2 * REVOKED_KEPT_MS)).unwrap();
+        store(
+            leader.path(),
+            &none(),
+            WallMs(now.0 + 2 * REVOKED_RETENTION_MS),
+        )
+        .unwrap();
         assert_eq!(all(leader.path()).unwrap(), []);
     }
 }

@@ -44,12 +44,13 @@ impl Rotation {
     }
 
     /// Whether this token is a later rotation of the token in `other`.
-    fn follows(&self, other: &Rotation) -> bool {
+    fn supersedes(&self, other: &Rotation) -> bool {
         self.replaced.contains(&other.current) && !other.replaced.contains(&self.current)
     }
 }
 
-/// Replaces the secret of the fleet's token. The fingerprint and the named tokens stay.
+/// Replaces the secret of the fleet's token. The named tokens stay, and so does the certificate
+/// authority's fingerprint in the token.
 ///
 /// # Errors
 /// The directory does not belong to a coordinator, or its files cannot be written.
@@ -66,7 +67,7 @@ pub fn rotate_token(data: &Path) -> Result<(), TokensError> {
 pub(crate) fn adopt(data: &Path, received: Rotation) -> Result<(), StartError> {
     let _lock = lock(data)?;
     match Token::parse(&received.current) {
-        Ok(token) if received.follows(&Rotation::read(data)?) => {
+        Ok(token) if received.supersedes(&Rotation::read(data)?) => {
             store(data, token, received.replaced)
         }
         _ => Ok(()),
@@ -79,12 +80,14 @@ fn store(data: &Path, token: Token, mut replaced: Vec<String>) -> Result<(), Sta
     let authority = read_token(&token_file)?.authority().map(str::to_owned);
     replaced.truncate(REPLACED_MAX);
     let text = serde_json::to_vec_pretty(&replaced).map_err(|e| io_error(&path, e.into()))?;
-    // This file is written first, because the new token cannot be sent without it.
+    // The replaced secrets are written first, because pushing the new token to the other
+    // coordinators needs one of them.
     write_private(&path, &text)?;
     write_token(&token_file, &token.with_authority(authority))?;
     // Without this sync, a power failure could bring the replaced token back.
-    let synced = fs::File::open(data).and_then(|folder| folder.sync_all());
-    synced.map_err(|e| io_error(data, e))
+    fs::File::open(data)
+        .and_then(|folder| folder.sync_all())
+        .map_err(|e| io_error(data, e))
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use bonfire_proto::wire::Document;
 use serde::Serialize;
 use serde_json::json;
 
-use super::pieces::{Chain, chain, find, is_external};
-use super::thinning::thin_out;
+use super::chunks::{Chain, chain, find_series, is_external};
+use super::thinning::downsample;
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::tracker::{Points, Series};
@@ -23,7 +23,7 @@ use crate::tracking::tracker::{Points, Series};
 /// Maximum number of points in the document, for all trials together.
 const POINTS_MAX: usize = 40_000;
 /// Number of trials whose metrics are read together.
-const TRIALS_MAX: usize = 1_000;
+const TRIALS_PER_READ: usize = 1_000;
 
 /// `/v1/sweeps/NAME/curves?key=METRIC`
 #[derive(Serialize)]
@@ -91,13 +91,13 @@ pub(super) async fn curves(
             .retain(|curve| numbers.binary_search(&curve.number).is_ok());
     } else {
         let points_max = (POINTS_MAX / numbers.len().max(1)).max(2);
-        for numbers in numbers.chunks(TRIALS_MAX) {
+        for numbers in numbers.chunks(TRIALS_PER_READ) {
             let ids = numbers.iter().map(|number| TrialId {
                 sweep: id,
                 number: *number,
             });
             let chains: Vec<Chain> = ids.map(|id| chain(&cluster, id)).collect();
-            result = read(context, chains, points_max, result).await?;
+            result = add_tracked_curves(context, chains, points_max, result).await?;
         }
     }
 
@@ -105,42 +105,47 @@ pub(super) async fn curves(
     Ok(Document { json, revision })
 }
 
-/// Reads the curves of the trials in `chains`, and adds the curves to `result`.
-async fn read(
+/// Reads the curves of the trials in `chains` from the tracker, and adds them to `result`. A
+/// [`Chain`] is a trial with the ancestors from which it was forked.
+async fn add_tracked_curves(
     context: &Context,
     chains: Vec<Chain>,
     points_max: usize,
     mut result: Curves,
 ) -> Result<Curves, DocumentError> {
     let trials: Vec<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
-    let mut series = find(context, trials).await?.into_iter();
+    let mut series = find_series(context, trials).await?.into_iter();
     on_blocking_thread(move || {
         for chain in chains {
             let number = chain.first().map_or(0, |(id, _)| id.number);
-            let parts = chain.iter().map(|(_, last_step)| *last_step);
-            let parts: Vec<_> = series.by_ref().take(chain.len()).zip(parts).collect();
-            let (keys, found) = all_points(parts.into_iter(), &result.key)?;
+            let last_steps = chain.iter().map(|(_, last_step)| *last_step);
+            let parts: Vec<_> = series.by_ref().take(chain.len()).zip(last_steps).collect();
+            let (keys, points) = all_points(parts.into_iter(), &result.key)?;
             result.keys.extend(keys);
-            result.thinned |= found.len() > points_max;
-
-            let first = found.first().map_or(0, |point| point.time.0);
-            let mut curve = Curve {
-                number,
-                ..Curve::default()
-            };
-            let kept = thin_out(&found, points_max, |p| (p.step, p.value));
-            for point in kept {
-                curve.steps.push(point.step);
-                curve.epochs.push(point.epoch);
-                let since = point.time.0.saturating_sub(first);
-                curve.seconds.push(since as f64 / 1e3);
-                curve.values.push(point.value);
-            }
-            result.trials.push(curve);
+            result.thinned |= points.len() > points_max;
+            result
+                .trials
+                .push(downsampled_curve(number, &points, points_max));
         }
         Ok(result)
     })
     .await
+}
+
+fn downsampled_curve(number: u32, points: &[Point], points_max: usize) -> Curve {
+    let start_ms = points.first().map_or(0, |point| point.time.0);
+    let mut curve = Curve {
+        number,
+        ..Curve::default()
+    };
+    for point in downsample(points, points_max, |point| (point.step, point.value)) {
+        let elapsed_ms = point.time.0.saturating_sub(start_ms);
+        curve.steps.push(point.step);
+        curve.epochs.push(point.epoch);
+        curve.seconds.push(elapsed_ms as f64 / 1e3);
+        curve.values.push(point.value);
+    }
+    curve
 }
 
 /// Adds the curves of external trials, whose clients report the values.
@@ -180,10 +185,10 @@ pub(crate) async fn history(
         Ok::<_, DocumentError>(chain(view.cluster, id))
     });
     let (trials, last_step): (Vec<TrialId>, Vec<_>) = read.await??.into_iter().unzip();
-    let series = find(context, trials).await?;
+    let series = find_series(context, trials).await?;
     let key = key.to_owned();
     on_blocking_thread(move || {
-        all_points(series.into_iter().zip(last_step), &key).map(|(_, found)| found)
+        all_points(series.into_iter().zip(last_step), &key).map(|(_, selected)| selected)
     })
     .await
 }
@@ -196,13 +201,13 @@ fn all_points(
     let mut points = Points::open(parts).map_err(failed)?;
     let keys = points.keys().map(str::to_owned).collect();
     points.select(&[key.to_owned()]);
-    let mut found = Vec::new();
+    let mut selected = Vec::new();
     loop {
-        let piece = points.next_piece().map_err(failed)?;
-        if piece.is_empty() {
-            return Ok((keys, found));
+        let chunk = points.next_chunk().map_err(failed)?;
+        if chunk.is_empty() {
+            return Ok((keys, selected));
         }
-        found.extend(piece);
+        selected.extend(chunk);
     }
 }
 
@@ -219,9 +224,9 @@ pub(super) async fn importances(
         let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
         let sweep = cluster.sweep(id).ok_or_else(deleted)?;
         let trials = view::sweep(&cluster, id, wall).ok_or_else(deleted)?.trials;
-        let found = importance(&sweep.spec, &trials)
+        let analysis = importance(&sweep.spec, &trials)
             .map_err(|error| DocumentError::InvalidRequest(error.to_string()))?;
-        let json = encode(&found.importances.parameters)?;
+        let json = encode(&analysis.importances.parameters)?;
         Ok(Document { json, revision })
     })
     .await
@@ -239,7 +244,7 @@ pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Va
 
     let mut sweeps: Vec<_> = cluster.sweeps().collect();
     sweeps.reverse();
-    let used = sweeps.into_iter().filter_map(|sweep| {
+    let entries = sweeps.into_iter().filter_map(|sweep| {
         let version = sweep.dataset?;
         let dataset = if versions.contains(&version) {
             name
@@ -248,17 +253,18 @@ pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Va
                 .spec
                 .data
                 .as_ref()
-                .filter(|data| is_joined(data, name))?;
+                .filter(|data| is_used_by_join(data, name))?;
             data.dataset.split('@').next()?
         };
         Some(json!({ "sweep": sweep.name, "version": version.hex(), "dataset": dataset }))
     });
-    used.collect()
+    entries.collect()
 }
 
-/// Whether `data.join` uses this dataset, either for the rows or for the features.
-fn is_joined(data: &DataSpec, name: &str) -> bool {
-    // The command line shortens long names before it adds the suffix.
+/// Whether `data.join` uses this dataset: as the base rows, or as a feature view that is joined to
+/// them.
+fn is_used_by_join(data: &DataSpec, name: &str) -> bool {
+    // The joined rows are the dataset `NAME.joined`. The command line cuts NAME to 57 characters.
     let joined = format!("{name:.57}.joined@");
     data.dataset.starts_with(&joined) || data.join.iter().any(|view| view == name)
 }
@@ -280,7 +286,7 @@ mod tests {
             ("chur", false),
             ("sales", false),
         ] {
-            assert_eq!(is_joined(&data, name), expected, "{name}");
+            assert_eq!(is_used_by_join(&data, name), expected, "{name}");
         }
     }
 }

@@ -10,17 +10,17 @@ use crate::api::context::Context;
 use crate::app::{AppError, View};
 
 pub(super) async fn queue(context: &Context) -> Result<Document, DocumentError> {
-    // The waiting reasons also say what the pools are doing, and what is wrong with the
-    // coordinator.
+    // Use these reasons, not just the leader's, because they also say what the pools are doing, and
+    // what is wrong with the coordinator.
     let reasons = waiting_reasons(context, None).await?.reasons;
-    of_leader(context, |view, leader| {
+    leader_document(context, |view, leader| {
         view::queue(view.cluster, leader, reasons, view.time.wall)
     })
     .await
 }
 
 pub(super) async fn machines(context: &Context) -> Result<Document, DocumentError> {
-    of_leader(context, |view, leader| {
+    leader_document(context, |view, leader| {
         view::machines(view.cluster, leader, view.time.now)
     })
     .await
@@ -29,13 +29,13 @@ pub(super) async fn machines(context: &Context) -> Result<Document, DocumentErro
 pub(super) async fn hours(context: &Context, period: &str) -> Result<Document, DocumentError> {
     let days =
         view::parse_period(period, context.clock.wall()).map_err(DocumentError::InvalidRequest)?;
-    of_leader(context, |view, leader| {
+    leader_document(context, |view, leader| {
         view::hours(view.cluster, leader, days, view.time.wall)
     })
     .await
 }
 
-async fn of_leader<T: Serialize + Send + 'static>(
+async fn leader_document<T: Serialize + Send + 'static>(
     context: &Context,
     create: impl FnOnce(&View<'_>, &Leader) -> T + Send + 'static,
 ) -> Result<Document, DocumentError> {

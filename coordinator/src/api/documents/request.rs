@@ -132,7 +132,7 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
         }
         ["trials", name, number, "logs"] => Request::TrialLogs {
             trial: trial(name, number),
-            range: parse_lines(query)?,
+            range: parse_log_range(query)?,
         },
         ["trials", name, number, "why"] => Request::TrialWhy(trial(name, number)),
         ["trials", name, number, "stacks"] => Request::TrialStacks(trial(name, number)),
@@ -168,7 +168,7 @@ fn parse_count(query: &str) -> Result<u32, DocumentError> {
     count.ok_or_else(|| DocumentError::InvalidRequest(problem()))
 }
 
-fn parse_lines(query: &str) -> Result<LogRange, DocumentError> {
+fn parse_log_range(query: &str) -> Result<LogRange, DocumentError> {
     let position = |text: &str| {
         let (attempt, line) = text.split_once(':')?;
         Some((

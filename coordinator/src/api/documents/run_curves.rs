@@ -9,8 +9,8 @@ use rusqlite::Connection;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::pieces::{chain, find, is_external};
-use super::thinning::thin_out;
+use super::chunks::{chain, find_series, is_external};
+use super::thinning::downsample;
 use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
@@ -22,7 +22,7 @@ const CURVE_POINTS_MIN: usize = 20;
 const CURVE_POINTS_MAX: usize = 10_000;
 
 /// What a request asks for.
-pub(crate) struct Wanted {
+pub(crate) struct CurveSelection {
     /// The names of the requested metrics, or empty for all metrics. Metrics that the run does not
     /// have are left out.
     pub keys: Vec<String>,
@@ -30,7 +30,7 @@ pub(crate) struct Wanted {
     pub points: Option<usize>,
 }
 
-impl Wanted {
+impl CurveSelection {
     /// Returns the `available` keys that the request asks for, and the number of points for each
     /// curve.
     fn choose<'a>(&self, available: impl Iterator<Item = &'a str>) -> (Vec<String>, usize) {
@@ -38,8 +38,8 @@ impl Wanted {
             .map(str::to_owned)
             .filter(|key| self.keys.is_empty() || self.keys.contains(key))
             .collect();
-        let share = DOCUMENT_POINTS / keys.len().max(1);
-        let points = share.min(self.points.unwrap_or(share));
+        let points_per_curve = DOCUMENT_POINTS / keys.len().max(1);
+        let points = points_per_curve.min(self.points.unwrap_or(points_per_curve));
         (keys, points.clamp(CURVE_POINTS_MIN, CURVE_POINTS_MAX))
     }
 }
@@ -70,8 +70,8 @@ pub(crate) type RunCurves = BTreeMap<String, RunCurve>;
 
 impl RunCurve {
     /// Builds a curve from the logged values. If a step was logged several times, the latest value
-    /// counts. If all values have the same step, the program gave no steps, so the values are
-    /// numbered instead.
+    /// counts. But if all values have the same step, the program gave no steps. The values then get
+    /// the steps 0, 1, 2 and so on.
     fn of(mut samples: Vec<RunPoint>, points_max: usize) -> RunCurve {
         samples.sort_by_key(|sample| (sample.step, sample.time));
         if let [first, .., last] = samples[..]
@@ -82,17 +82,23 @@ impl RunCurve {
             }
         }
 
-        let steps = samples.chunk_by(|one, next| one.step == next.step);
+        let steps = samples.chunk_by(|sample, next| sample.step == next.step);
         let samples: Vec<RunPoint> = steps.filter_map(<[RunPoint]>::last).copied().collect();
         let count = samples.len();
 
-        let kept = thin_out(&samples, points_max, |s| (s.step, s.value));
-        let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
+        let downsampled = downsample(&samples, points_max, |s| (s.step, s.value));
+        let times: Option<Vec<i64>> = downsampled.iter().map(|sample| sample.time).collect();
         RunCurve {
-            steps: kept.iter().map(|sample| sample.step).collect(),
-            epochs: kept.iter().filter_map(|sample| sample.epoch).collect(),
+            steps: downsampled.iter().map(|sample| sample.step).collect(),
+            epochs: downsampled
+                .iter()
+                .filter_map(|sample| sample.epoch)
+                .collect(),
             times: times.unwrap_or_default(),
-            values: kept.iter().map(|sample| number(sample.value)).collect(),
+            values: downsampled
+                .iter()
+                .map(|sample| number(sample.value))
+                .collect(),
             count,
         }
     }
@@ -108,9 +114,13 @@ fn number(value: f64) -> Value {
 }
 
 /// The curves of a run that MLflow's client has logged.
-pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<RunCurves, RunsError> {
+pub(crate) fn of_run(
+    db: &Connection,
+    run: &str,
+    selection: &CurveSelection,
+) -> Result<RunCurves, RunsError> {
     let latest = runs::run(db, run)?.data.metrics;
-    let (keys, points_max) = wanted.choose(latest.iter().map(|metric| metric.key.as_str()));
+    let (keys, points_max) = selection.choose(latest.iter().map(|metric| metric.key.as_str()));
     let mut curves = RunCurves::new();
     for key in keys {
         let values = runs::all_values(db, run, &key)?;
@@ -129,20 +139,21 @@ pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<RunC
 pub(crate) async fn of_trial(
     context: &Context,
     trial: String,
-    wanted: Wanted,
+    selection: CurveSelection,
 ) -> Result<RunCurves, DocumentError> {
-    let trial = super::selectors::trial(context, trial, true).await?;
+    let only_reads = true;
+    let trial = super::selectors::trial(context, trial, only_reads).await?;
     let cluster = context.app.snapshot_of(sweep_of_trial(&trial)).await?;
     let id = selector::trial(&cluster, &trial)?;
     if is_external(&cluster, id.sweep) {
-        return Ok(of_reports(&reported_values(&cluster, id), &wanted));
+        return Ok(of_reports(&reported_values(&cluster, id), &selection));
     }
 
     let (trials, last_steps): (Vec<_>, Vec<_>) = chain(&cluster, id).into_iter().unzip();
-    let series = find(context, trials).await?;
+    let series = find_series(context, trials).await?;
     on_blocking_thread(move || {
         let mut points = Points::open(series.into_iter().zip(last_steps)).map_err(failed)?;
-        let (keys, points_max) = wanted.choose(points.keys());
+        let (keys, points_max) = selection.choose(points.keys());
         let mut curves = RunCurves::new();
         for key in keys {
             points.select(std::slice::from_ref(&key));
@@ -159,11 +170,11 @@ pub(crate) async fn of_trial(
 fn selected_samples(points: &mut Points) -> Result<Vec<RunPoint>, DocumentError> {
     let mut samples = Vec::new();
     loop {
-        let piece = points.next_piece().map_err(failed)?;
-        if piece.is_empty() {
+        let chunk = points.next_chunk().map_err(failed)?;
+        if chunk.is_empty() {
             return Ok(samples);
         }
-        samples.extend(piece.iter().map(|point| RunPoint {
+        samples.extend(chunk.iter().map(|point| RunPoint {
             step: i64::try_from(point.step).unwrap_or(i64::MAX),
             epoch: Some(point.epoch),
             time: i64::try_from(point.time.0).ok(),
@@ -173,12 +184,12 @@ fn selected_samples(points: &mut Points) -> Result<Vec<RunPoint>, DocumentError>
 }
 
 /// The curves of an external trial, from the values that its client has reported.
-fn of_reports(reports: &[Value], wanted: &Wanted) -> RunCurves {
-    let mut all: BTreeMap<&str, Vec<RunPoint>> = BTreeMap::new();
+fn of_reports(reports: &[Value], selection: &CurveSelection) -> RunCurves {
+    let mut samples_by_key: BTreeMap<&str, Vec<RunPoint>> = BTreeMap::new();
     for report in reports {
         let key = report["key"].as_str().unwrap_or_default();
         let time = report["time"].as_str().and_then(time_of);
-        all.entry(key).or_default().push(RunPoint {
+        samples_by_key.entry(key).or_default().push(RunPoint {
             step: report["step"].as_i64().unwrap_or_default(),
             epoch: report["epoch"].as_f64(),
             time: time.and_then(|time| i64::try_from(time.0).ok()),
@@ -186,9 +197,9 @@ fn of_reports(reports: &[Value], wanted: &Wanted) -> RunCurves {
         });
     }
 
-    let (keys, points_max) = wanted.choose(all.keys().copied());
+    let (keys, points_max) = selection.choose(samples_by_key.keys().copied());
     let curve = |key: String| {
-        let samples = all.remove(key.as_str()).unwrap_or_default();
+        let samples = samples_by_key.remove(key.as_str()).unwrap_or_default();
         (key, RunCurve::of(samples, points_max))
     };
     keys.into_iter().map(curve).collect()

@@ -1,6 +1,6 @@
 //! Resolves the names in the path of a document.
 
-use bonfire_domain::view::selector::{self, Asker, depends_on_user};
+use bonfire_domain::view::selector::{self, Requester, depends_on_user};
 use bonfire_domain::{Cluster, Digest};
 
 use super::{DocumentError, Request};
@@ -27,8 +27,10 @@ pub(super) async fn resolve(
         | Request::SweepImportance(name)
         | Request::SweepSystem(name) => {
             if name == "last" {
-                let asker = asker(only_reads);
-                let read = context.app.read(move |v| asker.sweep(v.cluster, "last"));
+                let requester = requester(only_reads);
+                let read = context
+                    .app
+                    .read(move |v| requester.sweep(v.cluster, "last"));
                 *name = read.await??;
             }
         }
@@ -67,18 +69,18 @@ pub(crate) async fn trial(
     if !depends_on_user(&text) {
         return Ok(text);
     }
-    let asker = asker(only_reads);
-    let read = context.app.read(move |v| asker.trial(v.cluster, &text));
+    let requester = requester(only_reads);
+    let read = context.app.read(move |v| requester.trial(v.cluster, &text));
     Ok(read.await??)
 }
 
-fn asker(only_reads: bool) -> Asker {
+fn requester(only_reads: bool) -> Requester {
     let user = user();
-    Asker { user, only_reads }
+    Requester { user, only_reads }
 }
 
-/// Finds a dataset by its name, a unique prefix or `last`. A suffix of `@` and the first digits of
-/// a version selects an older version.
+/// Finds a dataset by its name, a unique prefix of the name, or `last`. Returns the newest version,
+/// unless the text ends in `@` and the first digits of another version's digest.
 pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
     let (name, version) = text
         .split_once('@')
@@ -91,17 +93,17 @@ pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest),
         .map(Vec::as_slice)
         .unwrap_or_default();
 
-    let found = match version {
+    let digest = match version {
         None => versions.last().copied(),
-        Some(wanted) => {
+        Some(prefix) => {
             let hexes: Vec<String> = versions.iter().map(Digest::hex).collect();
             let hex =
-                selector::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
+                selector::choose("dataset version", prefix, hexes.iter().map(String::as_str))?;
             Digest::parse(hex)
         }
     };
 
-    let found =
-        found.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
-    Ok((name.to_owned(), found))
+    let digest =
+        digest.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
+    Ok((name.to_owned(), digest))
 }

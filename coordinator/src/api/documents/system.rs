@@ -7,7 +7,7 @@ use bonfire_domain::model::metric::Usage;
 use bonfire_domain::view::selector;
 use bonfire_proto::wire::Document;
 
-use super::pieces::find;
+use super::chunks::find_series;
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
@@ -31,11 +31,11 @@ pub(super) async fn of_trial(context: &Context, text: String) -> Result<Document
 pub(super) async fn of_sweep(context: &Context, name: String) -> Result<Document, DocumentError> {
     let read = context.app.read(move |view| {
         let sweep = selector::sweep(view.cluster, &name)?;
-        let next = view.cluster.sweep(sweep).map_or(0, |sweep| sweep.next);
-        Ok::<_, DocumentError>((sweep, next, view.cluster.applied().0))
+        let trial_count = view.cluster.sweep(sweep).map_or(0, |sweep| sweep.next);
+        Ok::<_, DocumentError>((sweep, trial_count, view.cluster.applied().0))
     });
-    let (sweep, next, revision) = read.await??;
-    let numbers = next.saturating_sub(TRIALS_MAX)..next;
+    let (sweep, trial_count, revision) = read.await??;
+    let numbers = trial_count.saturating_sub(TRIALS_MAX)..trial_count;
     let trials = numbers.map(|number| TrialId { sweep, number }).collect();
     summarize(context, trials, revision).await
 }
@@ -54,16 +54,16 @@ pub(super) async fn usage(
     context: &Context,
     trials: Vec<TrialId>,
 ) -> Result<BTreeMap<String, Usage>, DocumentError> {
-    let found = find(context, trials).await?;
+    let trial_series = find_series(context, trials).await?;
     on_blocking_thread(move || {
-        let mut all: BTreeMap<String, Usage> = BTreeMap::new();
-        for series in found {
+        let mut total: BTreeMap<String, Usage> = BTreeMap::new();
+        for series in trial_series {
             let points = Points::open([(series, None)]).map_err(failed)?;
             for (key, usage) in points.usage() {
-                all.entry(key.clone()).or_default().add(*usage);
+                total.entry(key.clone()).or_default().add(*usage);
             }
         }
-        Ok(all)
+        Ok(total)
     })
     .await
 }

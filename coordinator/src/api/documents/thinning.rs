@@ -1,8 +1,9 @@
 //! Downsamples a curve for a chart, without losing the curve's endpoints and peaks.
 
-/// Downsamples a curve to about `points_max` points. Keeps the endpoints, and the lowest and the
-/// highest point of each section. Also keeps the first NaN or infinite value of each section.
-pub(super) fn thin_out<P, S: Ord>(
+/// Downsamples a curve to about `points_max` points. Cuts the curve into equal sections, and keeps
+/// the lowest point, the highest point, and the first NaN or infinite value of each. Also keeps the
+/// curve's endpoints.
+pub(super) fn downsample<P, S: Ord>(
     points: &[P],
     points_max: usize,
     step_and_value: impl Fn(&P) -> (S, f64),
@@ -12,21 +13,21 @@ pub(super) fn thin_out<P, S: Ord>(
     }
 
     let value = |point: &P| step_and_value(point).1;
-    let may_be_peak = |point: &&P| value(point).is_finite();
+    let is_finite = |point: &&P| value(point).is_finite();
     let order = |a: &&P, b: &&P| value(a).total_cmp(&value(b));
 
     let sections = (points_max / 2).max(1);
-    let mut kept: Vec<&P> = Vec::new();
+    let mut selected: Vec<&P> = Vec::new();
     for section in points.chunks(points.len().div_ceil(sections)) {
-        kept.extend(section.iter().filter(may_be_peak).min_by(order));
-        kept.extend(section.iter().filter(may_be_peak).max_by(order));
-        kept.extend(section.iter().find(|point| !may_be_peak(point)));
+        selected.extend(section.iter().filter(is_finite).min_by(order));
+        selected.extend(section.iter().filter(is_finite).max_by(order));
+        selected.extend(section.iter().find(|point| !is_finite(point)));
     }
 
-    kept.extend(points.first().into_iter().chain(points.last()));
-    kept.sort_by_key(|point| step_and_value(point).0);
-    kept.dedup_by_key(|point| step_and_value(point).0);
-    kept
+    selected.extend(points.first().into_iter().chain(points.last()));
+    selected.sort_by_key(|point| step_and_value(point).0);
+    selected.dedup_by_key(|point| step_and_value(point).0);
+    selected
 }
 
 #[cfg(test)]
@@ -36,18 +37,21 @@ mod tests {
     /// The steps that remain of these values.
     fn steps(values: &[f64], points_max: usize) -> Vec<usize> {
         let points: Vec<(usize, f64)> = values.iter().copied().enumerate().collect();
-        let kept = thin_out(&points, points_max, |point| *point);
-        kept.iter().map(|(step, _)| *step).collect()
+        let selected = downsample(&points, points_max, |point| *point);
+        selected.iter().map(|(step, _)| *step).collect()
     }
 
     #[test]
     fn reduced_curves_keep_their_ends_and_peaks() {
         let mut values = vec![0.5; 10_000];
         values[777] = 9.0;
-        let kept = steps(&values, 100);
-        assert!(kept.len() <= 102, "{}", kept.len());
-        assert!(kept.contains(&777) && kept.is_sorted());
-        assert_eq!((kept.first(), kept.last()), (Some(&0), Some(&9_999)));
+        let selected = steps(&values, 100);
+        assert!(selected.len() <= 102, "{}", selected.len());
+        assert!(selected.contains(&777) && selected.is_sorted());
+        assert_eq!(
+            (selected.first(), selected.last()),
+            (Some(&0), Some(&9_999))
+        );
         assert_eq!(steps(&values[..100], 100).len(), 100);
     }
 

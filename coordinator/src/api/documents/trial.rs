@@ -12,8 +12,8 @@ use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
 use crate::access::caller::submitter;
 use crate::api::context::Context;
 
-/// Creates the document of a trial. The artifacts in the document include the files that the trial
-/// has logged through MLflow's client.
+/// Creates the document of a trial. Its artifacts include those that the trial has logged through
+/// MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let revision = cluster.applied().0;
@@ -21,18 +21,19 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     let find = move || Ok((selector::trial(&cluster, &text)?, cluster, text));
     let (id, cluster, text) = on_blocking_thread(find).await?;
 
+    // Some outputs are packed together into shared blobs. Only their manifests list their files.
     let mut manifests = BTreeMap::new();
-    let mut unlisted = Vec::new();
-    let sets = cluster
+    let mut listing_errors = Vec::new();
+    let outputs = cluster
         .sweep(id.sweep)
         .map_or(&[][..], |sweep| sweep.outputs(id.number));
-    for set in sets {
-        let Some(packed) = &set.files.packed else {
+    for output in outputs {
+        let Some(packed) = &output.files.packed else {
             continue;
         };
         match context.blobs.manifest(packed.manifest).await {
             Ok(manifest) => _ = manifests.insert(packed.manifest.digest, manifest),
-            Err(error) => unlisted.push(format!(
+            Err(error) => listing_errors.push(format!(
                 "{} stored files cannot be listed now: {error}",
                 packed.files
             )),
@@ -46,7 +47,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             document.artifacts = view::artifacts_of(&cluster, id, &manifests);
             document.links = view::links_of(&cluster, id, &manifests);
         }
-        document.row.not_kept.extend(unlisted);
+        document.row.not_kept.extend(listing_errors);
         let owner = cluster.sweep(id.sweep).and_then(|sweep| sweep.owner());
         if submitter.is_some_and(|who| !who.is(owner)) {
             document.hide_env();
@@ -56,7 +57,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     let mut document = document.await?;
 
     let run = view::run_id(&document.row.trial);
-    let logged = match context.runs.read(move |db| files_of_run(db, &run)).await {
+    let mlflow_artifacts = match context.runs.read(move |db| files_of_run(db, &run)).await {
         Ok(files) => files,
         // The trial has not used MLflow's client.
         Err(RunsError::Refused(_)) => Vec::new(),
@@ -64,15 +65,15 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     };
 
     let artifacts = &mut document.artifacts;
-    artifacts.extend(logged.into_iter().map(|file| ArtifactDocument {
+    artifacts.extend(mlflow_artifacts.into_iter().map(|file| ArtifactDocument {
         name: file.name,
         bytes: file.bytes,
         digest: file.digest,
         added: view::time_text(WallMs(file.time)),
     }));
 
-    // If an attached file and a logged file have the same name, the attached file comes first and
-    // is kept.
+    // If the trial's own artifact and one from MLflow have the same name, the trial's own is kept,
+    // because it comes first.
     artifacts.sort_by(|a, b| a.name.cmp(&b.name));
     artifacts.dedup_by(|a, b| a.name == b.name);
 

@@ -18,7 +18,7 @@ use super::{DocumentError, encode, system};
 use crate::api::context::Context;
 use crate::app::View;
 
-/// The information about sweeps that only the leader has.
+/// Why sweeps wait, and how far they have come. Mostly, only the leader knows this.
 #[derive(Default)]
 pub(super) struct WaitingReasons {
     pub(super) reasons: BTreeMap<SweepId, String>,
@@ -56,7 +56,7 @@ impl WaitingReasons {
     }
 }
 
-/// The facts about the coordinator that the main loop does not know.
+/// The coordinator's own health, address and pools, which its main loop does not know.
 pub(super) struct Conditions {
     problem: Option<String>,
     notices: Vec<String>,
@@ -79,6 +79,7 @@ impl Conditions {
         let mut notices = self.notices.clone();
         let address = self.address;
         let has_workers = view.cluster.workers().next().is_some();
+        // A coordinator that a command runs in its own process is not meant for other machines.
         if address.ip().is_loopback() && !has_workers && !view.is_for_command {
             notices.push(format!(
                 "the coordinator listens on {address} only: for workers on other machines, start it with --listen 0.0.0.0"
@@ -88,7 +89,7 @@ impl Conditions {
     }
 
     /// Describes what the pools are doing for a sweep that waits for slots.
-    fn of_pools(&self, sweep: &Sweep) -> impl Iterator<Item = String> {
+    fn pool_notices(&self, sweep: &Sweep) -> impl Iterator<Item = String> {
         let pools = self.pools.iter();
         pools.filter_map(move |pool| pool.explain(&sweep.name, &sweep.spec))
     }
@@ -100,75 +101,82 @@ pub(super) async fn waiting_reasons(
     name: Option<String>,
 ) -> Result<WaitingReasons, DocumentError> {
     let conditions = Conditions::of(context);
-    let read = context.app.read(move |view| {
-        let cluster = view.cluster;
-        let mut sweeps: Vec<&Sweep> = match name.map(|name| selector::sweep(cluster, &name)) {
-            Some(id) => id
-                .ok()
-                .and_then(|id| cluster.sweep(id))
-                .into_iter()
-                .collect::<Vec<_>>(),
-            None => cluster.sweeps().collect(),
-        };
+    let read = context
+        .app
+        .read(move |view| collect_reasons(view, name, &conditions));
+    Ok(read.await?)
+}
 
-        let steps = view::steps(cluster, &sweeps);
-        sweeps.retain(|sweep| sweep.state == SweepState::Running);
-        let of_steps: Vec<_> = sweeps
-            .iter()
-            .filter_map(|sweep| Some((sweep.id, steps.get(&sweep.id)?.reason()?)))
-            .collect();
+fn collect_reasons(
+    view: &View<'_>,
+    name: Option<String>,
+    conditions: &Conditions,
+) -> WaitingReasons {
+    let cluster = view.cluster;
+    let mut sweeps: Vec<&Sweep> = match name {
+        Some(name) => selector::sweep(cluster, &name)
+            .ok()
+            .and_then(|id| cluster.sweep(id))
+            .into_iter()
+            .collect(),
+        None => cluster.sweeps().collect(),
+    };
 
-        let loading = view
-            .leader
-            .map(|leader| leader.loading_of_sweeps(cluster))
-            .unwrap_or_default();
-        let epochs_trained = view
-            .leader
-            .map(|leader| leader.epochs_trained(cluster))
-            .unwrap_or_default();
+    let steps = view::steps(cluster, &sweeps);
+    sweeps.retain(|sweep| sweep.state == SweepState::Running);
+    let step_reasons: Vec<_> = sweeps
+        .iter()
+        .filter_map(|sweep| Some((sweep.id, steps.get(&sweep.id)?.reason()?)))
+        .collect();
 
-        if let Some(problem) = &conditions.problem {
-            let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
-            return WaitingReasons {
-                reasons,
-                loading,
-                steps,
-                epochs_trained,
-            };
-        }
+    let loading = view
+        .leader
+        .map(|leader| leader.loading_of_sweeps(cluster))
+        .unwrap_or_default();
+    let epochs_trained = view
+        .leader
+        .map(|leader| leader.epochs_trained(cluster))
+        .unwrap_or_default();
 
-        let mut reasons = view
-            .leader
-            .map(|leader| leader.why_sweeps(cluster, sweeps))
-            .unwrap_or_default();
-
-        let notices = conditions.notices(view);
-        for (id, reason) in &mut reasons {
-            let waiting = cluster
-                .sweep(*id)
-                .filter(|sweep| sweep.running().is_empty());
-            let of_pools = waiting
-                .into_iter()
-                .flat_map(|sweep| conditions.of_pools(sweep));
-            for notice in of_pools.chain(notices.clone()) {
-                *reason = format!("{reason}; {notice}");
-            }
-        }
-
-        reasons.extend(of_steps);
-        let uploads = view.leader.map(|leader| leader.describe_uploads(cluster));
-        for (id, upload) in uploads.unwrap_or_default() {
-            reasons.entry(id).or_insert(upload);
-        }
-
-        WaitingReasons {
+    if let Some(problem) = &conditions.problem {
+        let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
+        return WaitingReasons {
             reasons,
             loading,
             steps,
             epochs_trained,
+        };
+    }
+
+    let mut reasons = view
+        .leader
+        .map(|leader| leader.why_sweeps(cluster, sweeps))
+        .unwrap_or_default();
+
+    let notices = conditions.notices(view);
+    for (id, reason) in &mut reasons {
+        let pool_notices = cluster
+            .sweep(*id)
+            .filter(|sweep| sweep.running().is_empty())
+            .into_iter()
+            .flat_map(|sweep| conditions.pool_notices(sweep));
+        for notice in pool_notices.chain(notices.clone()) {
+            *reason = format!("{reason}; {notice}");
         }
-    });
-    Ok(read.await?)
+    }
+
+    reasons.extend(step_reasons);
+    let uploads = view.leader.map(|leader| leader.describe_uploads(cluster));
+    for (id, upload) in uploads.unwrap_or_default() {
+        reasons.entry(id).or_insert(upload);
+    }
+
+    WaitingReasons {
+        reasons,
+        loading,
+        steps,
+        epochs_trained,
+    }
 }
 
 /// The document of `trial why`.
@@ -186,12 +194,11 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
 
         let sweep = view.cluster.sweep(id.sweep).filter(|s| s.runs_on_workers());
         let trial = sweep.and_then(|sweep| sweep.live_trial(id.number));
-        let waiting = sweep.filter(|sweep| sweep.waiting().contains(&id.number));
-        reasons.extend(
-            waiting
-                .into_iter()
-                .flat_map(|sweep| conditions.of_pools(sweep)),
-        );
+        if let Some(sweep) = sweep
+            && sweep.waiting().contains(&id.number)
+        {
+            reasons.extend(conditions.pool_notices(sweep));
+        }
         if trial.is_some_and(|trial| !trial.state.is_terminal()) {
             reasons.extend(conditions.notices(view));
             reasons.extend(conditions.problem);
@@ -201,15 +208,15 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             .cluster
             .sweep(id.sweep)
             .is_some_and(|sweep| sweep.spec.program.is_none());
-        let built_in = is_built_in.then_some(id);
+        let built_in_trial = is_built_in.then_some(id);
         let loading = view.leader.map(|l| l.loading_of_trial(view.cluster, id));
         let revision = view.cluster.applied().0;
-        Ok::<_, DocumentError>((document, reasons, loading, built_in, revision))
+        Ok::<_, DocumentError>((document, reasons, loading, built_in_trial, revision))
     });
-    let (document, mut reasons, loading, built_in, revision) = read.await??;
+    let (document, mut reasons, loading, built_in_trial, revision) = read.await??;
 
-    // The other reasons are useful even if the metrics cannot be read.
-    let usage = match built_in {
+    // An error is ignored, because the other reasons are useful without the metrics.
+    let usage = match built_in_trial {
         Some(id) => system::usage(context, vec![id]).await.ok(),
         None => None,
     };

@@ -1,11 +1,14 @@
-//! Connects a client's stream to a stream that the trial's worker opens. The coordinator relays the
-//! bytes without reading or storing them.
+//! Attaches a client to a running trial, for a terminal, a command or a forwarded port.
+//!
+//! The client opens a stream (`attach`), and the trial's worker is ordered to open a second one
+//! (`answer`). The coordinator relays the bytes between the two without reading or storing them.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::messages::order::Order;
+use bonfire_domain::{AttemptId, TrialId, WorkerId};
 use bonfire_proto::pb::Passage;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -14,17 +17,23 @@ use tonic::{Response, Status, Streaming};
 
 use crate::api::context::Context;
 use crate::api::{owners, personal_sweeps};
-use crate::app::Input;
+use crate::app::{Input, View};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_MAX: usize = 4;
 
 pub(super) type Outgoing = ReceiverStream<Result<Passage, Status>>;
 type PassageSender = mpsc::Sender<Result<Passage, Status>>;
-type PendingAttachments = HashMap<u64, oneshot::Sender<(Streaming<Passage>, PassageSender)>>;
+type PendingAttachments = HashMap<u64, oneshot::Sender<WorkerStreams>>;
 
-/// The clients that wait for a worker's stream, each under a random number that only that worker is
-/// told.
+/// Both directions of the stream that a worker has opened.
+struct WorkerStreams {
+    from_worker: Streaming<Passage>,
+    to_worker: PassageSender,
+}
+
+/// The clients that wait for a worker's stream. Each key is a random number that only the trial's
+/// worker learns.
 #[derive(Clone, Default)]
 pub(super) struct Attachments(Arc<Mutex<PendingAttachments>>);
 
@@ -34,45 +43,20 @@ impl Attachments {
         context: &Context,
         mut from_client: Streaming<Passage>,
     ) -> Result<Response<Outgoing>, Status> {
-        let trial = owners::find_trial(context, first(&mut from_client).await?.trial).await?;
+        let trial =
+            owners::find_trial(context, first_message(&mut from_client).await?.trial).await?;
         personal_sweeps::check_owner(context, trial.sweep, "attach to it").await?;
 
-        let found = context.app.read(move |view| {
-            let (sweep, trial) = view
-                .cluster
-                .sweep(trial.sweep)
-                .zip(view.cluster.trial(trial))
-                .ok_or("the trial was deleted")?;
-            let name = sweep.label_of(trial.number);
-            match view
-                .cluster
-                .fleet()
-                .members(sweep.attempt_of(&trial))
-                .first()
-            {
-                _ if sweep.spec.program.is_none() => Err(format!("{name} runs no command")),
-                None => Err(format!(
-                    "{name} is {}, not running; see bonfire trial why {name}",
-                    trial.state.name()
-                )),
-                Some((id, slot))
-                    if view
-                        .leader
-                        .is_some_and(|leader| leader.can_attach(slot.worker)) =>
-                {
-                    Ok((*id, slot.worker))
-                }
-                Some(_) => Err(format!(
-                    "the worker of {name} is away, or must be upgraded first"
-                )),
-            }
-        });
-        let (id, worker) = found.await?.map_err(Status::failed_precondition)?;
+        let (id, worker) = context
+            .app
+            .read(move |view| find_attempt(view, trial))
+            .await?
+            .map_err(Status::failed_precondition)?;
 
         let request = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
-        let (waiting, answer) = oneshot::channel();
-        self.lock().retain(|_, other| !other.is_closed());
-        self.lock().insert(request, waiting);
+        let (sender, answer) = oneshot::channel();
+        self.lock().retain(|_, sender| !sender.is_closed());
+        self.lock().insert(request, sender);
         context
             .app
             .send(Input::Order {
@@ -85,7 +69,10 @@ impl Attachments {
             .await
             .ok()
             .and_then(Result::ok);
-        let (from_worker, to_worker) = answer.ok_or_else(|| {
+        let WorkerStreams {
+            from_worker,
+            to_worker,
+        } = answer.ok_or_else(|| {
             Status::failed_precondition("the worker of the trial has not answered")
         })?;
 
@@ -113,15 +100,21 @@ impl Attachments {
         &self,
         mut from_worker: Streaming<Passage>,
     ) -> Result<Response<Outgoing>, Status> {
-        let request = first(&mut from_worker).await?.request;
+        let request = first_message(&mut from_worker).await?.request;
         let (to_worker, outgoing) = mpsc::channel(QUEUE_MAX);
-        let joined = self
-            .lock()
-            .remove(&request)
-            .and_then(|client| client.send((from_worker, to_worker)).ok());
-        joined
-            .map(|()| Response::new(outgoing.into()))
-            .ok_or_else(|| Status::not_found("no client waits for this stream"))
+        let client = self.lock().remove(&request);
+        if let Some(client) = client
+            && client
+                .send(WorkerStreams {
+                    from_worker,
+                    to_worker,
+                })
+                .is_ok()
+        {
+            Ok(Response::new(outgoing.into()))
+        } else {
+            Err(Status::not_found("no client waits for this stream"))
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingAttachments> {
@@ -129,7 +122,38 @@ impl Attachments {
     }
 }
 
-async fn first(stream: &mut Streaming<Passage>) -> Result<Passage, Status> {
+/// Finds the first member of a trial's running attempt, and that member's worker. The error says
+/// why a client cannot attach.
+fn find_attempt(view: &View<'_>, trial: TrialId) -> Result<(AttemptId, WorkerId), String> {
+    let cluster = view.cluster;
+    let (sweep, trial) = cluster
+        .sweep(trial.sweep)
+        .zip(cluster.trial(trial))
+        .ok_or("the trial was deleted")?;
+    let name = sweep.label_of(trial.number);
+    let members = cluster.fleet().members(sweep.attempt_of(&trial));
+
+    if sweep.spec.program.is_none() {
+        return Err(format!("{name} runs no command"));
+    }
+    let Some((id, slot)) = members.first() else {
+        return Err(format!(
+            "{name} is {}, not running; see bonfire trial why {name}",
+            trial.state.name()
+        ));
+    };
+    if !view
+        .leader
+        .is_some_and(|leader| leader.can_attach(slot.worker))
+    {
+        return Err(format!(
+            "the worker of {name} is away, or must be upgraded first"
+        ));
+    }
+    Ok((*id, slot.worker))
+}
+
+async fn first_message(stream: &mut Streaming<Passage>) -> Result<Passage, Status> {
     stream
         .message()
         .await?

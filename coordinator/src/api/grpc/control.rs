@@ -23,8 +23,7 @@ const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
 /// A watched document is read again after this time even if the log has not changed, because the
 /// reasons why sweeps wait can change without a log entry.
 const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause between two versions is at least this factor times the time that it took to create the
-/// document.
+/// The pause after creating a document is at least this many times as long as the creation took.
 const WATCH_PAUSE_FACTOR: u32 = 10;
 
 pub(super) struct ControlService {
@@ -45,8 +44,8 @@ fn name_response(name: String) -> Response<pb::Named> {
     Response::new(pb::Named { name })
 }
 
-/// Builds a JSON response. The response has no revision, because it does not show the replicated
-/// state.
+/// Builds a JSON response. Its revision (the log index that a document shows) is 0, because the
+/// response does not show the replicated state.
 fn json_response(answer: &impl serde::Serialize) -> Result<Response<pb::Document>, Status> {
     let json = serde_json::to_vec(answer).map_err(|e| Status::internal(e.to_string()))?;
     Ok(Response::new(pb::Document {
@@ -194,13 +193,13 @@ impl Control for ControlService {
         request: Request<pb::GetRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let path = request.into_inner().path;
-        let pieces = StreamedDocument::open(&self.context, &path).await?;
-        let revision = pieces.revision;
-        let message = move |piece: Result<Bytes, DocumentError>| {
-            let document = piece.map(|json| pb::Document { json, revision });
+        let chunks = StreamedDocument::open(&self.context, &path).await?;
+        let revision = chunks.revision;
+        let message = move |chunk: Result<Bytes, DocumentError>| {
+            let document = chunk.map(|json| pb::Document { json, revision });
             document.map_err(Status::from)
         };
-        Ok(Response::new(Box::pin(pieces.stream().map(message))))
+        Ok(Response::new(Box::pin(chunks.stream().map(message))))
     }
 
     type WatchStream = ReceiverStream<Result<pb::Document, Status>>;
@@ -228,9 +227,9 @@ async fn send_changes(
     first: Document,
     documents: mpsc::Sender<Result<pb::Document, Status>>,
 ) {
-    let mut applied = context.app.changes();
-    let mut reported = context.tracker.changes();
-    let mut sent = first.json.clone();
+    let mut log_changes = context.app.changes();
+    let mut metric_changes = context.tracker.changes();
+    let mut last_sent = first.json.clone();
     let mut pause = WATCH_PAUSE_MIN;
     let mut next = Some(Ok(first.into()));
     loop {
@@ -252,15 +251,15 @@ async fn send_changes(
         tokio::select! {
             () = documents.closed() => return,
             () = context.stop.cancelled() => return,
-            changed = applied.changed() => if changed.is_err() { return },
-            changed = reported.changed() => if changed.is_err() { return },
+            changed = log_changes.changed() => if changed.is_err() { return },
+            changed = metric_changes.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(WATCH_PAUSE_MAX) => {}
         }
 
         let start = Instant::now();
         match documents::get(&context, &path).await {
-            Ok(document) if document.json != sent => {
-                sent = document.json.clone();
+            Ok(document) if document.json != last_sent => {
+                last_sent = document.json.clone();
                 next = Some(Ok(document.into()));
             }
             Ok(_) => {}

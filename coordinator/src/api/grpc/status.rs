@@ -7,8 +7,8 @@ use crate::api::commands::CommandError;
 use crate::api::documents::DocumentError;
 use crate::app::AppError;
 
-/// The maximum length of the text that lists a spec's problems. A status is sent in a header, where
-/// encoding may turn each byte into three.
+/// The maximum length of the text that lists a spec's problems. A status is sent in a header, whose
+/// size is limited, and percent-encoding may turn each byte into three.
 const PROBLEMS_BYTES_MAX: usize = 2_500;
 
 impl From<AppError> for Status {
@@ -38,7 +38,7 @@ impl From<AppError> for Status {
             AppError::Busy | AppError::DiskFull | AppError::SamplerBusy => {
                 Status::resource_exhausted(text)
             }
-            // Use a status that clients do not retry, because the command may still be applied.
+            // The command may still be applied, so use a status after which clients do not retry.
             AppError::Queued => Status::internal(text),
             AppError::TooLarge(_) => Status::invalid_argument(text),
             AppError::NotLeader | AppError::Stopping => Status::unavailable(text),

@@ -1,4 +1,7 @@
 //! The gRPC service `Worker`: control streams, report streams and manifests.
+//!
+//! A worker's control stream carries its heartbeats and events, and the orders to it. Its report
+//! stream carries batches of metrics and log lines.
 
 mod blobs;
 mod events;
@@ -67,7 +70,7 @@ impl Worker for WorkerService {
         self.attachments.answer(request.into_inner()).await
     }
 
-    type SessionStream = Orders;
+    type SessionStream = OrderStream;
 
     async fn session(
         &self,
@@ -99,8 +102,9 @@ impl Worker for WorkerService {
         // it has been replaced, and would stop the attempts that the new leader has started.
         self.context.app.read(|_| ()).await?;
 
-        let mark = self.context.restore_mark;
-        mark.status(&mut status);
+        // Translate the worker's attempt ids, which differ from ours after a restore from a backup.
+        let restore_mark = self.context.restore_mark;
+        restore_mark.status(&mut status);
         let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
         let replaced = CancellationToken::new();
@@ -143,9 +147,9 @@ impl Worker for WorkerService {
 
         tokio::spawn(session.receive(inbound));
         let stop = Box::pin(self.context.stop.clone().cancelled_owned());
-        Ok(Response::new(Orders {
+        Ok(Response::new(OrderStream {
             queue,
-            mark,
+            restore_mark,
             stop: Some(stop),
         }))
     }
@@ -204,8 +208,8 @@ impl Worker for WorkerService {
             let manifest = view.cluster.library().version_text(version)?;
             Some(document(view, manifest))
         });
-        let found = read.await?;
-        found.ok_or_else(|| Status::not_found(format!("no dataset version {}", version.short())))
+        read.await?
+            .ok_or_else(|| Status::not_found(format!("no dataset version {}", version.short())))
     }
 
     async fn find_unused(
@@ -213,8 +217,8 @@ impl Worker for WorkerService {
         request: Request<pb::Digests>,
     ) -> Result<Response<pb::Digests>, Status> {
         let blobs = Vec::<Digest>::try_from(request.into_inner())?;
-        // An unreferenced blob may be about to be used, so workers only ask about blobs that they
-        // have not used for a while.
+        // A blob that is unreferenced now may be referenced soon. To avoid that race, workers only
+        // ask about blobs that they have not used for a while.
         let read = self.context.app.read(move |view| {
             let references = view.cluster.library().blobs();
             let is_unused = |blob: &Digest| !references.is_referenced(blob);
@@ -241,28 +245,32 @@ fn digest(request: &pb::DigestRequest) -> Result<Digest, Status> {
 
 /// The stream of messages to a worker. The stream ends with a `Farewell` message when the
 /// coordinator stops or loses leadership.
-pub(super) struct Orders {
+pub(super) struct OrderStream {
     queue: mpsc::Receiver<ToWorker>,
-    mark: RestoreMark,
+    restore_mark: RestoreMark,
     /// Completes when the stream must end. `None` once `Farewell` has been sent.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-impl tokio_stream::Stream for Orders {
+impl tokio_stream::Stream for OrderStream {
     type Item = Result<pb::ToWorker, Status>;
 
     fn poll_next(
         mut self: Pin<&mut Self>,
         cx: &mut std::task::Context<'_>,
     ) -> Poll<Option<Self::Item>> {
-        let Orders { queue, mark, stop } = &mut *self;
+        let OrderStream {
+            queue,
+            restore_mark,
+            stop,
+        } = &mut *self;
         let Some(stopped) = stop else {
             return Poll::Ready(None);
         };
 
         if let Poll::Ready(mut order) = queue.poll_recv(cx) {
             if let Some(ToWorker::Order(order)) = &mut order {
-                mark.order(order);
+                restore_mark.order(order);
             }
             return Poll::Ready(order.map(|order| Ok(order.into())));
         }
@@ -311,12 +319,13 @@ impl Session {
                 }
             };
 
-            match FromWorker::try_from(message).map(|m| unmark(self.context.restore_mark, m)) {
+            match FromWorker::try_from(message).map(|m| translate_ids(self.context.restore_mark, m))
+            {
                 Ok(FromWorker::Heartbeat(status)) => {
                     checks.forget_before(status.first_unacknowledged);
-                    self.pass_on(leader::Input::Heartbeat { worker, status });
+                    self.forward(leader::Input::Heartbeat { worker, status });
                 }
-                Ok(FromWorker::Events(events)) => checks.pass_on(&self, events).await,
+                Ok(FromWorker::Events(events)) => checks.forward(&self, events).await,
                 Ok(FromWorker::Stacks(reply)) => self.context.stack_requests.answer(worker, reply),
                 Ok(FromWorker::Goodbye) => break,
                 Ok(FromWorker::Hello { .. }) => {
@@ -345,7 +354,7 @@ impl Session {
     /// Forwards a message to the main loop, or drops the message if the loop is too busy. Dropping
     /// is safe: heartbeats are periodic, and workers resend events until the events are
     /// acknowledged.
-    fn pass_on(&self, message: leader::Input) {
+    fn forward(&self, message: leader::Input) {
         if let Err(error) = self.context.app.try_send(self.input(message)) {
             tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
         }
@@ -353,10 +362,12 @@ impl Session {
 }
 
 /// Translates the attempt ids in a worker's message to the ids in the replicated state.
-fn unmark(mark: RestoreMark, mut message: FromWorker) -> FromWorker {
+fn translate_ids(restore_mark: RestoreMark, mut message: FromWorker) -> FromWorker {
     match &mut message {
-        FromWorker::Heartbeat(status) => mark.status(status),
-        FromWorker::Events(events) => events.iter_mut().for_each(|(_, event)| mark.event(event)),
+        FromWorker::Heartbeat(status) => restore_mark.status(status),
+        FromWorker::Events(events) => events
+            .iter_mut()
+            .for_each(|(_, event)| restore_mark.event(event)),
         // A stacks reply needs no translation, because it is matched by the random number of its
         // request.
         FromWorker::Stacks(_) | FromWorker::Hello { .. } | FromWorker::Goodbye => {}
@@ -364,19 +375,22 @@ fn unmark(mark: RestoreMark, mut message: FromWorker) -> FromWorker {
     message
 }
 
-/// The acknowledgement for a batch, and a signal that fires when the batch is stored. The signal is
-/// `None` for a batch that is ignored.
-type Pending = (Ack, Option<oneshot::Receiver<()>>);
+/// The acknowledgement for a batch that may not be stored yet.
+struct PendingAck {
+    ack: Ack,
+    /// Fires when the batch is stored. `None` for a batch that is ignored.
+    durable: Option<oneshot::Receiver<()>>,
+}
 
-/// Forwards report batches to the tracker. Stops reading while too many batches are unacknowledged,
-/// which only affects this connection.
+/// Forwards report batches to the tracker. Stops reading while too many batches are unacknowledged.
+/// That slows down only this worker's connection.
 async fn receive_reports(
     context: Context,
     mut inbound: Streaming<pb::ReportBatch>,
-    pending: mpsc::Sender<Pending>,
+    pending: mpsc::Sender<PendingAck>,
     responses: mpsc::Sender<Result<pb::ReportAck, Status>>,
 ) {
-    let end = loop {
+    let final_status = loop {
         let next = tokio::select! {
             next = inbound.message() => next,
             () = responses.closed() => return,
@@ -384,14 +398,14 @@ async fn receive_reports(
         };
         let Ok(Some(message)) = next else { return };
 
-        let sent = WallMs(message.sent_ms);
+        let sent_at = WallMs(message.sent_ms);
         let mut batch = match ReportBatch::try_from(message) {
             Ok(batch) => batch,
             Err(error) => break error.into(),
         };
         // Older workers do not send their time.
-        if sent != WallMs(0) {
-            batch.correct_times(sent, context.clock.wall());
+        if sent_at != WallMs(0) {
+            batch.correct_times(sent_at, context.clock.wall());
         }
 
         let ack = Ack {
@@ -403,7 +417,7 @@ async fn receive_reports(
 
         let durable = match is_current(&context, &batch).await {
             Ok(true) => {
-                tell_progress(&context, &batch).await;
+                forward_progress(&context, &batch).await;
                 match context.tracker.report(batch).await {
                     Ok(durable) => Some(durable),
                     Err(error) => break Status::unavailable(error.to_string()),
@@ -418,15 +432,15 @@ async fn receive_reports(
             Err(status) => break status,
         };
 
-        if pending.send((ack, durable)).await.is_err() {
+        if pending.send(PendingAck { ack, durable }).await.is_err() {
             return;
         }
     };
 
-    let _ = responses.send(Err(end)).await;
+    let _ = responses.send(Err(final_status)).await;
 }
 
-async fn tell_progress(context: &Context, batch: &ReportBatch) {
+async fn forward_progress(context: &Context, batch: &ReportBatch) {
     if let Some(progress) = Progress::of(&batch.points) {
         let id = AttemptId {
             trial: batch.trial,
@@ -438,7 +452,7 @@ async fn tell_progress(context: &Context, batch: &ReportBatch) {
             .map(|point| point.epoch)
             .fold(0.0, f64::max);
 
-        // If the main loop is busy, the progress in the next batch makes up for this update.
+        // A lost update does no harm, because the next batch brings newer progress.
         let _ = context
             .app
             .send(Input::Leader(leader::Input::Progress {
@@ -473,10 +487,10 @@ async fn is_current(context: &Context, batch: &ReportBatch) -> Result<bool, Stat
 /// Sends acknowledgements in the order of the batches. If a batch cannot be stored, the stream
 /// ends, and the worker sends the batch again on a new stream.
 async fn acknowledge(
-    mut pending: mpsc::Receiver<Pending>,
+    mut pending: mpsc::Receiver<PendingAck>,
     responses: mpsc::Sender<Result<pb::ReportAck, Status>>,
 ) {
-    while let Some((ack, durable)) = pending.recv().await {
+    while let Some(PendingAck { ack, durable }) = pending.recv().await {
         let is_durable = match durable {
             None => true,
             Some(durable) => durable.await.is_ok(),

@@ -1,5 +1,7 @@
 //! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume` and `/cancel`, and
 //! `POST /v1/trials/NAME/NUMBER/tell`. Requests and responses are JSON.
+//!
+//! `ask` and `tell` are for external trials, which a client runs by itself.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -67,8 +69,9 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
         Some(Action::Edit(sweep)) => edit(&context, sweep, &body).await.map(json_response),
         Some(Action::Control(sweep, action)) => {
             let action = wire::Action::Sweep(ControlSweep { sweep, action });
-            let done = changes::act(&context, action).await;
-            done.map(|name| json_response(json!({ "sweep": name })))
+            changes::act(&context, action)
+                .await
+                .map(|name| json_response(json!({ "sweep": name })))
         }
         None => {
             let text = format!("POST is not supported at {}", uri.path());
@@ -96,7 +99,7 @@ async fn ask(
     sweep: String,
     body: &[u8],
 ) -> Result<impl Serialize + use<>, CommandError> {
-    // All fields have defaults.
+    // An empty body is allowed, because all fields have defaults.
     let body = if body.is_empty() { b"{}" } else { body };
     let request_id = read::<AskBody>(body)?.request;
     let request = Ask::new(sweep, request_id).map_err(invalid_request)?;

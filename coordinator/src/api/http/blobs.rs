@@ -39,18 +39,19 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 /// An upload without progress is ended after this time. The partial file remains.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a full disk is reported after a failed upload, unless a later upload succeeds.
-const FULL_DISK_REPORTED: Duration = Duration::from_secs(60);
-/// Response header with the number of bytes that are stored here.
+const FULL_DISK_REPORT_DURATION: Duration = Duration::from_secs(60);
+/// Response header with the number of the blob's bytes that this coordinator has. An interrupted
+/// upload continues from there.
 const OFFSET_HEADER: &str = "upload-offset";
 
 /// State of these routes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct BlobState {
     pub(crate) blobs: LocalBlobs,
-    /// Files of runs, which can be downloaded like blobs. `None` on the port for other
+    /// Artifacts of runs, which can be downloaded like blobs. `None` on the port that serves other
     /// coordinators.
     pub(crate) files: Option<LocalBlobs>,
-    /// Shows which blobs are being deleted. `None` on the port for other coordinators.
+    /// Knows which blobs are being deleted. `None` on the port that serves other coordinators.
     pub(crate) app: Option<App>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) metrics: Arc<Metrics>,
@@ -199,38 +200,45 @@ async fn receive(
     };
 
     match stored {
-        Ok(Ok((Upload::AlreadyStored, bytes))) => response(StatusCode::OK, bytes, "already stored"),
-        Ok(Ok((Upload::Complete, bytes))) => {
+        Ok(Ok((UploadOutcome::AlreadyStored, bytes))) => {
+            response(StatusCode::OK, bytes, "already stored")
+        }
+        Ok(Ok((UploadOutcome::Complete, bytes))) => {
             if state.is_full.swap(false, Ordering::Relaxed) {
                 tracing::info!("blobs are stored again");
             }
             state.metrics.blob_received.inc_by(bytes - offset);
             response(StatusCode::CREATED, bytes, "stored")
         }
-        Ok(Ok((Upload::Interrupted, bytes))) => response(
+        Ok(Ok((UploadOutcome::Interrupted, bytes))) => response(
             StatusCode::BAD_REQUEST,
             bytes,
             "the request body is incomplete",
         ),
-        Ok(Ok((Upload::TooLarge, _))) => too_large(bytes_max),
+        Ok(Ok((UploadOutcome::TooLarge, _))) => too_large(bytes_max),
         Ok(Err(error)) => {
-            if matches!(error, StoreError::Busy { .. }) {
-                // Not logged: another client is uploading the same blob, and this client will find
-                // the blob when it retries.
-            } else if !error.is_full() {
-                tracing::warn!(%error, "cannot store a blob");
-            } else if !state.is_full.swap(true, Ordering::Relaxed) {
-                // Not logged each time, because clients repeat their uploads.
-                tracing::warn!(%error, "the disk is full: blobs wait for space");
-                let is_full = state.is_full.clone();
-                tokio::spawn(async move {
-                    tokio::time::sleep(FULL_DISK_REPORTED).await;
-                    is_full.store(false, Ordering::Relaxed);
-                });
-            }
+            report_store_error(state, &error);
             error_response(&error)
         }
         Err(error) => response(StatusCode::INTERNAL_SERVER_ERROR, 0, error),
+    }
+}
+
+/// Logs why a blob cannot be stored, and records a full disk.
+fn report_store_error(state: &BlobState, error: &StoreError) {
+    if matches!(error, StoreError::Busy { .. }) {
+        // Not logged: another client is uploading the same blob, and this client will find the
+        // blob when it retries.
+    } else if !error.is_full() {
+        tracing::warn!(%error, "cannot store a blob");
+    } else if !state.is_full.swap(true, Ordering::Relaxed) {
+        // Not logged each time, because clients repeat their uploads.
+        tracing::warn!(%error, "the disk is full: blobs wait for space");
+        let is_full = state.is_full.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(FULL_DISK_REPORT_DURATION).await;
+            is_full.store(false, Ordering::Relaxed);
+        });
     }
 }
 
@@ -245,7 +253,7 @@ pub(super) fn too_large(bytes_max: u64) -> Response {
 }
 
 /// How an upload has ended.
-pub(super) enum Upload {
+pub(super) enum UploadOutcome {
     /// The blob was already stored.
     AlreadyStored,
     Complete,
@@ -260,15 +268,15 @@ fn write_blob(
     blobs: &LocalBlobs,
     digest: Digest,
     offset: u64,
-    fill: impl FnOnce(&mut BlobWriter) -> Result<Upload, StoreError>,
-) -> Result<(Upload, u64), StoreError> {
+    fill: impl FnOnce(&mut BlobWriter) -> Result<UploadOutcome, StoreError>,
+) -> Result<(UploadOutcome, u64), StoreError> {
     if let Some(bytes) = intact_size_blocking(blobs, digest) {
-        return Ok((Upload::AlreadyStored, bytes));
+        return Ok((UploadOutcome::AlreadyStored, bytes));
     }
     let mut writer = blobs.begin(digest, offset)?;
     let end = fill(&mut writer)?;
     let bytes = writer.bytes();
-    if let Upload::Complete = end {
+    if let UploadOutcome::Complete = end {
         writer.finish()?;
     }
     Ok((end, bytes))
@@ -295,20 +303,20 @@ fn intact_size_blocking(blobs: &LocalBlobs, digest: Digest) -> Option<u64> {
 }
 
 /// The next bytes of a body, or how the upload has ended.
-pub(super) async fn next_chunk(body: &mut Body) -> Result<Bytes, Upload> {
+pub(super) async fn next_chunk(body: &mut Body) -> Result<Bytes, UploadOutcome> {
     match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
         Ok(Some(Ok(frame))) => Ok(frame.into_data().unwrap_or_default()),
-        Ok(None) => Err(Upload::Complete),
-        Ok(Some(Err(_))) | Err(_) => Err(Upload::Interrupted),
+        Ok(None) => Err(UploadOutcome::Complete),
+        Ok(Some(Err(_))) | Err(_) => Err(UploadOutcome::Interrupted),
     }
 }
 
 /// Reads a small body into memory. A body cannot be longer than its `content-length`.
-async fn read_small_body(mut body: Body) -> (BytesMut, Upload) {
+async fn read_small_body(mut body: Body) -> (BytesMut, UploadOutcome) {
     let mut bytes = BytesMut::new();
     loop {
         match next_chunk(&mut body).await {
-            Ok(more) => bytes.extend_from_slice(&more),
+            Ok(chunk) => bytes.extend_from_slice(&chunk),
             Err(end) => return (bytes, end),
         }
     }
@@ -319,14 +327,14 @@ pub(super) fn write_body(
     mut body: Body,
     writer: &mut BlobWriter,
     bytes_max: u64,
-) -> Result<Upload, StoreError> {
+) -> Result<UploadOutcome, StoreError> {
     let runtime = Handle::current();
     loop {
         match runtime.block_on(next_chunk(&mut body)) {
-            Ok(more) if writer.bytes() + more.len() as u64 > bytes_max => {
-                return Ok(Upload::TooLarge);
+            Ok(chunk) if writer.bytes() + chunk.len() as u64 > bytes_max => {
+                return Ok(UploadOutcome::TooLarge);
             }
-            Ok(more) => writer.write(&more)?,
+            Ok(chunk) => writer.write(&chunk)?,
             Err(end) => return Ok(end),
         }
     }
@@ -345,7 +353,8 @@ pub(super) async fn download_blob(
         return response(StatusCode::NOT_FOUND, 0, "the blob is being deleted");
     }
 
-    // The client is about to use the blob, so a majority of the coordinators must have it.
+    // A client sends `HEAD` before it uses a blob, and then skips the upload. So a majority of the
+    // coordinators must have the blob before the answer.
     if method == Method::HEAD
         && intact_size(&state, digest).await.is_some()
         && !state.copy_to_majority(digest).await
@@ -353,8 +362,8 @@ pub(super) async fn download_blob(
         return no_majority();
     }
 
-    // `HEAD` must not find files of runs: a client skips the upload of a blob that `HEAD` finds,
-    // and files of runs may be deleted at any time.
+    // `HEAD` must not find artifacts of runs: a client skips the upload of a blob that `HEAD`
+    // finds, and an artifact may be deleted at any time.
     let blobs = match &state.files {
         Some(files) if method == Method::GET && state.blobs.size(digest).is_none() => files,
         _ => &state.blobs,
@@ -378,11 +387,11 @@ pub(super) async fn download_blob(
         Err(error) => return response(StatusCode::INTERNAL_SERVER_ERROR, 0, error),
     };
     let range_header = headers.get(header::RANGE).and_then(|v| v.to_str().ok());
-    let Ok(part) = parse_range(range_header, length) else {
-        return range_outside(length);
+    let Ok(byte_range) = parse_range(range_header, length) else {
+        return range_not_satisfiable(length);
     };
 
-    let (from, bytes) = part.unwrap_or((0, length));
+    let (from, bytes) = byte_range.unwrap_or((0, length));
     let mut file = tokio::fs::File::from_std(file);
     if let Err(error) = file.seek(SeekFrom::Start(from)).await {
         return response(StatusCode::INTERNAL_SERVER_ERROR, 0, error);
@@ -393,7 +402,7 @@ pub(super) async fn download_blob(
     } else {
         state.metrics.blob_sent.inc_by(bytes);
         let stream = ReaderStream::with_capacity(file.take(bytes), READ_BYTES);
-        match part {
+        match byte_range {
             Some(_) => Body::from_stream(stream),
             None => Body::from_stream(VerifyingStream {
                 stream,
@@ -402,30 +411,30 @@ pub(super) async fn download_blob(
             }),
         }
     };
-    content_response(digest, length, part, body)
+    content_response(digest, length, byte_range, body)
 }
 
-pub(super) fn range_outside(length: u64) -> Response {
-    let all = [(header::CONTENT_RANGE, format!("bytes */{length}"))];
-    (StatusCode::RANGE_NOT_SATISFIABLE, all).into_response()
+pub(super) fn range_not_satisfiable(length: u64) -> Response {
+    let content_range = [(header::CONTENT_RANGE, format!("bytes */{length}"))];
+    (StatusCode::RANGE_NOT_SATISFIABLE, content_range).into_response()
 }
 
-/// The response with a blob of `length` bytes, or with the byte range `part` that [`parse_range`]
-/// has returned.
+/// The response with a blob of `length` bytes, or with a part of it. `byte_range` comes from
+/// [`parse_range`].
 pub(super) fn content_response(
     digest: Digest,
     length: u64,
-    part: Option<(u64, u64)>,
+    byte_range: Option<(u64, u64)>,
     body: Body,
 ) -> Response {
-    let (from, bytes) = part.unwrap_or((0, length));
+    let (from, bytes) = byte_range.unwrap_or((0, length));
     let headers = [
         (header::CONTENT_LENGTH, bytes.to_string()),
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (header::ACCEPT_RANGES, "bytes".to_owned()),
         (header::ETAG, format!("\"{}\"", digest.hex())),
     ];
-    if part.is_none() {
+    if byte_range.is_none() {
         return (headers, body).into_response();
     }
     let range = format!("bytes {from}-{}/{length}", from + bytes - 1);

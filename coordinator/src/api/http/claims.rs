@@ -1,5 +1,6 @@
-//! Tells the leader which attempt claims an uploaded blob, so that garbage collection keeps the
-//! blob (`crates/domain/src/leader/garbage_collection.rs`).
+//! An attempt *claims* a blob that it uploads, or that it finds already stored. The log does not
+//! refer to the blob yet, so only the claim keeps garbage collection from deleting it
+//! (`crates/domain/src/leader/garbage_collection.rs`). This module passes claims on to the leader.
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;

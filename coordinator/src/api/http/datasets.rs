@@ -19,13 +19,13 @@ use super::asks::status_code;
 use super::{HttpError, document, error_response};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
-use crate::api::owners::Claim;
+use crate::api::owners::NameOwnership;
 use crate::app::AppError;
 use crate::config::store::{FaultKind, StoreFault};
 use users::{DatasetDependent, Deletion};
 
 /// Maximum number of dependents that the error message names.
-const NAMED_MAX: usize = 20;
+const LISTED_DEPENDENTS_MAX: usize = 20;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -53,15 +53,15 @@ pub(super) enum DeleteError {
 }
 
 fn describe(users: &[DatasetDependent]) -> String {
-    let mut named: Vec<String> = users
+    let mut names: Vec<String> = users
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_DEPENDENTS_MAX)
         .map(ToString::to_string)
         .collect();
-    if users.len() > NAMED_MAX {
-        named.push(format!("and {} more", users.len() - NAMED_MAX));
+    if users.len() > LISTED_DEPENDENTS_MAX {
+        names.push(format!("and {} more", users.len() - LISTED_DEPENDENTS_MAX));
     }
-    named.join(", ")
+    names.join(", ")
 }
 
 impl IntoResponse for DeleteError {
@@ -74,7 +74,7 @@ impl IntoResponse for DeleteError {
             DeleteError::Forbidden(text) => CommandError::Forbidden(text),
             DeleteError::Runs(error) => return HttpError(error).into_response(),
             DeleteError::InUse { users, .. } => {
-                let used_by = users.iter().map(|user| json!(user)).collect();
+                let used_by = users.iter().map(|dependent| json!(dependent)).collect();
                 let body = ErrorBody {
                     used_by,
                     ..ErrorBody::new(text)
@@ -111,36 +111,37 @@ async fn delete_dataset(
     };
     let cluster = context.app.snapshot().await?;
     let sources = context.runs.read(runs::sources).await?;
-    let all = cluster.library().datasets().get(name);
+    let all_versions = cluster.library().datasets().get(name);
 
-    // An interrupted import or deletion may have left a source without a dataset. Such a source has
-    // no owner, so it is hidden from a submitter.
-    let claim = Claim::of(&context, name).await?;
-    if let Claim::Taken(refusal) = claim {
+    // An interrupted import or deletion may have left a source without a dataset. That source can
+    // be deleted here too, but not by a submitter, because its owner is unknown.
+    let ownership = NameOwnership::of(&context, name).await?;
+    if let NameOwnership::Taken(refusal) = ownership {
         return Err(DeleteError::Forbidden(refusal));
     }
 
-    if all.is_none() && (!sources.contains_key(name) || claim == Claim::Free) {
+    if all_versions.is_none() && (!sources.contains_key(name) || ownership == NameOwnership::Unused)
+    {
         let kind = "dataset";
         let text = name.to_owned();
         return Err(SelectError::None { kind, text }.into());
     }
 
-    let all = all.map_or(&[][..], Vec::as_slice);
+    let all_versions = all_versions.map_or(&[][..], Vec::as_slice);
     let versions = match prefix {
         Some(prefix) => {
-            let hexes: Vec<String> = all.iter().map(Digest::hex).collect();
+            let hexes: Vec<String> = all_versions.iter().map(Digest::hex).collect();
             let hex =
                 selector::choose("dataset version", prefix, hexes.iter().map(String::as_str))?;
             Digest::parse(hex).into_iter().collect()
         }
-        None => all.to_vec(),
+        None => all_versions.to_vec(),
     };
 
     let deletion = Deletion {
         name,
         versions: &versions,
-        is_whole: versions.len() == all.len(),
+        is_whole: versions.len() == all_versions.len(),
     };
     let deployments = context.runs.read(runs::deployments).await?;
     let mut users = deletion.users(&cluster, &sources, &deployments);
@@ -149,12 +150,18 @@ async fn delete_dataset(
         users.extend(models_joining(&context, name.to_owned()).await?);
     }
 
-    for deployment in deployments.into_iter().filter(|one| one.retrain.is_some()) {
-        let user = DatasetDependent::Deployment(deployment.name.clone());
-        if !users.contains(&user) {
-            let needed = rows_for_comparison(&context, deployment).await?;
-            if needed.iter().any(|rows| deletion.loses(&cluster, *rows)) {
-                users.push(user);
+    for deployment in deployments
+        .into_iter()
+        .filter(|deployment| deployment.retrain.is_some())
+    {
+        let dependent = DatasetDependent::Deployment(deployment.name.clone());
+        if !users.contains(&dependent) {
+            let compared_versions = rows_for_comparison(&context, deployment).await?;
+            if compared_versions
+                .iter()
+                .any(|rows| deletion.removes_last_copy(&cluster, *rows))
+            {
+                users.push(dependent);
             }
         }
     }
@@ -186,9 +193,10 @@ async fn models_joining(
     context: &Context,
     view: String,
 ) -> Result<Vec<DatasetDependent>, DeleteError> {
-    let all = descriptions(context, |_| true).await?.into_iter();
-    let joining = all.filter(|(_, description)| users::joins(&description["spec"], &view));
-    Ok(joining
+    Ok(descriptions(context, |_| true)
+        .await?
+        .into_iter()
+        .filter(|(_, description)| users::joins(&description["spec"], &view))
         .map(|(model, _)| DatasetDependent::Model(model))
         .collect())
 }
@@ -206,28 +214,34 @@ async fn rows_for_comparison(
         .iter()
         .map(|n| format!("{model}@{n}"))
         .collect();
-    let found = descriptions(context, |name| names.contains(name)).await?;
-    let rows = found.iter().flat_map(|(_, one)| users::compared_rows(one));
+    let models = descriptions(context, |name| names.contains(name)).await?;
+    let rows = models
+        .iter()
+        .flat_map(|(_, description)| users::compared_rows(description));
     Ok(rows.collect())
 }
 
-/// The descriptions of the registered model versions that `is_wanted` selects, each with the
-/// version's `NAME@VERSION`.
+/// The descriptions (`model.json`) of registered model versions, each with its `NAME@VERSION`.
+/// `is_selected` filters by that name.
 pub(super) async fn descriptions(
     context: &Context,
-    is_wanted: impl Fn(&String) -> bool,
+    is_selected: impl Fn(&String) -> bool,
 ) -> Result<Vec<(String, Value)>, DeleteError> {
-    let mut found = Vec::new();
+    let mut models = Vec::new();
     for (model, digest) in context.runs.read(runs::descriptions).await? {
-        let Some(digest) = Digest::parse(&digest).filter(|_| is_wanted(&model)) else {
+        let Some(digest) = Digest::parse(&digest) else {
             continue;
         };
+        if !is_selected(&model) {
+            continue;
+        }
+
         match context.blobs.read_run_file(digest).await {
-            Ok(json) => found.push((model, serde_json::from_slice(&json).unwrap_or_default())),
-            // A model whose description is damaged cannot be served either.
+            Ok(json) => models.push((model, serde_json::from_slice(&json).unwrap_or_default())),
+            // Skip the model. With a damaged description it cannot be served, so it needs no data.
             Err(fault) if fault.kind == FaultKind::Damaged => {}
             Err(fault) => return Err(fault.into()),
         }
     }
-    Ok(found)
+    Ok(models)
 }

@@ -19,14 +19,15 @@ use crate::api::context::Context;
 use crate::api::documents::DocumentError;
 use crate::replication::replicator::BlobStore;
 
-/// Maximum number of keys in a command.
+/// Maximum number of sets of prepared rows that one command deletes.
 const KEYS_MAX: usize = 1_000;
 
-/// The name of a connected worker that is too old to notice the deletion of prepared rows. Such a
-/// worker would train the next sweep on the copy in its cache, and the fleet would lack the
-/// preprocessing for the models of that sweep.
+/// The name of a connected worker that is too old to notice the deletion of prepared rows.
+///
+/// Such a worker would train the next sweep on its cached copy, and not store the rows again. The
+/// fleet would then lack the preprocessing that the models of that sweep need.
 pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, DocumentError> {
-    let found = context.app.read(|view| {
+    let name = context.app.read(|view| {
         let leader = view.leader?;
         view.cluster.workers().find_map(|worker| {
             let contact = leader.contact(worker.id())?;
@@ -34,7 +35,7 @@ pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, Do
             is_older.then(|| worker.info.name.clone())
         })
     });
-    Ok(found.await?)
+    Ok(name.await?)
 }
 
 /// Deletes the prepared rows that no sweep or registered model needs. Returns their size.
@@ -58,16 +59,21 @@ pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u6
 
     let newest = cluster.sweeps().map(|sweep| sweep.id).max();
     let unused = spawn_blocking(move || {
-        let models = descriptions.iter().filter_map(|(_, one)| trained_on(one));
+        let models = descriptions
+            .iter()
+            .filter_map(|(_, description)| trained_on(description));
         cluster.unused_prepared(&models.collect::<Vec<_>>())
     });
     let unused = unused.await.map_err(|e| document_error(failed(e)))?;
-    for keys in unused.keys.chunks(KEYS_MAX).filter(|_| !dry_run) {
+    if dry_run {
+        return Ok(unused.bytes);
+    }
+
+    for keys in unused.keys.chunks(KEYS_MAX) {
         let keys = keys.to_vec();
-        let deleted = context
+        context
             .app
-            .propose(Command::DeletePrepared { keys, newest });
-        deleted
+            .propose(Command::DeletePrepared { keys, newest })
             .await
             .map_err(|error| document_error(error.into()))?;
     }
@@ -75,8 +81,8 @@ pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u6
     Ok(unused.bytes)
 }
 
-/// The dataset version and the spec in the description of a built-in model. `explain` and
-/// thresholds read the model's validation rows.
+/// The dataset version and the spec of a built-in model, from its description. Their prepared rows
+/// must stay, because `explain` and the choice of thresholds read the model's validation rows.
 fn trained_on(description: &Value) -> Option<(Digest, Option<Spec>)> {
     description["prepared"].as_str()?;
     let version = Digest::parse(description["dataset_version"].as_str()?)?;
@@ -95,9 +101,12 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
         let cluster = Arc::clone(&cluster);
         let blobs = context.blobs.local.clone();
         let before = before.digest;
-        let written = spawn_blocking(move || without_deleted(&cluster, &blobs, before, dry_run));
-        let (deleted_bytes, blob) = match written.await.map_err(failed)? {
-            Ok(written) => written,
+        let compacted = spawn_blocking(move || compact_segment(&cluster, &blobs, before, dry_run));
+        let CompactedSegment {
+            deleted_bytes,
+            blob,
+        } = match compacted.await.map_err(failed)? {
+            Ok(segment) => segment,
             // The disk may be full, or another `gc` has replaced the segment. The other segments
             // can still be freed.
             Err(error) => {
@@ -107,44 +116,60 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
         };
 
         if let Some(blob) = blob {
-            replace(context, journal, before, blob).await?;
+            replace_segment(context, journal, before, blob).await?;
         }
         bytes += deleted_bytes;
     }
 
-    Ok(bytes
-        + context
-            .tracker
-            .find_deleted(!dry_run)
-            .await
-            .map_err(failed)?)
+    let journal_bytes = context
+        .tracker
+        .find_deleted(!dry_run)
+        .await
+        .map_err(failed)?;
+    Ok(bytes + journal_bytes)
 }
 
-/// Returns how many bytes of a segment belong to deleted sweeps. Also returns a new segment without
-/// those bytes, unless there are none or this is a dry run.
-fn without_deleted(
+struct CompactedSegment {
+    /// How many bytes of the old segment belong to deleted sweeps.
+    deleted_bytes: u64,
+    /// The new segment. `None` if there is nothing to delete, or in a dry run.
+    blob: Option<BlobRef>,
+}
+
+/// Writes a copy of a segment without the reports of deleted sweeps.
+fn compact_segment(
     cluster: &Cluster,
     blobs: &LocalBlobs,
     digest: Digest,
     dry_run: bool,
-) -> Result<(u64, Option<BlobRef>), StoreError> {
+) -> Result<CompactedSegment, StoreError> {
     let reader = SegmentReader::open(&blobs.path(digest))?;
-    let entries = reader.entries().iter();
-    let (kept, deleted): (Vec<_>, Vec<_>) =
-        entries.partition(|entry| cluster.sweep(entry.trial.sweep).is_some());
-    let bytes = deleted.iter().map(|entry| u64::from(entry.bytes)).sum();
+    let (live, deleted): (Vec<_>, Vec<_>) = reader
+        .entries()
+        .iter()
+        .partition(|entry| cluster.sweep(entry.trial.sweep).is_some());
+    let deleted_bytes = deleted.iter().map(|entry| u64::from(entry.bytes)).sum();
     if deleted.is_empty() || dry_run {
-        return Ok((bytes, None));
+        return Ok(CompactedSegment {
+            deleted_bytes,
+            blob: None,
+        });
     }
 
     let mut reports = BTreeMap::new();
-    for entry in kept {
-        reports.extend(reader.trial(entry.trial)?.map(|found| (entry.trial, found)));
+    for entry in live {
+        if let Some(trial_reports) = reader.trial(entry.trial)? {
+            reports.insert(entry.trial, trial_reports);
+        }
     }
-    Ok((bytes, Some(blobs.put(&segment::encode(&reports)?)?)))
+    let blob = Some(blobs.put(&segment::encode(&reports)?)?);
+    Ok(CompactedSegment {
+        deleted_bytes,
+        blob,
+    })
 }
 
-async fn replace(
+async fn replace_segment(
     context: &Context,
     journal: u64,
     before: Digest,
@@ -160,9 +185,10 @@ async fn replace(
         }
     }
 
-    // An interrupted `gc` may have left an identical blob, which may just have been deleted as an
-    // orphan.
-    let _check = context.blobs.checks.begin().await;
+    // An interrupted `gc` may have left an identical blob, which nothing refers to. The new segment
+    // is then that same file, and may just have been deleted as unused. So check that it still
+    // exists.
+    let _check_guard = context.blobs.checks.begin().await;
     if context.blobs.local.size(blob.digest).is_some() {
         let command = Command::ReplaceSegment {
             journal,

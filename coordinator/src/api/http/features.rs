@@ -15,7 +15,7 @@ use crate::api::context::Context;
 use crate::api::owners::check_dataset;
 
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of entities in a request, multiplied by the number of views.
+/// Maximum of the number of entities times the number of views, in one request.
 const FEATURES_MAX: usize = 100_000;
 
 pub(super) fn routes() -> Router<Context> {
@@ -42,10 +42,10 @@ async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Featur
         )));
     }
     let now = context.milliseconds() as f64 / 1e3;
-    let found = context
+    let rows = context
         .runs
         .read(move |db| runs::features(db, &query.views, &query.entities, now));
-    Ok(Json(FeatureRows { rows: found.await? }))
+    Ok(Json(FeatureRows { rows: rows.await? }))
 }
 
 fn invalid(message: String) -> HttpError {

@@ -85,9 +85,12 @@ pub(crate) async fn not_found(headers: HeaderMap) -> Response {
 /// The response of a coordinator that knows no leader. `None` if the coordinator should close the
 /// connection, so that the client tries another coordinator.
 pub(crate) fn without_leader(request: &Request) -> Option<Response> {
-    let is_check = matches!(request.uri().path(), "/healthz" | "/readyz");
-    (is_check || is_grpc(request.headers()))
-        .then(|| unavailable(request, Cause::NoLeader, NO_LEADER))
+    let is_health_check = matches!(request.uri().path(), "/healthz" | "/readyz");
+    if is_health_check || is_grpc(request.headers()) {
+        Some(unavailable(request, Cause::NoLeader, NO_LEADER))
+    } else {
+        None
+    }
 }
 
 /// The response of a coordinator that runs, but cannot serve a request at present.
@@ -171,21 +174,22 @@ fn document_error(error: DocumentError) -> Response {
 /// The body of a document, and the log index of the state that the document shows. Long lists are
 /// generated while they are sent.
 async fn body(context: &Context, path: &str) -> Result<(u64, Body), DocumentError> {
-    let mut pieces = StreamedDocument::open(context, path).await?;
-    let revision = pieces.revision;
-    let (head, is_complete) = pieces.join(BUFFERED_BYTES_MAX).await?;
+    let mut chunks = StreamedDocument::open(context, path).await?;
+    let revision = chunks.revision;
+    let (head, is_complete) = chunks.join(BUFFERED_BYTES_MAX).await?;
     if is_complete {
         return Ok((revision, head.into()));
     }
 
-    let next = pieces.stream().map(|piece| {
-        let piece = piece?;
-        Ok::<Bytes, DocumentError>([b",", &piece[1..piece.len() - 1]].concat().into())
+    // `head` is a JSON list without its closing bracket. Each further chunk is a whole list, so its
+    // brackets are removed.
+    let tail = chunks.stream().map(|chunk| {
+        let chunk = chunk?;
+        Ok::<Bytes, DocumentError>([b",", &chunk[1..chunk.len() - 1]].concat().into())
     });
     let end = Ok(Bytes::from_static(b"]"));
-    let body = tokio_stream::once(Ok(head)).chain(next);
-    Ok((
-        revision,
-        Body::from_stream(body.chain(tokio_stream::once(end))),
-    ))
+    let json = tokio_stream::once(Ok(head))
+        .chain(tail)
+        .chain(tokio_stream::once(end));
+    Ok((revision, Body::from_stream(json)))
 }

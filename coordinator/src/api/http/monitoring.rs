@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::HttpError;
 use crate::api::context::Context;
 use crate::controllers::notifications;
-use crate::controllers::retraining::Stored;
+use crate::controllers::retraining::StoredDeployment;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -43,10 +43,10 @@ async fn show(
     let since = query
         .since
         .unwrap_or_else(|| context.milliseconds() - DAY_MS);
-    let found = context
+    let report = context
         .runs
         .read(move |db| runs::monitor_report(db, &model, query.version, since));
-    Ok(Json(found.await?))
+    Ok(Json(report.await?))
 }
 
 async fn report(
@@ -84,28 +84,29 @@ fn find_alerts(
 }
 
 /// Returns one message for each threshold that was crossed.
-fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> {
+fn alert_messages(deployment: &Deployment, report: &MonitorReport) -> Vec<Value> {
     let Some(monitor) = &deployment.spec.monitor else {
         return Vec::new();
     };
 
-    // The predictions of a program are not counted, because its training data has no known label.
-    let counted = found.predictions.as_ref().or(found.columns.first());
-    let rows = counted.map_or(0, |column| column.rows);
+    // Take the number of rows from the predictions. A user's program has no statistics of its
+    // predictions, because its training data has no known label. Its first column is used instead.
+    let counted_column = report.predictions.as_ref().or(report.columns.first());
+    let rows = counted_column.map_or(0, |column| column.rows);
     let common = json!({
         "deployment": deployment.name,
-        "model": found.model,
-        "version": found.version,
+        "model": report.model,
+        "version": report.version,
         "rows": rows,
     });
 
-    let message = |event: &str, limit: f64, more: Value| {
+    let message = |event: &str, limit: f64, details: Value| {
         let text = format!(
             "{event} alert for the deployment {}: see bonfire model monitor {}",
-            deployment.name, found.model
+            deployment.name, report.model
         );
         let mut body = json!({ "event": event, "limit": limit, "text": text });
-        for part in [&common, &more] {
+        for part in [&common, &details] {
             for (key, value) in part.as_object().into_iter().flatten() {
                 body[key] = value.clone();
             }
@@ -116,19 +117,19 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
     let mut messages = Vec::new();
     if let Some(limit) = monitor.drift
         && rows >= ALERT_ROWS_MIN
-        && let Some((column, psi)) = found.worst().filter(|(_, psi)| *psi > limit)
+        && let Some((column, psi)) = report.worst().filter(|(_, psi)| *psi > limit)
     {
-        let more =
-            json!({ "column": column, "psi": psi, "columns": changed_columns(found, limit) });
-        messages.push(message("drift", limit, more));
+        let details =
+            json!({ "column": column, "psi": psi, "columns": changed_columns(report, limit) });
+        messages.push(message("drift", limit, details));
     }
 
-    if let (Some(limit), Some(accuracy)) = (monitor.accuracy, found.accuracy)
-        && found.labelled >= ALERT_ROWS_MIN
+    if let (Some(limit), Some(accuracy)) = (monitor.accuracy, report.accuracy)
+        && report.labelled >= ALERT_ROWS_MIN
         && accuracy < limit
     {
-        let more = json!({ "accuracy": accuracy, "labelled": found.labelled });
-        messages.push(message("quality", limit, more));
+        let details = json!({ "accuracy": accuracy, "labelled": report.labelled });
+        messages.push(message("quality", limit, details));
     }
 
     messages
@@ -136,42 +137,48 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
 
 /// The input columns whose population stability index (PSI) is above a limit, each with what has
 /// changed. The columns with the highest PSI come first.
-fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
-    let columns = found
+fn changed_columns(report: &MonitorReport, limit: f64) -> Vec<Value> {
+    let mut changed: Vec<_> = report
         .columns
         .iter()
-        .filter_map(|column| Some((column, column.drift?.psi)));
-    let mut changed: Vec<_> = columns.filter(|(_, psi)| *psi > limit).collect();
-    changed.sort_by(|a, b| b.1.total_cmp(&a.1));
-    let changed = changed.into_iter().take(ALERT_COLUMNS_MAX);
-    let described = changed.map(|(column, psi)| {
-        json!({
-            "column": column.name,
-            "psi": psi,
-            "missing": column.missing,
-            "missing_before": column.missing_before,
-            "unknown": column.unknown,
-            "example": column.example,
-        })
-    });
+        .filter_map(|column| Some((column, column.drift?.psi)))
+        .filter(|(_, psi)| *psi > limit)
+        .collect();
+    changed.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+
+    let described = changed
+        .into_iter()
+        .take(ALERT_COLUMNS_MAX)
+        .map(|(column, psi)| {
+            json!({
+                "column": column.name,
+                "psi": psi,
+                "missing": column.missing,
+                "missing_before": column.missing_before,
+                "unknown": column.unknown,
+                "example": column.example,
+            })
+        });
     described.collect()
 }
 
 /// Sends an alert for each threshold that was crossed in the last hour. Also retrains the model if
 /// the deployment is configured to retrain.
 async fn check_thresholds(context: &Context, model: String, time: i64) -> Result<(), RunsError> {
-    let found = context.runs.read(move |db| {
-        let mut watched = runs::deployments(db)?;
-        watched.retain(|deployment| deployment.model == model && deployment.spec.monitor.is_some());
+    let alerts = context.runs.read(move |db| {
+        let mut monitored = runs::deployments(db)?;
+        monitored
+            .retain(|deployment| deployment.model == model && deployment.spec.monitor.is_some());
         let report = |deployment: &Deployment| {
             let report = |version| runs::monitor_report(db, &model, version, time - HOUR_MS).ok();
-            // The servers may run another version than the deployment's file says.
+            // The servers may run another version than the deployment's file says. Without a report
+            // for that version, take the report for the version in use.
             report(deployment.version(db).ok()?).or_else(|| report(None))
         };
-        Ok(find_alerts(watched, report))
+        Ok(find_alerts(monitored, report))
     });
 
-    for (deployment, messages) in found.await? {
+    for (deployment, messages) in alerts.await? {
         let cause = messages
             .last()
             .and_then(|body| body["event"].as_str())
@@ -179,7 +186,7 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
             .to_owned();
         for body in messages {
             let event = body["event"].as_str().unwrap_or_default();
-            if record(context, &deployment, event, time).await? {
+            if record_alert(context, &deployment, event, time).await? {
                 tracing::warn!(%body, "the data or the accuracy of a model has changed too much");
                 send(&deployment, body);
             }
@@ -193,26 +200,29 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
     Ok(())
 }
 
-/// Starts a retraining, unless another retraining or a rollout is in progress. If the retraining is
-/// still needed afterwards, a later check starts it.
+/// Starts a retraining, unless another retraining or a rollout is in progress. Nothing is queued in
+/// that case: if the drift persists, a later check starts the retraining.
 async fn retrain(
     context: &Context,
     deployment: Deployment,
     cause: &str,
     time: i64,
 ) -> Result<(), RunsError> {
-    let stored = context.runs.read(|db| Stored::read(db, deployment)).await?;
+    let stored = context
+        .runs
+        .read(|db| StoredDeployment::read(db, deployment))
+        .await?;
     if stored.rollout.iter().all(|rollout| rollout.end.is_some())
-        && let Some(wanted) = stored.wanted(cause, time)
+        && let Some(retraining) = stored.wanted(cause, time)
     {
         let alert = Some(RetrainEffect::Alert(time));
-        stored.write(&context.runs, wanted, alert).await?;
+        stored.write(&context.runs, retraining, alert).await?;
     }
     Ok(())
 }
 
 /// Records an alert. Returns false if the previous alert of this kind was too recent.
-async fn record(
+async fn record_alert(
     context: &Context,
     deployment: &Deployment,
     kind: &str,
@@ -233,12 +243,12 @@ async fn record(
 
 /// Sends an alert to the URL in the deployment's file, if the file has a URL.
 fn send(deployment: &Deployment, body: Value) {
-    let Some(to) = deployment.spec.notify() else {
+    let Some(target) = deployment.spec.notify() else {
         return;
     };
     let notify = Notify {
-        url: to.url.clone(),
-        secret: to.secret.clone(),
+        url: target.url.clone(),
+        secret: target.secret.clone(),
         on: Vec::new(),
     };
     if !notify.is_off()
@@ -289,7 +299,9 @@ mod tests {
     fn all_deployments_of_a_model_are_checked() {
         let deployments = vec![deployment("lenient", 0.5), deployment("strict", 0.9)];
         let alerts = find_alerts(deployments, |_| Some(monitored(Some(0.8))));
-        let names = alerts.iter().map(|(found, _)| found.name.as_str());
+        let names = alerts
+            .iter()
+            .map(|(deployment, _)| deployment.name.as_str());
         assert_eq!(names.collect::<Vec<_>>(), ["strict"]);
     }
 

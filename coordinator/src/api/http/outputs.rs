@@ -1,5 +1,9 @@
 //! The routes by which workers store the outputs of programs ([`bonfire_domain::model::outputs`]),
-//! and the download of files from manifests.
+//! and the download of packed files.
+//!
+//! A worker first asks for the *terms*, such as how much it may store. It then uploads the blobs,
+//! and sends a *delivery* that lists the files. *Packed* files are not blobs of their own: they
+//! share chunks, and a manifest says where each file is.
 
 use std::time::Instant;
 
@@ -19,24 +23,24 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::asks::command_error;
 use super::blobs::{
-    BlobState, content_response, download_blob, parse_range, range_outside, upload_blob,
+    BlobState, content_response, download_blob, parse_range, range_not_satisfiable, upload_blob,
 };
 use crate::api::commands::{CommandError, check_blobs_exist};
 use crate::api::context::Context;
 
-/// 2 TiB of outputs have 32,768 chunks, and each chunk takes about 100 bytes in a delivery.
+/// Enough for 2 TiB of outputs: these have 32,768 chunks, and each takes about 100 bytes here.
 const DELIVERY_BYTES_MAX: usize = 8 << 20;
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const NOTE_BYTES_MAX: usize = 64 << 10;
 /// Number of bytes of a packed file that are read at a time.
 const READ_BYTES: u64 = 8 << 20;
 
-/// The blob routes for the clients of a fleet without a store.
+/// The blob routes for the clients of a fleet without an object store.
 pub(super) fn blob_routes() -> Router<Context> {
     Router::new().route("/v1/blobs/{digest}", put(upload_blob).get(download))
 }
 
-/// Serves a blob, a file of a run or a packed file. `HEAD` must not find packed files, because a
+/// Serves a blob, a run's artifact or a packed file. `HEAD` must not find packed files, because a
 /// client skips the upload of a blob that `HEAD` finds.
 async fn download(
     State(context): State<Context>,
@@ -72,7 +76,7 @@ async fn terms(
     let limits = &context.limits;
     let standing = match context
         .app
-        .read(move |view| view.cluster.standing_of(&writer))
+        .read(move |view| view.cluster.writer_status(&writer))
         .await
     {
         Ok(standing) => standing,
@@ -80,10 +84,11 @@ async fn terms(
     };
 
     let any_blob = blobs.local.path(Digest([0; 32]));
-    let disk = any_blob
-        .parent()
-        .filter(|_| blobs.store.is_none())
-        .and_then(bonfire_store::disk_bytes);
+    let disk = if blobs.store.is_none() {
+        any_blob.parent().and_then(bonfire_store::disk_bytes)
+    } else {
+        None
+    };
     let (free, total) = disk.unwrap_or((u64::MAX, u64::MAX));
 
     let terms = OutputPolicy {
@@ -108,32 +113,33 @@ async fn delivery(State(context): State<Context>, Json(mut delivery): Json<Deliv
     stored.map_or_else(|error| command_error(&error), |()| Json(()).into_response())
 }
 
-async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError> {
-    let fits = |set: &FileSet| {
-        let is_valid = set
-            .entries
-            .iter()
-            .all(|(name, _)| check_artifact_name(name).is_ok());
-        let is_readable = set
-            .packed
-            .iter()
-            .all(|packed| packed.manifest.bytes <= MANIFEST_BYTES_MAX);
-        is_valid && is_readable && set.entries.len() <= ARTIFACTS_MAX && set.files() <= FILES_MAX
-    };
+fn is_valid_file_set(set: &FileSet) -> bool {
+    let has_valid_names = set
+        .entries
+        .iter()
+        .all(|(name, _)| check_artifact_name(name).is_ok());
+    let is_readable = set
+        .packed
+        .iter()
+        .all(|packed| packed.manifest.bytes <= MANIFEST_BYTES_MAX);
+    has_valid_names && is_readable && set.entries.len() <= ARTIFACTS_MAX && set.files() <= FILES_MAX
+}
 
-    let is_short = |notes: &[String]| {
-        notes.len() <= NOT_KEPT_NOTES_MAX && notes.iter().all(|note| note.len() <= NOTE_BYTES_MAX)
-    };
-    if !(fits(&delivery.usual)
-        && fits(&delivery.large)
-        && is_short(&delivery.left)
-        && is_short(&delivery.deleted))
-    {
+fn are_valid_notes(notes: &[String]) -> bool {
+    notes.len() <= NOT_KEPT_NOTES_MAX && notes.iter().all(|note| note.len() <= NOTE_BYTES_MAX)
+}
+
+async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError> {
+    let is_valid = is_valid_file_set(&delivery.usual)
+        && is_valid_file_set(&delivery.large)
+        && are_valid_notes(&delivery.left)
+        && are_valid_notes(&delivery.deleted);
+    if !is_valid {
         let text = "the delivery has an invalid name, or too many files or notes";
         return Err(CommandError::InvalidRequest(text.to_owned()));
     }
 
-    let _check = context.blobs.checks.begin().await;
+    let _check_guard = context.blobs.checks.begin().await;
     check_blobs_exist(context, delivery.blobs().collect()).await?;
     let delivery = Box::new(delivery);
     let at = context.clock.wall();
@@ -166,22 +172,22 @@ pub(super) async fn packed_file(
         .and_then(|text| text.to_str().ok());
 
     let length = file.content.bytes;
-    let Ok(part) = parse_range(range, length) else {
-        return Some(range_outside(length));
+    let Ok(byte_range) = parse_range(range, length) else {
+        return Some(range_not_satisfiable(length));
     };
 
-    let (from, bytes) = part.unwrap_or((0, length));
+    let (from, bytes) = byte_range.unwrap_or((0, length));
     let spans = manifest.spans(file.offset.saturating_add(from), bytes);
-    let (sender, pieces) = mpsc::channel(1);
+    let (sender, receiver) = mpsc::channel(1);
     let blobs = context.blobs.clone();
     tokio::spawn(async move {
         for (chunk, range) in spans {
             for start in range.clone().step_by(READ_BYTES as usize) {
-                let piece = blobs
+                let content = blobs
                     .read_span((chunk, start..range.end.min(start + READ_BYTES)))
                     .await;
-                // The response ends at the first error, so the next `send` fails.
-                if sender.send(piece).await.is_err() {
+                // No need to stop after an error: it ends the response, so the next `send` fails.
+                if sender.send(content).await.is_err() {
                     return;
                 }
             }
@@ -191,7 +197,7 @@ pub(super) async fn packed_file(
     Some(content_response(
         digest,
         length,
-        part,
-        Body::from_stream(ReceiverStream::new(pieces)),
+        byte_range,
+        Body::from_stream(ReceiverStream::new(receiver)),
     ))
 }

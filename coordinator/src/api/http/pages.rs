@@ -1,4 +1,5 @@
-//! The web interface: its pages, which are compiled into the program, the login, and logged files.
+//! The web interface: the login, the display of artifacts, and the pages, which are compiled into
+//! the binary.
 
 use std::sync::LazyLock;
 
@@ -69,7 +70,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// Content security policy: nothing from other sites, no inline scripts, no frames.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
-/// Content security policy for logged files: no scripts, and no requests.
+/// Content security policy for artifacts: no scripts, and no requests.
 const FILE_POLICY: &str =
     "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'";
 /// A login is valid for 30 days.
@@ -86,8 +87,8 @@ pub(super) fn routes() -> Router<Context> {
         .route("/show/{digest}/{*name}", get(show_file))
 }
 
-fn page(content_type: &'static str, content: impl IntoResponse, may_be_kept: bool) -> Response {
-    let caching = if may_be_kept {
+fn page(content_type: &'static str, content: impl IntoResponse, is_cacheable: bool) -> Response {
+    let caching = if is_cacheable {
         "max-age=31536000, immutable"
     } else {
         "no-cache"
@@ -139,11 +140,11 @@ async fn login(State(context): State<Context>, headers: HeaderMap) -> Response {
 /// What the request's token is allowed to do, so that the pages offer only those actions.
 async fn caller() -> Response {
     use crate::access::{caller, permissions::Group};
-    let may_change = caller::current().is_some_and(|who| who.party.may(Group::Change));
+    let may_change = caller::current().is_some_and(|who| who.principal.may(Group::Change));
     axum::Json(json!({ "name": caller::user(), "may_change": may_change, "only_own": caller::submitter().is_some() })).into_response()
 }
 
-/// The content type of a logged file.
+/// The content type of an artifact.
 fn content_type(name: &str) -> &'static str {
     let extension = name.rsplit('.').next().unwrap_or_default();
     match extension.to_ascii_lowercase().as_str() {
@@ -161,7 +162,7 @@ fn content_type(name: &str) -> &'static str {
     }
 }
 
-/// A logged file, for display in a page.
+/// An artifact, for display in a page.
 async fn show_file(
     State(context): State<Context>,
     Path((digest, name)): Path<(String, String)>,

@@ -44,30 +44,33 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 /// A trial as the caller sees it.
-struct Found {
+struct SelectedTrial {
     id: TrialId,
     sweep: Sweep,
     trial: Trial,
     origin: Option<Origin>,
-    is_hidden: bool,
+    /// Whether the caller may not see the trial's program and its files.
+    is_program_hidden: bool,
 }
 
-impl Found {
-    async fn at(
+impl SelectedTrial {
+    /// `only_reads` is false if the caller is about to act on the trial. It affects what `last`
+    /// selects.
+    async fn from_path(
         context: &Context,
         Path((sweep, number)): TrialPath,
         only_reads: bool,
-    ) -> Result<Found, Response> {
-        Found::named(context, format!("{sweep}/{number}"), only_reads)
+    ) -> Result<SelectedTrial, Response> {
+        SelectedTrial::from_selector(context, format!("{sweep}/{number}"), only_reads)
             .await
             .map_err(document_error)
     }
 
-    async fn named(
+    async fn from_selector(
         context: &Context,
         text: String,
         only_reads: bool,
-    ) -> Result<Found, DocumentError> {
+    ) -> Result<SelectedTrial, DocumentError> {
         let text = selectors::trial(context, text, only_reads).await?;
         let cluster = context
             .app
@@ -75,17 +78,19 @@ impl Found {
             .await?;
         let id = selector::trial(&cluster, &text)?;
 
-        let found = cluster
+        let (sweep, trial) = cluster
             .sweep(id.sweep)
-            .and_then(|sweep| Some((sweep, sweep.trial(id.number)?)));
-        let (sweep, trial) =
-            found.ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
-        Ok(Found {
+            .and_then(|sweep| Some((sweep, sweep.trial(id.number)?)))
+            .ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
+        Ok(SelectedTrial {
             id,
             sweep: sweep.clone(),
             trial: Trial::clone(&trial),
             origin: cluster.origin(id.sweep).cloned(),
-            is_hidden: view::hides_program(sweep, submitter().map(|who| who.name).as_deref()),
+            is_program_hidden: view::hides_program(
+                sweep,
+                submitter().map(|who| who.name).as_deref(),
+            ),
         })
     }
 
@@ -94,24 +99,23 @@ impl Found {
     }
 
     fn refuse(&self, why: String) -> Response {
-        error_response(
-            if self.is_hidden {
-                StatusCode::FORBIDDEN
-            } else {
-                StatusCode::BAD_REQUEST
-            },
-            why,
-        )
+        let status = if self.is_program_hidden {
+            StatusCode::FORBIDDEN
+        } else {
+            StatusCode::BAD_REQUEST
+        };
+        error_response(status, why)
     }
 
     fn archive(&self) -> Result<Option<BlobRef>, String> {
-        view::stored_files(&self.sweep, &self.trial, self.is_hidden)
+        view::stored_files(&self.sweep, &self.trial, self.is_program_hidden)
             .map_err(|why| format!("the files of {} are {why}", self.label()))
     }
 
     /// Reads the archive of the trial's files. The result is empty if the trial had no files.
     async fn read_archive(&self, context: &Context) -> Result<Vec<u8>, String> {
-        let (Some(blob), label) = (self.archive()?, self.label()) else {
+        let label = self.label();
+        let Some(blob) = self.archive()? else {
             return Ok(Vec::new());
         };
         if blob.bytes > ARCHIVE_BYTES_MAX {
@@ -136,20 +140,20 @@ async fn provenance(
     State(context): State<Context>,
     path: TrialPath,
 ) -> Result<Json<Provenance>, Response> {
-    let found = Found::at(&context, path, true).await?;
+    let selected = SelectedTrial::from_path(&context, path, true).await?;
     // An error is ignored, because the provenance is still useful without the metrics.
     let series = context
         .tracker
-        .find(vec![found.id])
+        .find(vec![selected.id])
         .await
         .unwrap_or_default();
 
     let document = spawn_blocking(move || {
         let mut document = view::provenance(
-            &found.sweep,
-            &found.trial,
-            found.origin.as_ref(),
-            found.is_hidden,
+            &selected.sweep,
+            &selected.trial,
+            selected.origin.as_ref(),
+            selected.is_program_hidden,
         );
         let points = Points::open(series.into_iter().map(|series| (series, None)));
         for (key, value) in points.iter().flat_map(Points::last_values) {
@@ -167,11 +171,11 @@ async fn files(
     State(context): State<Context>,
     path: TrialPath,
 ) -> Result<Json<Vec<StoredFile>>, Response> {
-    let found = Found::at(&context, path, true).await?;
-    let bytes = found
+    let selected = SelectedTrial::from_path(&context, path, true).await?;
+    let bytes = selected
         .read_archive(&context)
         .await
-        .map_err(|why| found.refuse(why))?;
+        .map_err(|why| selected.refuse(why))?;
     spawn_blocking(move || archive::list(&bytes))
         .await
         .map_err(failed)?
@@ -189,8 +193,8 @@ async fn diff(
     path: TrialPath,
     Query(query): Query<DiffQuery>,
 ) -> Result<Json<CodeDiff>, Response> {
-    let old = Found::at(&context, path, true).await?;
-    let new = Found::named(&context, query.to, true)
+    let old = SelectedTrial::from_path(&context, path, true).await?;
+    let new = SelectedTrial::from_selector(&context, query.to, true)
         .await
         .map_err(document_error)?;
 
@@ -212,23 +216,23 @@ async fn diff(
     Ok(Json(diff))
 }
 
-/// Repeats a trial as a new sweep. The sweep is submitted as by any client, so it has the caller's
-/// name, account and limits.
+/// Repeats a trial as a new sweep. This is an ordinary submission, so the caller owns the sweep,
+/// and the caller's account and limits apply.
 async fn repeat(
     State(context): State<Context>,
     path: TrialPath,
 ) -> Result<(StatusCode, Json<Submitted>), Response> {
-    let found = Found::at(&context, path, false).await?;
-    let sweep = &found.sweep;
-    let trial = &found.trial;
-    if let Some(why) = repeat::obstacle(sweep, trial, found.is_hidden) {
-        return Err(found.refuse(why));
+    let selected = SelectedTrial::from_path(&context, path, false).await?;
+    let sweep = &selected.sweep;
+    let trial = &selected.trial;
+    if let Some(why) = repeat::obstacle(sweep, trial, selected.is_program_hidden) {
+        return Err(selected.refuse(why));
     }
 
     let Some(mut spec) = repeat::spec(sweep, trial) else {
         let text =
             "its search no longer allows its parameters: add them to search.start of a new sweep";
-        return Err(found.refuse(format!("{}: {text}", found.label())));
+        return Err(selected.refuse(format!("{}: {text}", selected.label())));
     };
 
     if sweep.owner() != user().as_deref() {
@@ -236,12 +240,11 @@ async fn repeat(
         spec.resources.preempt = false;
     }
 
-    let mut origin = found.origin.clone().unwrap_or_default();
+    let mut origin = selected.origin.clone().unwrap_or_default();
     env!("CARGO_PKG_VERSION").clone_into(&mut origin.version);
-    origin
-        .git
-        .iter_mut()
-        .for_each(|git| git.dirty |= sweep.has_replaced_program());
+    if let Some(git) = &mut origin.git {
+        git.dirty |= sweep.has_replaced_program();
+    }
 
     let request = Submit {
         request_id: getrandom::u64().map_err(failed)?,

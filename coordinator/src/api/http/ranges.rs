@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use bonfire_proto::blobs::ranges::{FileRange, OBJECTS_MAX, Object};
-use bonfire_proto::blobs::signed::PIECE_BYTES;
+use bonfire_proto::blobs::signed::STORE_CHUNK_BYTES;
 use bonfire_web::bucket::{self, CLOCK_DIFFERENCE_MAX};
 use http::{Method, StatusCode, header};
 use object_store::{GetOptions, ObjectStoreExt};
@@ -18,9 +18,10 @@ use tokio_stream::StreamExt;
 use crate::api::context::Context;
 use crate::blobs::store::Area;
 
-/// How long a signed URL is valid. Ten minutes remain even if the bucket's clock is ahead by the
-/// maximum skew.
-const SIGNED_FOR: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
+/// How long a signed URL is valid: ten minutes, even if the bucket's clock is ahead by the maximum
+/// skew.
+const SIGNED_URL_LIFETIME: Duration =
+    CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
 
 type Refusal = (StatusCode, String);
 
@@ -31,6 +32,8 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/ranges/read", post(read))
 }
 
+/// Checks that a dataset may be read in place from `source`, a folder or a bucket's URL. Returns
+/// the places that the operator allows for that; `None` allows all.
 async fn places(
     State(context): State<Context>,
     Json(source): Json<String>,
@@ -49,6 +52,7 @@ async fn places(
     Ok(Json(context.places.listed.clone()))
 }
 
+/// Returns a signed URL for each object, in the order of the request.
 async fn addresses(
     State(context): State<Context>,
     Json(objects): Json<Vec<Object>>,
@@ -65,8 +69,8 @@ async fn addresses(
     Ok(Json(signed.into_iter().map(|(_, url)| url).collect()))
 }
 
-/// Signs a URL for an object. On `None`, the worker asks the coordinator for the bytes, and learns
-/// the reason from that response.
+/// Signs a URL for an object. If this returns `None`, the worker reads the bytes through the
+/// coordinator instead, so errors can be dropped here: that read reports them.
 async fn sign(context: &Context, object: Object) -> Option<bonfire_web::Url> {
     match object {
         Object::Piece(digest, index) => {
@@ -79,7 +83,7 @@ async fn sign(context: &Context, object: Object) -> Option<bonfire_web::Url> {
             bucket
                 .signer
                 .ok()?
-                .signed_url(Method::GET, &key, SIGNED_FOR)
+                .signed_url(Method::GET, &key, SIGNED_URL_LIFETIME)
                 .await
                 .ok()
         }
@@ -90,8 +94,10 @@ async fn read(
     State(context): State<Context>,
     Json(FileRange { address, range }): Json<FileRange>,
 ) -> Result<Response, Refusal> {
-    if range.is_empty() || range.end - range.start > PIECE_BYTES {
-        return Err(invalid(format!("a range has 1 to {PIECE_BYTES} bytes")));
+    if range.is_empty() || range.end - range.start > STORE_CHUNK_BYTES {
+        return Err(invalid(format!(
+            "a range has 1 to {STORE_CHUNK_BYTES} bytes"
+        )));
     }
 
     let (bucket, key) = context.places.open(&address).await.map_err(invalid)?;
@@ -100,14 +106,16 @@ async fn read(
         ..GetOptions::default()
     };
     let (object, bytes) = match bucket.store.get_opts(&key, options).await {
-        Ok(found) => (
-            found.meta.clone(),
-            found
-                .bytes()
-                .await
-                .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, failed(&address, &error).1))?,
-        ),
-        // The file may now end before the range.
+        Ok(result) => {
+            let object = result.meta.clone();
+            let bytes = result.bytes().await.map_err(|error| {
+                let (_, text) = failed(&address, &error);
+                (StatusCode::SERVICE_UNAVAILABLE, text)
+            })?;
+            (object, bytes)
+        }
+        // The file may have shrunk, so that it ends before the range. Respond without bytes then,
+        // but with the file's new version.
         Err(error) => match bucket.store.head(&key).await {
             Ok(object) if object.size < range.end => (object, bytes::Bytes::new()),
             _ => return Err(failed(&address, &error)),
@@ -124,8 +132,8 @@ fn invalid(text: String) -> Refusal {
 
 fn failed(address: &str, error: &object_store::Error) -> Refusal {
     let error = bucket::explain(error);
-    // Only a 4xx response counts as a refusal. If a bucket does not answer, the hint in the error
-    // blames the bucket's address, but that address has worked before.
+    // Only a 4xx response of the bucket is final. If the bucket does not answer, the client should
+    // retry: the hint in the error blames the bucket's address, but that address has worked before.
     let is_refusal = error.problem.contains("answered 4") && !error.needs_only_retry;
     let code = if is_refusal {
         StatusCode::BAD_REQUEST

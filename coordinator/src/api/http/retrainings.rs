@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{HttpError, error_response};
 use crate::api::context::Context;
-use crate::controllers::retraining::Stored;
+use crate::controllers::retraining::StoredDeployment;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -19,8 +19,8 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/deployments/{name}/retrainings/{number}", post(report))
 }
 
-async fn read(context: &Context, name: String) -> Result<Stored, RunsError> {
-    let read = move |db: &_| Stored::read(db, runs::deployment(db, &name)?);
+async fn read(context: &Context, name: String) -> Result<StoredDeployment, RunsError> {
+    let read = move |db: &_| StoredDeployment::read(db, runs::deployment(db, &name)?);
     context.runs.read(read).await
 }
 
@@ -38,7 +38,6 @@ async fn start(
     loop {
         let stored = read(&context, name.clone()).await?;
         let deployment = &stored.deployment;
-        let rollout = stored.rollout.as_ref();
         let model = &deployment.model;
         if deployment.retrain.is_none() {
             return Err(invalid(format!(
@@ -46,11 +45,9 @@ async fn start(
             )));
         }
 
-        let is_open =
-            |rollout: &&bonfire_domain::leader::retraining::Rollout| rollout.end.is_none();
-        if let Some(rollout) = rollout
-            .filter(is_open)
-            .filter(|_| deployment.spec.selector().is_some())
+        if let Some(rollout) = &stored.rollout
+            && rollout.end.is_none()
+            && deployment.spec.selector().is_some()
         {
             let version = rollout.version;
             return Err(invalid(format!(
@@ -58,11 +55,14 @@ async fn start(
             )));
         }
 
-        let Some(wanted) = stored.wanted("command", context.milliseconds()) else {
+        let Some(retraining) = stored.wanted("command", context.milliseconds()) else {
             return Ok(Json(stored.retrainings.last().cloned().unwrap_or_default()));
         };
-        if stored.write(&context.runs, wanted.clone(), None).await? {
-            return Ok(Json(wanted));
+        if stored
+            .write(&context.runs, retraining.clone(), None)
+            .await?
+        {
+            return Ok(Json(retraining));
         }
     }
 }
@@ -73,10 +73,11 @@ async fn report(
     Path((name, number)): Path<(String, u32)>,
     Json(result): Json<JobResult>,
 ) -> Result<Response, HttpError> {
-    // If the store is unreachable, that may be why the job failed, whatever the error says. The
-    // result is then refused, and the job does its work again. A notice about the store is not
-    // enough evidence, because a notice also stays while deletions are refused, or while a single
-    // client has a problem.
+    // If the object store is unreachable, that may be why the job failed, whatever the error says.
+    // The result is then refused, and the job does its work again.
+    //
+    // The object store is probed, because its health notice proves too little: the notice also
+    // stays while deletions are refused, or while a single client has a problem.
     if matches!(result, JobResult::Failed(_))
         && let Some(store) = &context.blobs.store
         && !store.is_reachable().await
@@ -87,15 +88,15 @@ async fn report(
 
     loop {
         let stored = read(&context, name.clone()).await?;
-        let last = stored
+        let updated = stored
             .retrainings
             .last()
-            .filter(|last| last.number == number);
-        let next = last.and_then(|last| last.accept(result.clone(), context.milliseconds()));
-        let Some(next) = next else {
+            .filter(|last| last.number == number)
+            .and_then(|last| last.accept(result.clone(), context.milliseconds()));
+        let Some(updated) = updated else {
             return Ok(Json(json!({})).into_response());
         };
-        if stored.write(&context.runs, next, None).await? {
+        if stored.write(&context.runs, updated, None).await? {
             return Ok(Json(json!({})).into_response());
         }
     }

@@ -21,8 +21,10 @@ async fn show(
     State(context): State<Context>,
     Path(model): Path<String>,
 ) -> Result<Json<RolloutDocument>, HttpError> {
-    let read = context.runs.read(move |db| runs::rollout(db, &model));
-    let rollout = read.await?;
+    let rollout = context
+        .runs
+        .read(move |db| runs::rollout(db, &model))
+        .await?;
     let time = context.milliseconds();
     Ok(Json(RolloutDocument {
         share: rollout.share(),
@@ -38,11 +40,12 @@ async fn change(
     Path(model): Path<String>,
     Json(change): Json<RolloutChange>,
 ) -> Response {
-    if !matches!(
+    // Servers report counts and failures. All other changes need the permission of `Control`.
+    let is_report = matches!(
         change,
         RolloutChange::Count { .. } | RolloutChange::Fail { .. }
-    ) && let Err(error) = require(Group::Control, "changing a rollout")
-    {
+    );
+    if !is_report && let Err(error) = require(Group::Control, "changing a rollout") {
         return error.response(false);
     }
     apply(context, model, change).await.into_response()

@@ -17,7 +17,7 @@ use super::{HttpError, deleted_sweeps, document_error, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
-use crate::api::documents::run_curves::{self, Wanted};
+use crate::api::documents::run_curves::{self, CurveSelection};
 
 /// Number of runs in a page, unless the request sets `limit`.
 const PAGE_RUNS: usize = 100;
@@ -80,28 +80,28 @@ async fn list(
         ..Search::default()
     };
 
-    let found = context
+    let page = context
         .runs
         .read(move |db| runs::run_list(db, experiment, is_grouped, &search));
-    Ok(Json(found.await?))
+    Ok(Json(page.await?))
 }
 
 async fn files_of_run(
     State(context): State<Context>,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<LoggedFile>>, HttpError> {
-    let found = context.runs.read(move |db| runs::files_of_run(db, &id));
-    Ok(Json(found.await?))
+    let files = context.runs.read(move |db| runs::files_of_run(db, &id));
+    Ok(Json(files.await?))
 }
 
 async fn files_of_model(
     State(context): State<Context>,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<LoggedFile>>, HttpError> {
-    let found = context
+    let files = context
         .runs
         .read(move |db| runs::files_in(db, runs::logged_model(db, &id)?.location()));
-    Ok(Json(found.await?))
+    Ok(Json(files.await?))
 }
 
 /// Returns metric curves. The query has `run` or `trial`, any number of `key`, and optionally
@@ -111,8 +111,11 @@ async fn curves(
     Query(query): Query<Vec<(String, String)>>,
 ) -> Response {
     let values = |name: &str| -> Vec<String> {
-        let found = query.iter().filter(|(key, _)| key == name);
-        found.map(|(_, value)| value.clone()).collect()
+        query
+            .iter()
+            .filter(|(key, _)| key == name)
+            .map(|(_, value)| value.clone())
+            .collect()
     };
     let invalid = |text: &str| error_response(StatusCode::BAD_REQUEST, text);
 
@@ -122,17 +125,17 @@ async fn curves(
     };
 
     let keys = values("key");
-    let wanted = Wanted { keys, points };
+    let selection = CurveSelection { keys, points };
     match (values("run").pop(), values("trial").pop()) {
         (Some(run), None) => {
-            let found = context
+            let curves = context
                 .runs
-                .read(move |db| run_curves::of_run(db, &run, &wanted));
-            found.await.map(Json).map_err(HttpError).into_response()
+                .read(move |db| run_curves::of_run(db, &run, &selection));
+            curves.await.map(Json).map_err(HttpError).into_response()
         }
         (None, Some(trial)) => {
-            let found = run_curves::of_trial(&context, trial, wanted).await;
-            found.map(Json).map_err(document_error).into_response()
+            let curves = run_curves::of_trial(&context, trial, selection).await;
+            curves.map(Json).map_err(document_error).into_response()
         }
         _ => invalid("give either run=ID or trial=NAME/NUMBER"),
     }
@@ -151,14 +154,17 @@ async fn remove_garbage(
     Query(query): Query<GarbageQuery>,
 ) -> Result<Json<Removed>, Response> {
     if query.backups {
-        let allowed = require(Group::Administer, "freeing the files of backups");
-        allowed.map_err(|error| error.response(true))?;
+        require(Group::Administer, "freeing the files of backups")
+            .map_err(|error| error.response(true))?;
     }
 
     let failed = |error| HttpError(error).into_response();
-    // The update marks the trials of deleted sweeps as deleted.
-    let updated = context.trial_runs.update(Duration::ZERO).await;
-    updated.map_err(failed)?;
+    // Each trial is mirrored as a run. This update marks the runs of deleted sweeps as deleted.
+    context
+        .trial_runs
+        .update(Duration::ZERO)
+        .await
+        .map_err(failed)?;
 
     let cluster = context
         .app
@@ -170,28 +176,28 @@ async fn remove_garbage(
     let before = context.milliseconds().saturating_sub_unsigned(age_ms);
 
     let names = sweeps.clone();
-    let uploaded = context.janitor.uploads_finished();
+    let upload_cutoff_ms = context.janitor.upload_cutoff_ms();
     let garbage = context
         .runs
         .read(move |db| {
             let mut garbage = runs::garbage(db, before, &names)?;
-            let of_models = runs::unused_model_files(db, uploaded)?;
-            garbage.bytes += of_models.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            let model_files = runs::unused_model_files(db, upload_cutoff_ms)?;
+            garbage.bytes += model_files.iter().map(|(_, bytes)| bytes).sum::<u64>();
             Ok(garbage)
         })
         .await
         .map_err(failed)?;
 
     if !query.dry_run {
-        let uploaded_before = Some(uploaded);
+        let uploaded_before = Some(upload_cutoff_ms);
         let write = Write::RemoveGarbage {
             before,
             sweeps,
             uploaded_before,
         };
         context.runs.write(write).await.map_err(failed)?;
-        // A newer file may belong to an upload that is not yet recorded. If such a file stays
-        // unused, it is deleted later.
+        // Delete only files older than this. A newer file may belong to an upload that is not yet
+        // recorded. If such a file stays unused, it is deleted later.
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
@@ -209,13 +215,13 @@ async fn remove_garbage(
 
     let mut backups = None;
     if let Some(store) = &context.blobs.store {
-        let give_up = query.backups.then(|| {
+        let backups_before = query.backups.then(|| {
             crate::access::tokens::system_time()
                 .0
                 .saturating_sub(age_ms)
         });
         match store
-            .backup_space(&context.janitor.users, give_up, query.dry_run)
+            .backup_space(&context.janitor.users, backups_before, query.dry_run)
             .await
         {
             Ok(space) => backups = Some(space),

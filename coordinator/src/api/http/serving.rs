@@ -77,7 +77,7 @@ async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDo
     let name = deployment.name.clone();
     let now = context.clock.now().now.0;
     let review = match DesiredReplicas::read(&name, &deployment.spec) {
-        Ok(wanted) => deployments::review(&context.app, &context.replicas, name, Some(wanted))
+        Ok(desired) => deployments::review(&context.app, &context.replicas, name, Some(desired))
             .await
             .map_err(|e| e.to_string()),
         Err(problem) => Err(problem),
@@ -89,7 +89,8 @@ async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDo
         review
     });
 
-    // Whoever has the fleet's own token can also read the data directory.
+    // Only the fleet's own token may see the webhook URLs. Its holder could read them from the data
+    // directory anyway.
     if require(Group::Administer, "reading addresses").is_err() {
         hidden_addresses::hide(&mut deployment);
     }
@@ -119,8 +120,8 @@ async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDo
 
 async fn list(State(context): State<Context>) -> Result<Json<Vec<DeploymentDocument>>, HttpError> {
     let mut documents = Vec::new();
-    for one in context.runs.read(runs::deployments).await? {
-        documents.push(document(&context, one).await);
+    for deployment in context.runs.read(runs::deployments).await? {
+        documents.push(document(&context, deployment).await);
     }
     Ok(Json(documents))
 }
@@ -152,40 +153,41 @@ async fn put(
         return Err(RunsError::from(Refusal { code, message }).into());
     }
 
-    // Clients send back the name of a retraining's sweep in `retraining`. If the leader has a
-    // record of that retraining, the field is cleared, so that the sweep is not mistaken for a
-    // retraining started by an earlier version of bonfire.
+    // `document` puts the name of the current retraining's sweep into `retraining`, and clients
+    // send it back. Stored in that field, it would look like a retraining that an earlier version
+    // of bonfire has started. So the field is cleared if a record of that retraining exists.
     if let Ok(old) = find(&context, name.clone()).await {
         let records = Retraining::read_all(&old.retrainings);
-        let is_sent = |one: &Retraining| one.sweep.as_ref() == Some(&new.retraining);
-        if records.iter().any(is_sent) {
+        let is_named_in_request =
+            |record: &Retraining| record.sweep.as_ref() == Some(&new.retraining);
+        if records.iter().any(is_named_in_request) {
             new.retraining.clear();
         }
     }
 
-    let checking = context.blobs.checks.begin().await;
+    let check_guard = context.blobs.checks.begin().await;
     check_new_blobs(&context, &new).await?;
     let write = Write::Serving(ServingWrite::Put(Box::new(new)));
     context.runs.write(write).await?;
-    drop(checking);
+    drop(check_guard);
     show(State(context), Path(name)).await
 }
 
 /// Refuses a deployment if files for its retraining were deleted since they were uploaded.
 async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), RunsError> {
-    let known = context.runs.read(references::uncounted).await?;
+    let referenced = context.runs.read(references::uncounted).await?;
     for digest in references::of_deployment(new) {
-        if known.contains(&digest) {
+        if referenced.contains(&digest) {
             continue;
         }
-        let is_there = !context.app.is_marked_for_deletion(digest)
+        let exists = !context.app.is_marked_for_deletion(digest)
             && match &context.blobs.store {
-                // An unreachable store counts as having the blob, because nothing is deleted from
-                // the store meanwhile.
+                // If the object store is unreachable, assume that it has the blob, because nothing
+                // is deleted from it meanwhile.
                 Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
                 None => context.blobs.local.size(digest).is_some(),
             };
-        if !is_there {
+        if !exists {
             let message = format!(
                 "the file {} for retraining has just been deleted: apply the deployment again",
                 digest.short()
@@ -239,8 +241,8 @@ async fn register(
 /// because requests change nothing. If a server seems to hang, its request stays open while the
 /// next server gets the request too, so a server that is only slow can still answer.
 ///
-/// A request with labels refers to an earlier prediction, which only the server that made the
-/// prediction knows. The other servers respond with 404, and are skipped.
+/// A request to `v1/labels` gives the true labels for an earlier prediction. Only the server that
+/// made the prediction knows it. The other servers respond with 404, and are skipped.
 async fn forward(
     State(context): State<Context>,
     Path((name, _)): Path<(String, String)>,
@@ -251,7 +253,7 @@ async fn forward(
 ) -> Response {
     let body = match body {
         Ok(body) => body,
-        Err(refused) => return error_response(refused.status(), refused.body_text()),
+        Err(rejection) => return error_response(rejection.status(), rejection.body_text()),
     };
     if let Err(error) = find(&context, name.clone()).await {
         return HttpError::from(error).into_response();
@@ -270,21 +272,23 @@ async fn forward(
     let replicas = &context.replicas;
     let now = || context.clock.now().now.0;
     let mut route = Route::new(&name, body.len());
-    let mut open = JoinSet::new();
+    let mut in_flight = JoinSet::new();
 
-    // `last_resort` is the error response to return if no other server gives a better response.
-    let mut last_resort = None;
-    let mut has_failed = false;
+    // The error response to return if no other server gives a better response.
+    let mut fallback_response = None;
+    let mut has_unreachable_server = false;
     loop {
         if let Some(replica) = replicas.next(&mut route, now()) {
             let Some(request) = build_request(&replica, &method, &path, &headers, &body) else {
                 let text = format!("{path:?} is not a valid path");
                 return error_response(StatusCode::BAD_REQUEST, text);
             };
-            let sent = timeout(RESPONSE_TIMEOUT, send(context.http.clone(), request));
-            open.spawn(async move { (replica.address, sent.await) });
-        } else if open.is_empty() {
-            if let Some(response) = last_resort.take().filter(|_| !has_failed) {
+            let response = timeout(RESPONSE_TIMEOUT, send(context.http.clone(), request));
+            in_flight.spawn(async move { (replica.address, response.await) });
+        } else if in_flight.is_empty() {
+            if let Some(response) = fallback_response.take()
+                && !has_unreachable_server
+            {
                 return response;
             }
             if start.elapsed() > SERVER_SEARCH_TIMEOUT {
@@ -292,11 +296,12 @@ async fn forward(
                 return error_response(StatusCode::SERVICE_UNAVAILABLE, text);
             }
             route = Route::new(&name, body.len());
-            has_failed = false;
+            has_unreachable_server = false;
             sleep(RETRY_PAUSE).await;
         }
 
-        let Ok(Some(Ok((address, result)))) = timeout(RETRY_PAUSE, open.join_next()).await else {
+        let Ok(Some(Ok((address, result)))) = timeout(RETRY_PAUSE, in_flight.join_next()).await
+        else {
             continue;
         };
 
@@ -306,7 +311,7 @@ async fn forward(
             Ok(Err(error)) => {
                 tracing::info!(name, address, %error, "a server of a model does not respond");
                 replicas.remove(&name, &address);
-                has_failed = true;
+                has_unreachable_server = true;
                 continue;
             }
             Err(_) => {
@@ -316,9 +321,9 @@ async fn forward(
         };
 
         let status = response.status();
-        let is_unknown = is_for_labels && status == StatusCode::NOT_FOUND;
-        if is_unknown || (status.is_server_error() && !open.is_empty()) {
-            last_resort = Some(response);
+        let is_unknown_prediction = is_for_labels && status == StatusCode::NOT_FOUND;
+        if is_unknown_prediction || (status.is_server_error() && !in_flight.is_empty()) {
+            fallback_response = Some(response);
             continue;
         }
 
@@ -374,8 +379,9 @@ async fn send(
     Ok((parts.status, headers, Body::from(body)).into_response())
 }
 
-/// The headers with which a server's response is passed on. To a browser, the response comes from
-/// the coordinator, so the response must not be a page or a script, set a cookie, or redirect.
+/// The headers with which a server's response is passed on. A browser trusts the response as the
+/// coordinator's own. So the response must not run as a page or a script, set a cookie, or
+/// redirect.
 fn response_headers(from_server: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for name in RESPONSE_HEADERS {
@@ -384,14 +390,16 @@ fn response_headers(from_server: &HeaderMap) -> HeaderMap {
         }
     }
 
-    let sent = from_server
+    let sent_type = from_server
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok()?.split(';').next());
-    let known = RESPONSE_TYPES.into_iter().find(|kind| Some(*kind) == sent);
+    let allowed_type = RESPONSE_TYPES
+        .into_iter()
+        .find(|kind| Some(*kind) == sent_type);
     for (name, value) in [
         (
             header::CONTENT_TYPE,
-            known.unwrap_or("application/octet-stream"),
+            allowed_type.unwrap_or("application/octet-stream"),
         ),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (

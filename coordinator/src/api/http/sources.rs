@@ -1,5 +1,6 @@
 //! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from.
-//! `GET /v1/sources/DATASET/consent`: what users need to accept that source.
+//! `GET /v1/sources/DATASET/consent`: what a client needs to check that its user has agreed to read
+//! from that source (`crates/sources/src/consent.rs`).
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
@@ -15,7 +16,7 @@ use super::{HttpError, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
-use crate::api::owners::{Claim, check_dataset};
+use crate::api::owners::{NameOwnership, check_dataset};
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -25,23 +26,24 @@ pub(super) fn routes() -> Router<Context> {
 
 async fn show(State(context): State<Context>, Path(dataset): Path<String>) -> Response {
     let name = dataset.clone();
-    let found = match context.runs.read(move |db| runs::source(db, &name)).await {
-        Ok(found) if runs::is_view(&found) => return Json(found).into_response(),
-        Ok(found) => found,
+    let source = match context.runs.read(move |db| runs::source(db, &name)).await {
+        Ok(source) if runs::is_view(&source) => return Json(source).into_response(),
+        Ok(source) => source,
         Err(error) => return HttpError::from(error).into_response(),
     };
 
     if let Err(error) = require(Group::Change, "reading a source") {
         return error.response(false);
     }
-    match Claim::of(&context, &dataset).await {
-        Ok(Claim::Allowed) => Json(found).into_response(),
-        // The source has no dataset. Any user's interrupted import may have left the source behind.
-        Ok(Claim::Free) => error_response(
+    match NameOwnership::of(&context, &dataset).await {
+        Ok(NameOwnership::Allowed) => Json(source).into_response(),
+        // A source without a dataset is left over from an interrupted import. It may be any user's,
+        // so a submitter must not see it.
+        Ok(NameOwnership::Unused) => error_response(
             StatusCode::NOT_FOUND,
             format!("no dataset is named {dataset}"),
         ),
-        Ok(Claim::Taken(refusal)) => error_response(StatusCode::FORBIDDEN, refusal),
+        Ok(NameOwnership::Taken(refusal)) => error_response(StatusCode::FORBIDDEN, refusal),
         Err(error) => command_error(&error.into()),
     }
 }
@@ -54,7 +56,7 @@ async fn put(
     if let Err(error) = check_dataset(&context, &dataset).await {
         let name = dataset.clone();
         let old = context.runs.read(move |db| runs::source(db, &name)).await;
-        if !old.is_ok_and(|old| only_records_join(&source, &old)) {
+        if !old.is_ok_and(|old| only_adds_join(&source, &old)) {
             return Ok(command_error(&error));
         }
     }
@@ -62,7 +64,7 @@ async fn put(
     if let Err(error) = require(Group::Change, "changing a source") {
         let name = dataset.clone();
         let old = context.runs.read(move |db| runs::source(db, &name)).await?;
-        if !is_result_of(&source, &old) {
+        if !is_same_view(&source, &old) {
             return Ok(error.response(false));
         }
     }
@@ -73,13 +75,13 @@ async fn put(
 }
 
 /// Whether `new` and `old` are the same feature view, which a retraining may have recomputed.
-fn is_result_of(new: &Value, old: &Value) -> bool {
+fn is_same_view(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && runs::is_view(new) && new["view"] == old["view"]
 }
 
 /// Whether the only change to a feature view is one more entry in its list of joins. Everybody who
 /// trains with the view adds an entry.
-fn only_records_join(new: &Value, old: &Value) -> bool {
+fn only_adds_join(new: &Value, old: &Value) -> bool {
     let split = |view: &Value| {
         let mut rest = view.as_object().cloned().unwrap_or_default();
         match rest.remove("joins") {
@@ -97,19 +99,22 @@ fn only_records_join(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && new_rest == old_rest && keeps_joins
 }
 
-/// The data for consent has its own route. It cannot be a field of the source, because an older
-/// coordinator returns any field that a user has stored.
+/// This data has its own route, and is not a field of the source. An older coordinator returns any
+/// field that a user has stored in a source, so such a field could be forged.
 async fn consent(
     State(context): State<Context>,
     Path(dataset): Path<String>,
 ) -> Result<Json<SourceConsent>, HttpError> {
     let fleet = fleet_id(&context).await?;
-    let may_read = matches!(Claim::of(&context, &dataset).await, Ok(Claim::Allowed));
+    let may_read = matches!(
+        NameOwnership::of(&context, &dataset).await,
+        Ok(NameOwnership::Allowed)
+    );
     let unchanged = context
         .runs
         .read(move |db| runs::unchanged_source(db, &dataset))
-        .await?
-        .filter(|_| may_read);
+        .await?;
+    let unchanged = if may_read { unchanged } else { None };
     Ok(Json(SourceConsent { fleet, unchanged }))
 }
 

@@ -66,37 +66,39 @@ async fn submit(
         };
         check_completed(&context, &request)
             .await
-            .map_err(|error| steps::in_step(&request.name, error))?;
+            .map_err(|error| steps::with_step_name(&request.name, error))?;
         requests.push(request);
     }
 
     steps::submit(&context, &requests).await.map(Json)
 }
 
+/// Called by a hand-over job when it has imported a step's rows. Stores their dataset version, and
+/// the spec that the job has completed for these rows.
 async fn set_rows(
     State(context): State<Context>,
     Path(name): Path<String>,
     Json(rows): Json<StepRows>,
 ) -> Result<Json<()>, CommandError> {
-    let found = find(&context, move |cluster| {
+    let lookup = find(&context, move |cluster| {
         Ok(cluster
             .sweep(selector::sweep(cluster, &name)?)
             .map(|sweep| (sweep.id, Arc::clone(&sweep.spec))))
     });
-    let (sweep, stored) = found.await?.ok_or(NO_SUCH_SWEEP)?;
-    let sent = Spec::from_canonical(&rows.spec)
+    let (sweep, stored_spec) = lookup.await?.ok_or(NO_SUCH_SWEEP)?;
+    let sent_spec = Spec::from_canonical(&rows.spec)
         .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
 
-    // The resources and limits were checked against the owner's permissions at submission, so the
-    // stored values are kept.
+    // The job must not change the resources and limits: only the stored values were checked against
+    // the owner's permissions, at submission.
     let spec = Spec {
         program: None,
-        trials: stored.trials,
-        resources: stored.resources.clone(),
-        limits: stored.limits,
-        tracking: stored.tracking.clone(),
-        step: stored.step.clone(),
-        ..sent
+        trials: stored_spec.trials,
+        resources: stored_spec.resources.clone(),
+        limits: stored_spec.limits,
+        tracking: stored_spec.tracking.clone(),
+        step: stored_spec.step.clone(),
+        ..sent_spec
     };
 
     let admitted = admit(
@@ -133,11 +135,10 @@ async fn inputs(
         .await?
         .ok_or(NO_SUCH_SWEEP)?;
 
-    let sets = inputs
+    let packed: Vec<_> = inputs
         .values()
         .flat_map(|input| &input.trials)
-        .flat_map(|trial| &trial.outputs);
-    let packed: Vec<_> = sets
+        .flat_map(|trial| &trial.outputs)
         .filter_map(|set| Some(set.packed.as_ref()?.manifest))
         .collect();
     let mut manifests = BTreeMap::new();

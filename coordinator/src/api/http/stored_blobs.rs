@@ -1,5 +1,8 @@
-//! `/v1/blobs/DIGEST` if the fleet has a store. A client that asks for direct access gets signed
-//! URLs, if the coordinator can sign them. Otherwise, the bytes pass through the coordinator.
+//! `/v1/blobs/DIGEST` if the fleet has an object store (`Store`).
+//!
+//! A client that asks for direct access gets signed URLs, if the coordinator can sign them.
+//! Otherwise, the bytes pass through the coordinator. The object store keeps a blob in chunks,
+//! which the protocol calls pieces.
 
 use axum::Router;
 use axum::body::Body;
@@ -11,8 +14,8 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::blobs::header_text;
 use bonfire_proto::blobs::signed::{
-    BYTES_HEADER, CHECKSUM_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, PROBLEM_HEADER,
-    STORE_HEADER, piece_count,
+    BYTES_HEADER, CHECKSUM_HEADER, DETOUR_HEADER, DIRECT_HEADER, PROBLEM_HEADER, STORE_CHUNK_BYTES,
+    STORE_HEADER, store_chunk_count,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde::Deserialize;
@@ -20,21 +23,21 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::blobs::{
-    SMALL_BLOB_BYTES_MAX, Upload, UploadQuery, being_deleted, content_response, invalid_digest,
-    next_chunk, parse_range, range_outside, response, too_large,
+    SMALL_BLOB_BYTES_MAX, UploadOutcome, UploadQuery, being_deleted, content_response,
+    invalid_digest, next_chunk, parse_range, range_not_satisfiable, response, too_large,
 };
 use super::claims::is_deleting;
 use crate::api::context::Context;
-use crate::blobs::store::{Area, BlobCopy, PieceUpload, Reader, Store};
+use crate::blobs::store::{Area, BlobCopy, ChunkUpload, Reader, Store};
 use crate::config::store::{FaultKind, StoreFault};
 
 /// Length of an MD5 digest in Base64.
 const CHECKSUM_CHARS: usize = 24;
 
-type Answer = Result<Response, Response>;
+type HandlerResult = Result<Response, Response>;
 
 pub(super) fn routes(store: &Store) -> Router<Context> {
-    let announce = |mut response: Response| async move {
+    let add_store_header = |mut response: Response| async move {
         let value = HeaderValue::from_static("true");
         response.headers_mut().insert(STORE_HEADER, value);
         response
@@ -42,11 +45,11 @@ pub(super) fn routes(store: &Store) -> Router<Context> {
     Router::new()
         .route("/v1/blobs/{digest}", put(upload).get(download))
         .route("/v1/blobs/{digest}/pieces", post(sign_piece))
-        .layer(map_response(announce))
+        .layer(map_response(add_store_header))
         .layer(Extension(store.clone()))
 }
 
-/// The response if the store fails. The problem is also shown as the reason why trials wait.
+/// The response if the object store fails. The problem is also shown as the reason why trials wait.
 pub(super) fn fault_response(store: &Store, fault: &StoreFault) -> Response {
     if fault.kind == FaultKind::Damaged {
         return response(StatusCode::NOT_FOUND, 0, fault);
@@ -68,17 +71,18 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Records the problem that a client had with a signed URL.
-fn note_problem(store: &Store, headers: &HeaderMap) {
+fn report_client_problem(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, PROBLEM_HEADER) {
         store.report(&header_text(problem));
     }
 }
 
-/// Records why a client transfers its bytes through the coordinator. Call this only once the store
-/// has handled the transfer, because otherwise the store may be unreachable for everybody.
-fn note_detour(store: &Store, headers: &HeaderMap) {
+/// Warns that a client cannot reach the object store, and transfers its bytes through the
+/// coordinator. Call this only after the object store has handled the transfer. Until then, it may
+/// be unreachable for everybody, not just for this client.
+fn warn_indirect_transfer(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, DETOUR_HEADER) {
-        store.note_detour(&header_text(problem));
+        store.warn_indirect_transfer(&header_text(problem));
     }
 }
 
@@ -96,15 +100,15 @@ async fn sign_piece(
     Path(digest): Path<String>,
     Query(query): Query<PieceQuery>,
     headers: HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
-    note_problem(&store, &headers);
+    report_client_problem(&store, &headers);
     if query.bytes > context.limits.blob_bytes_max {
         return Err(too_large(context.limits.blob_bytes_max));
     }
 
     let checksum = text(&headers, CHECKSUM_HEADER).unwrap_or_default();
-    if query.index >= piece_count(query.bytes) || checksum.len() != CHECKSUM_CHARS {
+    if query.index >= store_chunk_count(query.bytes) || checksum.len() != CHECKSUM_CHARS {
         let text = format!("expected the index of a piece, and its MD5 in {CHECKSUM_HEADER}");
         return Err(response(StatusCode::BAD_REQUEST, 0, text));
     }
@@ -120,14 +124,15 @@ async fn sign_piece(
     };
     let signed = store.sign_upload(copy, query.index, checksum).await;
     Ok(match signed.map_err(|f| fault_response(&store, &f))? {
-        PieceUpload::NotNeeded => StatusCode::NO_CONTENT.into_response(),
-        // Older clients do not know `DIRECT_HEADER`. Such a client waits, and shows the text.
-        PieceUpload::Unsigned => {
+        ChunkUpload::NotNeeded => StatusCode::NO_CONTENT.into_response(),
+        // Older clients do not know `DIRECT_HEADER`, so they do not fall back to uploading through
+        // the coordinator. They wait, and show the text.
+        ChunkUpload::Unsigned => {
             let text = "the coordinator cannot sign addresses of the store (its log says why), and this version of bonfire needs them: upgrade it";
             let refusal = response(StatusCode::SERVICE_UNAVAILABLE, 0, text);
             ([(DIRECT_HEADER, "false")], refusal).into_response()
         }
-        PieceUpload::SendTo(address) => {
+        ChunkUpload::SendTo(address) => {
             let location = [(header::LOCATION, address.as_str())];
             (StatusCode::ACCEPTED, location).into_response()
         }
@@ -141,7 +146,7 @@ pub(super) async fn upload(
     Query(query): Query<UploadQuery>,
     headers: HeaderMap,
     mut body: Body,
-) -> Answer {
+) -> HandlerResult {
     let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
     let failed = |fault: StoreFault| match fault.kind {
         FaultKind::Damaged => response(StatusCode::UNPROCESSABLE_ENTITY, 0, fault),
@@ -149,8 +154,9 @@ pub(super) async fn upload(
     };
 
     // Clients leave out the length of an empty body.
-    let length = axum::body::HttpBody::size_hint(&body).exact();
-    let length = length.or_else(|| text(&headers, "content-length")?.parse().ok());
+    let length = axum::body::HttpBody::size_hint(&body)
+        .exact()
+        .or_else(|| text(&headers, "content-length")?.parse().ok());
     let Some(bytes) = length else {
         let text = "an upload to a fleet with a store needs the header content-length";
         return Err(response(StatusCode::LENGTH_REQUIRED, 0, text));
@@ -169,13 +175,13 @@ pub(super) async fn upload(
         return Err(being_deleted());
     }
 
-    let found = store.find_for_use(Area::Blobs, digest).await;
-    if !matches!(found, Ok(None)) && bytes <= SMALL_BLOB_BYTES_MAX {
+    let stored = store.find_for_use(Area::Blobs, digest).await;
+    if !matches!(stored, Ok(None)) && bytes <= SMALL_BLOB_BYTES_MAX {
         // Drains the body, because an unread body would close the connection.
         while next_chunk(&mut body).await.is_ok() {}
     }
 
-    if let Some(copy) = found.map_err(failed)? {
+    if let Some(copy) = stored.map_err(failed)? {
         return Ok(response(StatusCode::OK, copy.bytes, "already stored"));
     }
 
@@ -186,7 +192,7 @@ pub(super) async fn upload(
     loop {
         match next_chunk(&mut body).await {
             Ok(chunk) => writer.write(&chunk).await.map_err(failed)?,
-            Err(Upload::Complete) => break,
+            Err(UploadOutcome::Complete) => break,
             Err(_) => {
                 let text = "the request body is incomplete";
                 return Err(response(StatusCode::BAD_REQUEST, 0, text));
@@ -195,7 +201,7 @@ pub(super) async fn upload(
     }
 
     writer.finish().await.map_err(failed)?;
-    note_detour(&store, &headers);
+    warn_indirect_transfer(&store, &headers);
     context.metrics.blob_received.inc_by(bytes);
     Ok(response(StatusCode::CREATED, bytes, "stored"))
 }
@@ -206,23 +212,23 @@ async fn download(
     Path(digest): Path<String>,
     method: Method,
     headers: HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
     let failed = |fault: StoreFault| fault_response(&store, &fault);
-    note_problem(&store, &headers);
+    report_client_problem(&store, &headers);
 
-    let found = if method != Method::HEAD {
-        find_anywhere(&store, digest).await.map_err(failed)?
+    let stored = if method != Method::HEAD {
+        find_in_any_area(&store, digest).await.map_err(failed)?
     } else if is_deleting(&context, digest).await {
         None
     } else {
-        // `HEAD` must not find files of runs, because a client skips the upload of a blob that
-        // `HEAD` finds.
-        let found = store.find_for_use(Area::Blobs, digest).await;
-        found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
+        // `HEAD` must not find artifacts of runs (`Area::Files`), because a client skips the upload
+        // of a blob that `HEAD` finds.
+        let stored = store.find_for_use(Area::Blobs, digest).await;
+        stored.map_err(failed)?.map(|copy| (Area::Blobs, copy))
     };
 
-    let Some((area, copy)) = found else {
+    let Some((area, copy)) = stored else {
         if method == Method::GET
             && let Some(packed) = super::outputs::packed_file(&context, digest, &headers).await
         {
@@ -232,15 +238,22 @@ async fn download(
         return Err(response(StatusCode::NOT_FOUND, 0, text));
     };
 
-    let part =
-        parse_range(text(&headers, "range"), copy.bytes).map_err(|()| range_outside(copy.bytes))?;
-    let (from, bytes) = part.unwrap_or((0, copy.bytes));
+    let byte_range = parse_range(text(&headers, "range"), copy.bytes)
+        .map_err(|()| range_not_satisfiable(copy.bytes))?;
+    let (from, bytes) = byte_range.unwrap_or((0, copy.bytes));
     if method == Method::HEAD {
-        return Ok(content_response(digest, copy.bytes, part, Body::empty()));
+        return Ok(content_response(
+            digest,
+            copy.bytes,
+            byte_range,
+            Body::empty(),
+        ));
     }
 
     let address = if headers.contains_key(DIRECT_HEADER) {
-        store.sign_download(area, copy, from / PIECE_BYTES).await
+        store
+            .sign_download(area, copy, from / STORE_CHUNK_BYTES)
+            .await
     } else {
         Ok(None)
     };
@@ -255,14 +268,14 @@ async fn download(
     let body = body(store.reader(area, copy, from..from + bytes))
         .await
         .map_err(failed)?;
-    note_detour(&store, &headers);
+    warn_indirect_transfer(&store, &headers);
     context.metrics.blob_sent.inc_by(bytes);
-    Ok(content_response(digest, copy.bytes, part, body))
+    Ok(content_response(digest, copy.bytes, byte_range, body))
 }
 
-/// The response body for the blob or run file with this digest. `None` if the store has neither.
+/// The response body for a blob or a run's artifact. `None` if the object store has neither.
 pub(super) async fn whole_body(store: &Store, digest: Digest) -> Result<Option<Body>, StoreFault> {
-    match find_anywhere(store, digest).await? {
+    match find_in_any_area(store, digest).await? {
         Some((area, copy)) => body(store.reader(area, copy, 0..copy.bytes))
             .await
             .map(Some),
@@ -270,7 +283,7 @@ pub(super) async fn whole_body(store: &Store, digest: Digest) -> Result<Option<B
     }
 }
 
-async fn find_anywhere(
+async fn find_in_any_area(
     store: &Store,
     digest: Digest,
 ) -> Result<Option<(Area, BlobCopy)>, StoreFault> {
@@ -282,8 +295,8 @@ async fn find_anywhere(
     Ok(None)
 }
 
-/// Streams from the store into a response body. The body is cut off if the store fails after the
-/// first bytes.
+/// Streams from the object store into a response body. The body is cut off if the object store
+/// fails after the first bytes.
 pub(super) async fn body(mut reader: Reader) -> Result<Body, StoreFault> {
     let mut next = reader.next().await?.map(Ok);
     let (sender, chunks) = mpsc::channel(2);

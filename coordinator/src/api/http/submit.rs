@@ -27,7 +27,7 @@ use tokio_util::io::ReaderStream;
 
 use self::archive::Archive;
 use super::asks::command_error;
-use super::blobs::{self, BlobState, Upload, UploadQuery, next_chunk};
+use super::blobs::{self, BlobState, UploadOutcome, UploadQuery, next_chunk};
 use super::{error_response, stored_blobs};
 use crate::access::caller::caller;
 use crate::api::commands::{self, CommandError, no_random_bytes};
@@ -47,7 +47,7 @@ pub(super) struct Options {
 }
 
 /// A spec that has passed the checks that need no fleet state, and the files sent with it.
-struct Received {
+struct Submission {
     text: Vec<u8>,
     spec: Spec,
     /// The packed files of the spec's program. `spec` already refers to this blob.
@@ -58,14 +58,14 @@ struct Received {
 }
 
 /// Why a submission is refused.
-enum Refused {
+enum SubmitError {
     Command(CommandError),
     Request(StatusCode, String),
 }
 
-impl<E: Into<CommandError>> From<E> for Refused {
-    fn from(error: E) -> Refused {
-        Refused::Command(error.into())
+impl<E: Into<CommandError>> From<E> for SubmitError {
+    fn from(error: E) -> SubmitError {
+        SubmitError::Command(error.into())
     }
 }
 
@@ -83,8 +83,8 @@ pub(super) async fn post(
             let location = [(header::LOCATION, format!("/v1/sweeps/{}", submitted.sweep))];
             (status, location, Json(submitted)).into_response()
         }
-        Err(Refused::Command(error)) => command_error(&error),
-        Err(Refused::Request(status, text)) => error_response(status, text),
+        Err(SubmitError::Command(error)) => command_error(&error),
+        Err(SubmitError::Request(status, text)) => error_response(status, text),
     }
 }
 
@@ -94,7 +94,7 @@ async fn submit(
     context: &Context,
     options: Options,
     body: Body,
-) -> Result<(StatusCode, Submitted), Refused> {
+) -> Result<(StatusCode, Submitted), SubmitError> {
     // An empty key, such as an unset shell variable, would make all such requests look like
     // repeats.
     if options.request.as_deref() == Some("") {
@@ -103,16 +103,17 @@ async fn submit(
         ));
     }
 
-    let mut received = receive(context, options.spec, body).await?;
-    let request_id = request_id(options.request.as_deref(), &received.spec)?;
+    let mut submission = receive(context, options.spec, body).await?;
+    let request_id = request_id(options.request.as_deref(), &submission.spec)?;
     if let Some(sweep) = commands::requested_sweep(context, request_id).await? {
         let notices = Notices::default();
         return Ok((StatusCode::OK, Submitted { sweep, notices }));
     }
 
-    let (Admitted { spec, mut notices }, dataset) = admit_received(context, &mut received).await?;
-    notices.warnings.extend(received.notices.warnings);
-    notices.notes.splice(..0, received.notices.notes);
+    let (Admitted { spec, mut notices }, dataset) =
+        admit_submission(context, &mut submission).await?;
+    notices.warnings.extend(submission.notices.warnings);
+    notices.notes.splice(..0, submission.notices.notes);
     let submit = Submit {
         request_id,
         name: spec.name.clone(),
@@ -123,20 +124,24 @@ async fn submit(
     };
 
     let mut blobs = Vec::new();
-    if let Some((blob, file)) = received.files {
+    if let Some((blob, file)) = submission.files {
         commands::try_sweep(context, &submit).await?;
         store(context, blob, file).await?;
         blobs.push(blob);
     }
 
-    let _check = context.blobs.checks.begin().await;
+    let _check_guard = context.blobs.checks.begin().await;
     commands::check_blobs_exist(context, blobs).await?;
     let sweep = commands::create_sweep(context, submit).await?;
     Ok((StatusCode::CREATED, Submitted { sweep, notices }))
 }
 
 /// - `path`: the path of the spec within the body, if the body is an archive.
-async fn receive(context: &Context, path: Option<String>, body: Body) -> Result<Received, Refused> {
+async fn receive(
+    context: &Context,
+    path: Option<String>,
+    body: Body,
+) -> Result<Submission, SubmitError> {
     let Some(path) = path else {
         let text = read_text(body).await?;
         let parsed = spawn_blocking(move || parse(text, None)).await;
@@ -153,12 +158,12 @@ async fn receive(context: &Context, path: Option<String>, body: Body) -> Result<
 }
 
 /// Reads a body that is a spec.
-async fn read_text(mut body: Body) -> Result<Vec<u8>, Refused> {
+async fn read_text(mut body: Body) -> Result<Vec<u8>, SubmitError> {
     let mut text = Vec::new();
     while text.len() <= TEXT_BYTES_MAX {
         match next_chunk(&mut body).await {
             Ok(chunk) => text.extend_from_slice(&chunk),
-            Err(Upload::Complete) => break,
+            Err(UploadOutcome::Complete) => break,
             Err(_) => return Err(invalid("the request body is incomplete")),
         }
     }
@@ -170,13 +175,13 @@ async fn read_text(mut body: Body) -> Result<Vec<u8>, Refused> {
     }
     if text.len() > TEXT_BYTES_MAX {
         let text = format!("a spec may have at most {TEXT_BYTES_MAX} bytes");
-        return Err(Refused::Request(StatusCode::PAYLOAD_TOO_LARGE, text));
+        return Err(SubmitError::Request(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     Ok(text)
 }
 
 /// Checks the text of a spec, and packs the files of its program.
-fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
+fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Submission, SubmitError> {
     let mut spec = check(&text, &[]).map_err(|mut problems| {
         let is_json = text.trim_ascii_start().starts_with(b"{");
         if archive.is_none() && !is_json && !text.contains(&b'\n') {
@@ -185,7 +190,7 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         }
         CommandError::Problems(problems)
     })?;
-    let mut problems = raw_spec::needs_of_client(&spec);
+    let mut problems = raw_spec::client_only_problems(&spec);
     let mut notices = Notices::default();
     let mut files = None;
 
@@ -204,7 +209,7 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         _ => {}
     }
 
-    Ok(Received {
+    Ok(Submission {
         text,
         spec,
         files,
@@ -219,66 +224,68 @@ fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
     let Some(request) = request else {
         return getrandom::u64().map_err(no_random_bytes);
     };
-    let all = serde_json::json!([request, caller(), spec.canonical()]).to_string();
-    let digest = Digest::of(all.as_bytes());
+    let identity = serde_json::json!([request, caller(), spec.canonical()]).to_string();
+    let digest = Digest::of(identity.as_bytes());
     Ok(u64::from_le_bytes(std::array::from_fn(|i| digest.0[i])))
 }
 
 /// Resolves the datasets that a spec names, and admits the spec. Also returns the dataset version
 /// of the training rows.
-async fn admit_received(
+async fn admit_submission(
     context: &Context,
-    received: &mut Received,
+    submission: &mut Submission,
 ) -> Result<(Admitted, Option<Digest>), CommandError> {
-    let mut spec = received.spec.clone();
-    spec.program
-        .iter_mut()
-        .for_each(|program| program.account = crate::api::personal_sweeps::account(context));
+    let mut spec = submission.spec.clone();
+    if let Some(program) = &mut spec.program {
+        program.account = crate::api::personal_sweeps::account(context);
+    }
     let read = context.app.read(move |view| {
-        let found = raw_spec::name_versions(&mut spec, view.cluster.library());
-        (spec, found)
+        let dataset = raw_spec::pin_versions(&mut spec, view.cluster.library());
+        (spec, dataset)
     });
-    let (spec, found) = read.await?;
+    let (spec, dataset) = read.await?;
 
-    let mut problems = std::mem::take(&mut received.problems);
-    match found {
+    let mut problems = std::mem::take(&mut submission.problems);
+    match dataset {
         Err(missing) => problems.extend(missing),
-        // The spec may lack its pretrained networks or joined features, so admission would report
-        // false problems about the model.
+        // Skip admission. The spec may lack the pretrained networks or joined features that only
+        // the command line can add, so admission would report false problems about the model.
         Ok(_) if !problems.is_empty() => {}
         Ok(dataset) => {
             match admit(&context.app, &context.pools, spec, Stage::Written, dataset).await? {
-                Ok(admitted) => match lack_of_workers(context, &admitted.spec).await? {
+                Ok(admitted) => match capacity_problem(context, &admitted.spec).await? {
                     None => return Ok((admitted, dataset)),
                     Some(problem) => problems.push(problem),
                 },
-                Err(found) => problems = found,
+                Err(admission_problems) => problems = admission_problems,
             }
         }
     }
 
-    place(&mut problems, &received.text);
+    // Adds to each problem its position in the spec's text.
+    place(&mut problems, &submission.text);
     Err(CommandError::Problems(problems))
 }
 
 /// The problem to report if no worker can run the spec. The CLI refuses such a spec too.
-async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Problem>, AppError> {
+async fn capacity_problem(context: &Context, spec: &Spec) -> Result<Option<Problem>, AppError> {
     if !fit::needs_special_worker(spec) {
         return Ok(None);
     }
     let (fleet, _) = fleet_document(context).await?;
-    let lack = fit::capacity_on_workers(spec, &fleet)
-        .and_then(fit::lack)
-        .filter(|_| !fit::fits_when_all_are_back(spec, &fleet));
-    Ok(
-        lack.map(|lack| {
-            Problem::at_path("resources", format!("no worker here can run it: {lack}"))
-        }),
-    )
+    if let Some(lack) = fit::capacity_on_workers(spec, &fleet).and_then(fit::lack)
+        && !fit::fits_any_known_worker(spec, &fleet)
+    {
+        return Ok(Some(Problem::at_path(
+            "resources",
+            format!("no worker here can run it: {lack}"),
+        )));
+    }
+    Ok(None)
 }
 
 /// Stores the files of a program in the same way as a blob that a client uploads.
-async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), Refused> {
+async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), SubmitError> {
     let body = Body::from_stream(ReaderStream::new(tokio::fs::File::from_std(file)));
     let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, blob.bytes.into())]);
     let digest = Path(blob.digest.hex());
@@ -304,22 +311,22 @@ async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), Refus
     let text = axum::body::to_bytes(response.into_body(), TEXT_BYTES_MAX).await;
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
     let text = format!("cannot store the files: {}", text.trim_end());
-    Err(Refused::Request(status, text))
+    Err(SubmitError::Request(status, text))
 }
 
-fn invalid(text: impl Into<String>) -> Refused {
-    Refused::Request(StatusCode::BAD_REQUEST, text.into())
+fn invalid(text: impl Into<String>) -> SubmitError {
+    SubmitError::Request(StatusCode::BAD_REQUEST, text.into())
 }
 
-fn archive_error(error: io::Error) -> Refused {
+fn archive_error(error: io::Error) -> SubmitError {
     let status = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             return AppError::DiskFull.into();
         }
         io::ErrorKind::FileTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        // Only errors from this machine's files have an OS error code.
+        // An OS error code means that the coordinator's temporary files failed, not the request.
         _ if error.raw_os_error().is_some() => StatusCode::INTERNAL_SERVER_ERROR,
         _ => StatusCode::BAD_REQUEST,
     };
-    Refused::Request(status, format!("cannot read the archive: {error}"))
+    SubmitError::Request(status, format!("cannot read the archive: {error}"))
 }

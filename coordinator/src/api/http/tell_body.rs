@@ -1,4 +1,5 @@
-//! Parses and validates the body of a `tell` request. The error lists all problems at once.
+//! Parses and validates the body of a `tell` request, in which a client reports a result of an
+//! external trial. The error lists all problems at once.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -37,8 +38,8 @@ impl TellBody {
     /// All problems, separated by semicolons.
     pub(super) fn check(self) -> Result<ValidTell, String> {
         let mut problems = Vec::new();
-        let attempt = whole_number("attempt", self.attempt.as_ref(), &mut problems);
-        let attempt = attempt.and_then(|attempt| u32::try_from(attempt).ok());
+        let attempt = whole_number("attempt", self.attempt.as_ref(), &mut problems)
+            .and_then(|attempt| u32::try_from(attempt).ok());
         if attempt.is_none() && problems.is_empty() {
             problems.push("attempt is missing: send the one that ask returned".to_owned());
         }
@@ -48,7 +49,7 @@ impl TellBody {
             Some(Value::Bool(failed)) => *failed,
             Some(other) => {
                 problems.push(format!("failed must be true or false, found {other}"));
-                true // otherwise the missing value would be another problem
+                true // so that a missing value is not reported as a second problem
             }
         };
 
@@ -69,12 +70,12 @@ impl TellBody {
         let metrics = metrics(self.metrics.as_ref(), &mut problems);
 
         if failed {
-            for (key, is_there) in [
+            for (key, is_present) in [
                 ("value", self.value.is_some()),
                 ("at", self.at.is_some()),
                 ("metrics", !metrics.is_empty()),
             ] {
-                if is_there {
+                if is_present {
                     problems.push(format!("a failed trial has no {key}: leave it out"));
                 }
             }
@@ -145,11 +146,13 @@ fn metrics(value: Option<&Value>, problems: &mut Vec<String>) -> BTreeMap<String
             return BTreeMap::new();
         }
     };
-    let read = entries.iter().filter_map(|(name, value)| {
-        let number = finite_number(format!("metrics.{name}"), value, problems)?;
-        Some((name.clone(), number))
-    });
-    read.collect()
+    entries
+        .iter()
+        .filter_map(|(name, value)| {
+            let number = finite_number(format!("metrics.{name}"), value, problems)?;
+            Some((name.clone(), number))
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use bonfire_proto::ToWorker;
 
 use super::{CLIENT_TAG, MainLoop};
 use crate::app::LoopMessage;
+use crate::app::waiting_clients::AskKey;
 
 impl MainLoop {
     pub(super) fn start_actions(&mut self, actions: Vec<Action>) {
@@ -14,7 +15,7 @@ impl MainLoop {
             match action {
                 Action::Propose { tag, commands } => {
                     debug_assert_eq!(tag & CLIENT_TAG, 0, "the leader uses tags without this bit");
-                    self.queued.push(HostInput::Propose {
+                    self.raft_inputs.push(HostInput::Propose {
                         tag,
                         data: command::encode(&commands),
                     });
@@ -45,12 +46,12 @@ impl MainLoop {
                 } => {
                     let cluster = self.host.machine().cluster();
                     if let Some(leader) = &self.leader {
-                        self.waiting_clients
-                            .answer(cluster, leader, (sweep, request), answer);
+                        let key = AskKey { sweep, request };
+                        self.waiting_clients.answer(cluster, leader, key, answer);
                     }
                 }
-                Action::DeleteBlobs { chunks } => {
-                    let _ = self.messages.send(LoopMessage::DeleteBlobs(chunks));
+                Action::DeleteBlobs { chunks: digests } => {
+                    let _ = self.messages.send(LoopMessage::DeleteBlobs(digests));
                 }
             }
         }

@@ -28,13 +28,13 @@ impl MainLoop {
             return Err(RunError::MembershipChanged);
         }
 
-        // The state already includes all entries that these outputs report as applied. The samplers
-        // must get all events before the leader acts on this state.
+        // The state already includes all entries that these outputs report as applied, and the
+        // leader acts on that state below. So the samplers get the events of all entries first.
         for output in &outputs {
             if let Output::Applied { index, effects, .. } = output {
-                effects
-                    .iter()
-                    .for_each(|effect| self.notify_others(LogIndex(*index), effect));
+                for effect in effects {
+                    self.dispatch_effect(LogIndex(*index), effect);
+                }
             }
         }
 
@@ -46,9 +46,9 @@ impl MainLoop {
         for output in outputs {
             match output {
                 Output::Persist(batch) => self.log.persist(batch),
-                // A follower with a full disk does not respond to heartbeats, so that a leader that
-                // cannot commit steps down.
-                Output::Send { .. } if self.is_full && self.leader.is_none() => {}
+                // A follower with a full disk sends nothing, not even heartbeat responses. If the
+                // leader needs this follower for a majority, it cannot commit, and now steps down.
+                Output::Send { .. } if self.is_disk_full && self.leader.is_none() => {}
                 Output::Send { to, message } => {
                     if let Some(group) = &self.group {
                         group.peers.send(to, message);
@@ -59,8 +59,8 @@ impl MainLoop {
                         self.run_read(time, read);
                     }
                 }
-                Output::Applied { tag, effects, .. } => self.applied(time, tag, effects),
-                Output::Refused { tag, reason } => self.refused(time, tag, reason),
+                Output::Applied { tag, effects, .. } => self.handle_applied(time, tag, effects),
+                Output::Refused { tag, reason } => self.handle_refused(time, tag, reason),
                 Output::Role(role) => self.become_role(time, role),
                 Output::Encode { index, capture } => self.encode_snapshot(index, capture)?,
                 Output::StoreSnapshot(file) => self.log.store_snapshot(file),
@@ -71,20 +71,25 @@ impl MainLoop {
         Ok(())
     }
 
-    fn applied(&mut self, time: Time, tag: Option<u64>, effects: Vec<Effect>) {
+    fn handle_applied(&mut self, time: Time, tag: Option<u64>, effects: Vec<Effect>) {
         self.metrics.applied.inc();
-        if let Some(reply) = tag.and_then(|t| self.replies.remove(&t)) {
+        if let Some(tag) = tag
+            && let Some(reply) = self.replies.remove(&tag)
+        {
             // The client may have disconnected. Its command is applied anyway.
             let _ = reply.send(command_result(effects.clone()));
         }
-        let tag = tag.filter(|t| t & CLIENT_TAG == 0);
+
+        // The leader gets the effects of all entries, but only the tags of its own proposals.
+        let tag = tag.filter(|tag| tag & CLIENT_TAG == 0);
         self.step_leader(time, leader::Input::Applied { tag, effects });
     }
 
     /// Passes an effect to the samplers and to all other parts except the leader.
-    fn notify_others(&mut self, index: LogIndex, effect: &Effect) {
+    fn dispatch_effect(&mut self, index: LogIndex, effect: &Effect) {
         let cluster = self.host.machine().cluster();
-        // After a restart, old entries are applied again and must not be logged again.
+        // Only the leader logs events. After a restart, old entries are applied again before this
+        // coordinator leads, so their events are not logged twice.
         if self.leader.is_some() {
             self.event_logger.log(cluster, effect);
         }
@@ -96,7 +101,7 @@ impl MainLoop {
             Effect::SweepEnded { sweep } | Effect::SweepExtended { sweep } => {
                 self.suggesters.remove(*sweep);
             }
-            Effect::TimesShifted { by_ms } => self.times_shifted(*by_ms),
+            Effect::TimesShifted { by_ms } => self.handle_times_shifted(*by_ms),
             Effect::SamplerEvent { sweep, event } => {
                 self.suggesters.learn(*sweep, index, event.clone());
             }
@@ -115,7 +120,7 @@ impl MainLoop {
         }
     }
 
-    fn refused(&mut self, time: Time, tag: u64, reason: Refusal) {
+    fn handle_refused(&mut self, time: Time, tag: u64, reason: Refusal) {
         if tag == role::CLOCK_TAG {
             self.is_clock_shift_proposed = false; // the next tick proposes it again
             return;
@@ -156,8 +161,10 @@ impl MainLoop {
             let bytes = (capture.0)();
             // The snapshot replaces log entries. Some of these entries may be changes of the runs
             // database, so wait until the database has stored them.
-            if let Some((last, stored)) = runs_progress {
-                while *stored.borrow() < last && stored.has_changed().is_ok() {
+            if let Some((last_change_index, stored_index)) = runs_progress {
+                while *stored_index.borrow() < last_change_index
+                    && stored_index.has_changed().is_ok()
+                {
                     std::thread::sleep(RUNS_STORED_PAUSE);
                 }
             }
@@ -167,16 +174,20 @@ impl MainLoop {
             }
         };
 
-        let builder = std::thread::Builder::new().name("snapshot".into());
-        builder.spawn(encode).map(drop).map_err(RunError::Thread)
+        std::thread::Builder::new()
+            .name("snapshot".into())
+            .spawn(encode)
+            .map(drop)
+            .map_err(RunError::Thread)
     }
 }
 
 /// The result for a client: the effects of its command, or the refusal.
 fn command_result(effects: Vec<Effect>) -> Result<Vec<Effect>, AppError> {
-    let refusal = effects.iter().find_map(|e| match e {
-        Effect::Refused(refusal) => Some(refusal.clone()),
-        _ => None,
-    });
-    refusal.map_or(Ok(effects), |refusal| Err(AppError::Refused(refusal)))
+    for effect in &effects {
+        if let Effect::Refused(refusal) = effect {
+            return Err(AppError::Refused(refusal.clone()));
+        }
+    }
+    Ok(effects)
 }

@@ -1,4 +1,8 @@
 //! Reacts when this coordinator gains or loses leadership, and when the system clock was changed.
+//!
+//! The coordinator's own clock stands still while no coordinator runs. A *clock shift* sets it to
+//! the system clock, and moves the start times of running time limits by the same amount (see
+//! [`crate::observe::clock`]).
 
 use bonfire_consensus::{Input as HostInput, Role};
 use bonfire_domain::leader::{Leader, Time};
@@ -8,17 +12,22 @@ use bonfire_domain::{Cluster, WallMs};
 use super::{CLIENT_TAG, MainLoop};
 use crate::observe::health::Component;
 
-/// The tag of [`Command::ShiftTimes`]. Clients' tags have a number above 0 in the lower bits.
+/// The tag of the proposal [`Command::ShiftTimes`]. No client gets this tag, because clients' tags
+/// begin at `CLIENT_TAG | 1`.
 pub(super) const CLOCK_TAG: u64 = CLIENT_TAG;
 
-/// The latest start time from which a time limit of a running sweep or attempt is measured.
-fn last_start(cluster: &Cluster) -> Option<WallMs> {
-    let starts = cluster.sweeps().flat_map(|sweep| {
-        let running = sweep.running().iter();
-        let attempts = running.filter_map(move |number| sweep.live_trial(*number)?.limit_start());
-        attempts.chain(sweep.running_since)
-    });
-    starts.max()
+/// The time limits of running sweeps and attempts each have a start time. Returns the latest.
+fn latest_limit_start(cluster: &Cluster) -> Option<WallMs> {
+    cluster
+        .sweeps()
+        .flat_map(|sweep| {
+            sweep
+                .running()
+                .iter()
+                .filter_map(move |number| sweep.live_trial(*number)?.limit_start())
+                .chain(sweep.running_since)
+        })
+        .max()
 }
 
 impl MainLoop {
@@ -34,11 +43,13 @@ impl MainLoop {
                 self.suggesters.clear();
                 let (leader, actions) = Leader::new(time, self.leader_config, cluster);
                 self.leader = Some(leader);
-                // `workers_gone` holds only for workers from before this coordinator started.
+                // `workers_gone` says that the previous leader's workers have exited. That is only
+                // known for the first leadership after this coordinator's start.
                 self.leader_config.workers_gone = false;
 
-                // After a crash, the stored time may be older than the newest attempts.
-                if let Some(started) = last_start(cluster) {
+                // The clock continues from a time that is stored regularly. After a crash, that
+                // time may be before the start of the newest attempts.
+                if let Some(started) = latest_limit_start(cluster) {
                     self.clock.advance_to(started);
                 }
 
@@ -55,8 +66,11 @@ impl MainLoop {
                 if let Some(group) = &self.group {
                     group.leader.send_replace(leader);
                     self.has_lost_lead |= self.leader.is_some();
-                    // The leader has already logged how long the fleet had no leader.
-                    if let Some(by_ms) = self.clock.behind_ms().filter(|_| leader.is_some()) {
+                    // The leader has already put the clock shift into the log, so a follower only
+                    // corrects its own clock.
+                    if let Some(by_ms) = self.clock.behind_ms()
+                        && leader.is_some()
+                    {
                         self.clock.shift(by_ms);
                     }
                 }
@@ -70,11 +84,11 @@ impl MainLoop {
         }
     }
 
-    /// Signals that startup is complete, unless a clock shift for the coordinator's downtime must
-    /// be logged first.
+    /// Signals that startup is complete. If a clock shift is still on its way through the log, the
+    /// signal is left to `handle_times_shifted`.
     fn signal_ready(&mut self) {
         if !self.is_clock_shift_proposed
-            && let Some(ready) = self.became_ready.take()
+            && let Some(ready) = self.ready_sender.take()
         {
             let _ = ready.send(Ok(()));
         }
@@ -88,23 +102,25 @@ impl MainLoop {
             return;
         }
 
-        if let Some(by_ms) = self.clock.behind_ms() {
-            let mut sweeps = self.host.machine().cluster().sweeps();
-            if sweeps.all(|sweep| sweep.running_since.is_none()) {
-                self.clock.shift(by_ms); // no sweep measures its time
-                return;
-            }
+        let Some(by_ms) = self.clock.behind_ms() else {
+            return;
+        };
 
-            self.is_clock_shift_proposed = true;
-            self.queued.push(HostInput::Propose {
-                tag: CLOCK_TAG,
-                data: command::encode(&[Command::ShiftTimes { by_ms }]),
-            });
+        let cluster = self.host.machine().cluster();
+        if cluster.sweeps().all(|sweep| sweep.running_since.is_none()) {
+            self.clock.shift(by_ms); // no sweep measures its time
+            return;
         }
+
+        self.is_clock_shift_proposed = true;
+        self.raft_inputs.push(HostInput::Propose {
+            tag: CLOCK_TAG,
+            data: command::encode(&[Command::ShiftTimes { by_ms }]),
+        });
     }
 
     /// Shifts the coordinator's clock together with the times of all limits.
-    pub(super) fn times_shifted(&mut self, by_ms: i64) {
+    pub(super) fn handle_times_shifted(&mut self, by_ms: i64) {
         // After a restart, old entries are applied again, which must not change the clock.
         if self.leader.is_some() {
             self.clock.shift(by_ms);

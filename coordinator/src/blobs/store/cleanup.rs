@@ -1,6 +1,6 @@
-//! Deletes objects. The order is always the same: list, confirm that this coordinator still leads,
-//! delete the listed names. So a deletion that is delayed, even beyond a change of the leader,
-//! cannot hit a later upload.
+//! Deletes objects from the object store. The order is always the same: list, confirm that this
+//! coordinator still leads, delete the listed names. A later upload uses new names. So a delayed
+//! deletion cannot hit it, even after a change of the leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use bonfire_domain::Digest;
 
 use super::client::Client;
 use super::objects::Copies;
-use super::{Area, FOUND_VALID, LISTINGS_MAX, Store, StoreFault, in_parallel};
+use super::{Area, LISTINGS_MAX, Store, StoreFault, in_parallel};
 use crate::access::tokens::system_time;
 use crate::app::View;
 use crate::blobs::janitor::age_of_orphans;
@@ -22,16 +22,16 @@ impl Client {
         &self,
         area: Area,
     ) -> Result<BTreeMap<Digest, Copies>, StoreFault> {
-        let mut all = BTreeMap::new();
+        let mut by_digest = BTreeMap::new();
         let mut page_token = None;
         loop {
             let mut objects = Vec::new();
             page_token = self
                 .list_page(area.folder(), page_token, &mut objects)
                 .await?;
-            Copies::add(&mut all, area, objects);
+            Copies::add(&mut by_digest, area, objects);
             if page_token.is_none() {
-                return Ok(all);
+                return Ok(by_digest);
             }
         }
     }
@@ -63,9 +63,9 @@ impl Store {
             .map_err(StoreFault::unavailable)?;
 
         let mut names = Vec::new();
-        let kept = self.kept(users).await?;
+        let retained = self.retained(users).await?;
         for (digest, copies) in marked_blobs {
-            if !kept.has(Area::Blobs, &digest) {
+            if !retained.has(Area::Blobs, &digest) {
                 names.extend(copies.into_names());
             }
         }
@@ -86,11 +86,12 @@ impl Store {
             .read(read)
             .await
             .map_err(StoreFault::unavailable)?;
-        self.known().blobs.retain(|_, blob| {
-            blob.wanted.is_some_and(|at| at.elapsed() < orphan_age)
-                || blob.found.is_some_and(|(_, at)| at.elapsed() < FOUND_VALID)
+        self.cache().blobs.retain(|_, blob| {
+            blob.last_requested
+                .is_some_and(|time| time.elapsed() < orphan_age)
+                || blob.listed.is_some_and(|listed| listed.is_fresh())
         });
-        let [old, orphaned] = [age, orphan_age].map(|age| {
+        let [cutoff_ms, orphan_cutoff_ms] = [age, orphan_age].map(|age| {
             now_ms.saturating_sub_unsigned(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
         });
 
@@ -104,20 +105,26 @@ impl Store {
         let used = References::read(cluster.clone(), &users.runs)
             .await
             .map_err(StoreFault::unavailable)?;
-        let kept = self.kept(users).await?;
-        let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
+        let retained = self.retained(users).await?;
+        let is_needed =
+            |area, digest: &Digest| used.has(area, digest) || retained.has(area, digest);
 
         let mut digests = Vec::new();
         let mut names = Vec::new();
         for (digest, copies) in files {
-            let before = names.len();
+            let count_before = names.len();
             if is_needed(Area::Files, &digest) {
-                names.extend(copies.into_surplus(Area::Files, old));
-            } else if copies.is_older(old) && !self.is_wanted(Area::Files, digest, age) {
-                // No log entry is needed, because each upload of a file writes a new copy.
+                names.extend(copies.into_surplus(Area::Files, cutoff_ms));
+            } else if copies.is_older(cutoff_ms)
+                && !self.was_requested_within(Area::Files, digest, age)
+            {
+                // Unlike a blob, a file needs no mark for deletion in the log: each upload of a
+                // file writes a new copy, which this deletion cannot hit.
                 names.extend(copies.into_names());
             }
-            digests.extend((names.len() > before).then_some(digest));
+            if names.len() > count_before {
+                digests.push(digest);
+            }
         }
         self.delete(Area::Files, &digests, names).await?;
 
@@ -126,21 +133,23 @@ impl Store {
         let mut names = Vec::new();
         let mut orphans = Vec::new();
         for (digest, copies) in blobs {
-            let before = names.len();
+            let count_before = names.len();
             if is_needed(Area::Blobs, &digest) {
-                names.extend(copies.into_surplus(Area::Blobs, old));
-            } else if copies.is_older(orphaned)
+                names.extend(copies.into_surplus(Area::Blobs, cutoff_ms));
+            } else if copies.is_older(orphan_cutoff_ms)
                 && !references.is_marked_for_deletion(&digest)
                 && !references.garbage().contains(&digest)
             {
                 orphans.push(digest);
             }
-            digests.extend((names.len() > before).then_some(digest));
+            if names.len() > count_before {
+                digests.push(digest);
+            }
         }
-        names.extend(kept.expired);
+        names.extend(retained.expired);
         self.delete(Area::Blobs, &digests, names).await?;
 
-        orphans.retain(|digest| !self.is_wanted(Area::Blobs, *digest, orphan_age));
+        orphans.retain(|digest| !self.was_requested_within(Area::Blobs, *digest, orphan_age));
         Ok(orphans)
     }
 
@@ -148,9 +157,13 @@ impl Store {
         self.client().await?.list_copies(area).await
     }
 
-    fn is_wanted(&self, area: Area, digest: Digest, age: Duration) -> bool {
-        let wanted = self.known().blobs.get(&(area, digest)).map(|b| b.wanted);
-        wanted.flatten().is_some_and(|at| at.elapsed() < age)
+    fn was_requested_within(&self, area: Area, digest: Digest, age: Duration) -> bool {
+        let last_requested = self
+            .cache()
+            .blobs
+            .get(&(area, digest))
+            .and_then(|blob| blob.last_requested);
+        last_requested.is_some_and(|time| time.elapsed() < age)
     }
 
     /// Deletes the objects `names`, which come from a listing and belong to the blobs `digests`.
@@ -161,16 +174,18 @@ impl Store {
         names: Vec<String>,
     ) -> Result<(), StoreFault> {
         let mut deleted = Ok(());
-        // A read-only command leaves the objects to the owner of the prefix, which finds them as
-        // orphans.
-        let lease = self.lease().filter(|lease| !lease.only_reads());
-        if let Some(lease) = lease.filter(|_| !names.is_empty()) {
+        // The coordinator of a read-only CLI command deletes nothing. A later leader finds the
+        // objects as orphans.
+        if let Some(lease) = self.lease()
+            && !lease.only_reads()
+            && !names.is_empty()
+        {
             let client = lease.client().await?;
             lease.confirm(client).await?;
             deleted = client.delete(names).await;
         }
         if !digests.is_empty() {
-            self.forget(area, digests);
+            self.invalidate(area, digests);
         }
         deleted
     }

@@ -1,5 +1,5 @@
-//! Requests for the objects below the prefix of a fleet. Each request has a timeout, and each error
-//! is a [`StoreFault`].
+//! Requests to the object store, for the objects below the fleet's prefix (its path in the bucket).
+//! Each request has a timeout, and each error is a [`StoreFault`].
 
 mod conditions;
 mod sign;
@@ -21,22 +21,23 @@ use self::sign::Signing;
 use super::objects::Object;
 use crate::config::store::{FaultKind, StoreFault};
 
-/// Timeout for a small request, including its retries. Clients wait longer for the coordinator.
+/// Timeout for a small request, including its retries. It is shorter than the time for which
+/// clients wait for the coordinator.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Timeout for writing a chunk, and for deleting many objects.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often the library retries a request. After that, the error is reported, and clients retry
-/// their own requests.
+/// How often the `object_store` crate retries a request. After that, the error is reported, and
+/// clients retry their own requests.
 const RETRIES_MAX: usize = 4;
 /// Maximum number of objects that are deleted with one request.
 const DELETE_MAX: usize = 1_000;
 /// Name of the object with which the permissions are tested.
 pub(super) const PROBE: &str = "probe";
-/// How long the deletion of the probe is retried, and the pause between two tries.
+/// How long the deletion of the probe is retried.
 const PROBE_RETRY_MAX: Duration = Duration::from_secs(5);
 const PROBE_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Substrings of the errors that waiting does not solve.
-const REFUSALS: [&str; 5] = [
+/// Substrings of errors that a retry does not solve.
+const PERMANENT_ERRORS: [&str; 5] = [
     "400 Bad Request",
     "401 Unauthorized",
     "403 Forbidden",
@@ -45,7 +46,7 @@ const REFUSALS: [&str; 5] = [
 ];
 
 /// The bytes of an object, as they arrive.
-pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>;
+pub(super) type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>;
 
 /// A client for the prefix of a fleet. Cheap to clone. Names of objects are relative to the prefix.
 #[derive(Clone)]
@@ -55,8 +56,8 @@ pub(super) struct Client {
     /// Empty, or with a slash at its end.
     prefix: String,
     signing: Arc<Signing>,
-    /// The store has accepted an ETag only without its quotes.
-    needs_bare_tags: Arc<AtomicBool>,
+    /// Set if the store accepts an ETag only without its quotes.
+    needs_unquoted_etags: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -79,7 +80,7 @@ impl Client {
             bucket,
             prefix,
             signing: Arc::default(),
-            needs_bare_tags: Arc::default(),
+            needs_unquoted_etags: Arc::default(),
         })
     }
 
@@ -91,6 +92,7 @@ impl Client {
         self.check_conditions(content.clone()).await;
         self.check_signed(content).await;
         self.list(PROBE).await?;
+
         // Ceph fails a deletion while another starting coordinator writes the probe.
         let deadline = Instant::now() + PROBE_RETRY_MAX;
         loop {
@@ -103,12 +105,14 @@ impl Client {
         }
     }
 
-    /// The objects whose names start with `start`.
-    pub(super) async fn list(&self, start: &str) -> Result<Vec<Object>, StoreFault> {
+    /// The objects whose names start with `name_prefix`.
+    pub(super) async fn list(&self, name_prefix: &str) -> Result<Vec<Object>, StoreFault> {
         let mut objects = Vec::new();
         let mut page_token = None;
         loop {
-            page_token = self.list_page(start, page_token, &mut objects).await?;
+            page_token = self
+                .list_page(name_prefix, page_token, &mut objects)
+                .await?;
             if page_token.is_none() {
                 return Ok(objects);
             }
@@ -118,16 +122,19 @@ impl Client {
     /// Appends a page of a listing to `objects`. Returns the token of the next page.
     pub(super) async fn list_page(
         &self,
-        start: &str,
+        name_prefix: &str,
         page_token: Option<String>,
         objects: &mut Vec<Object>,
     ) -> Result<Option<String>, StoreFault> {
-        let start = format!("{}{start}", self.prefix);
+        let name_prefix = format!("{}{name_prefix}", self.prefix);
         let options = PaginatedListOptions {
             page_token,
             ..PaginatedListOptions::default()
         };
-        let page = self.bucket.store.list_paginated(Some(&start), options);
+        let page = self
+            .bucket
+            .store
+            .list_paginated(Some(&name_prefix), options);
         let page = self.call("list", TIMEOUT, page).await?;
         for object in page.result.objects {
             if let Some(name) = object.location.as_ref().strip_prefix(&self.prefix) {
@@ -153,21 +160,24 @@ impl Client {
     ) -> Result<Option<(Bytes, UpdateVersion)>, StoreFault> {
         let path = self.path(name)?;
         let read = async {
-            let found = match self.bucket.store.get(&path).await {
+            let response = match self.bucket.store.get(&path).await {
                 Err(error) if is_missing_object(&error) => return Ok(None),
-                // Older versions of Ceph deny permission for a missing object, if the permissions
-                // are limited to a prefix.
+                // If permissions are limited to a prefix, older versions of Ceph answer "denied"
+                // instead of "not found" for a missing object.
                 Err(error @ Error::PermissionDenied { .. }) => {
-                    return self.is_unlisted(name).await.then_some(None).ok_or(error);
+                    return if self.is_unlisted(name).await {
+                        Ok(None)
+                    } else {
+                        Err(error)
+                    };
                 }
-                found => found?,
+                response => response?,
             };
-            let e_tag = found.meta.e_tag.clone();
-            let version = found.meta.version.clone();
-            Ok(Some((
-                found.bytes().await?,
-                UpdateVersion { e_tag, version },
-            )))
+            let version = UpdateVersion {
+                e_tag: response.meta.e_tag.clone(),
+                version: response.meta.version.clone(),
+            };
+            Ok(Some((response.bytes().await?, version)))
         };
         self.call("read from", TIMEOUT, read).await
     }
@@ -179,17 +189,27 @@ impl Client {
     }
 
     /// Starts to read a range of an object.
-    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> Result<Chunks, StoreFault> {
+    pub(super) async fn read(
+        &self,
+        name: &str,
+        range: Range<u64>,
+    ) -> Result<ByteStream, StoreFault> {
         let path = self.path(name)?;
         let options = GetOptions {
             range: Some(range.into()),
             ..GetOptions::default()
         };
-        let found = self.bucket.store.get_opts(&path, options);
-        Ok(self.call("read from", TIMEOUT, found).await?.into_stream())
+        let response = self.bucket.store.get_opts(&path, options);
+        Ok(self
+            .call("read from", TIMEOUT, response)
+            .await?
+            .into_stream())
     }
 
-    pub(super) async fn next_chunk(&self, from: &mut Chunks) -> Result<Option<Bytes>, StoreFault> {
+    pub(super) async fn next_chunk(
+        &self,
+        from: &mut ByteStream,
+    ) -> Result<Option<Bytes>, StoreFault> {
         self.call("read from", TIMEOUT, from.try_next()).await
     }
 
@@ -238,6 +258,7 @@ impl Client {
         })
     }
 
+    /// Runs a request with a timeout. `action` names the request in the text of a fault.
     async fn call<T>(
         &self,
         action: &str,
@@ -247,9 +268,9 @@ impl Client {
         let (kind, reason) = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => {
-                let kind = kind_of(&error.to_string());
+                let kind = fault_kind(&error.to_string());
                 let explained = bucket::explain(&error);
-                // Clients retry by themselves.
+                // Clients retry by themselves, so the advice to try again is left out.
                 if explained.needs_only_retry {
                     (kind, explained.problem)
                 } else {
@@ -266,11 +287,12 @@ impl Client {
     }
 }
 
-/// - `error`: the library's error text, which is the only place where the library gives the status
-///   and the code of a response.
-fn kind_of(error: &str) -> FaultKind {
-    // Deleting many objects reports errors with the status 200.
-    let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");
+/// Classifies an error of the `object_store` crate by its text, which is the only place where that
+/// crate gives the status and the code of a response.
+fn fault_kind(error: &str) -> FaultKind {
+    // A bulk deletion reports its errors with the status 200, so the error code is checked, too.
+    let is_denied =
+        PERMANENT_ERRORS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");
     if is_denied {
         FaultKind::Denied
     } else {
@@ -278,7 +300,7 @@ fn kind_of(error: &str) -> FaultKind {
     }
 }
 
-/// Whether an object is missing, and not the whole bucket.
+/// Whether the error says that an object is missing from a bucket that exists.
 fn is_missing_object(error: &Error) -> bool {
     let text = error.to_string();
     let lacks_bucket = text.contains("NoSuchBucket") || text.contains("ContainerNotFound");

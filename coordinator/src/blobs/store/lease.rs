@@ -1,10 +1,14 @@
-//! The leader's lease on the prefix. The leader checks the marker before it uses the store, and
-//! renews the marker while it leads.
+//! The leader's lease on the prefix, which is the fleet's path in the object store.
+//!
+//! An object in the prefix, the marker, names the data directory that owns it (`owner.rs`). The
+//! leader checks the marker before it uses the object store, and renews the marker while it leads.
+//! Each renewal writes a new random stamp, which an outdated copy of the data directory lacks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bonfire_domain::Cluster;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
@@ -20,15 +24,16 @@ use crate::tracking::runs::Runs;
 
 /// Time between two renewals of the marker. Renewals also detect that the store is unreachable.
 const RENEW_PAUSE: Duration = Duration::from_secs(10);
-/// Time between two renewals while blobs are uploaded. The time is short, so that a copy of the
-/// data directory which lacks these blobs is soon outdated.
+/// Time between two renewals while blobs are uploaded. A copy of the data directory may lack these
+/// blobs, and is only recognised as outdated after the next renewal, so the time is short.
 const BUSY_RENEW_PAUSE: Duration = Duration::from_secs(1);
-/// The idle and the busy renewal pause for a bucket that keeps each version of the marker. Between
-/// renewals, the leader only reads the marker.
+/// Replaces [`RENEW_PAUSE`] in a versioned bucket, where each write leaves an old version behind.
+/// The leader is then *quiet*: between renewals, it only reads the marker.
 const QUIET_PAUSE: Duration = Duration::from_secs(3_600);
+/// Replaces [`BUSY_RENEW_PAUSE`] in a versioned bucket.
 const BUSY_QUIET_PAUSE: Duration = Duration::from_secs(300);
 /// A fleet counts as stopped if its marker does not change for this long.
-pub(super) const SILENCE: Duration = RENEW_PAUSE.saturating_mul(3);
+pub(super) const LEASE_TIMEOUT: Duration = RENEW_PAUSE.saturating_mul(3);
 /// How often a renewal is tried if the marker changes between the read and the write.
 const RENEW_ATTEMPTS: usize = 3;
 /// Time for the last write of the marker at a shutdown.
@@ -45,6 +50,7 @@ pub(crate) struct LeaseParts {
     pub(crate) clock: Clock,
     /// The generation of the group of coordinators; 0 for a single one.
     pub(crate) generation: u64,
+    /// Whether the coordinator runs inside a CLI command.
     pub(crate) for_command: bool,
     /// See `CoordinatorConfig::only_reads`.
     pub(crate) only_reads: bool,
@@ -55,7 +61,7 @@ pub(super) struct Lease {
     /// Set once the marker has been found to belong to this fleet.
     client: OnceCell<Client>,
     /// Set while the marker no longer belongs to this fleet.
-    lost: Mutex<Option<StoreFault>>,
+    ownership_fault: Mutex<Option<StoreFault>>,
     /// Blobs were uploaded since the last renewal.
     has_uploads: AtomicBool,
     /// The bucket kept old versions at the last renewal.
@@ -63,17 +69,17 @@ pub(super) struct Lease {
     /// While this is set, the marker is only checked, and nothing is deleted.
     only_reads: AtomicBool,
     /// The client that is used while `only_reads` is set.
-    reader: OnceCell<Client>,
+    read_only_client: OnceCell<Client>,
 }
 
 impl Lease {
     pub(super) fn new(parts: LeaseParts) -> Lease {
         Lease {
             only_reads: AtomicBool::new(parts.only_reads),
-            reader: OnceCell::new(),
+            read_only_client: OnceCell::new(),
             parts,
             client: OnceCell::new(),
-            lost: Mutex::default(),
+            ownership_fault: Mutex::default(),
             has_uploads: AtomicBool::new(false),
             has_versions: AtomicBool::new(false),
         }
@@ -87,17 +93,21 @@ impl Lease {
         self.only_reads.load(Ordering::Relaxed)
     }
 
-    /// Ends read-only mode, so that the next use of the store claims the prefix. Other commands may
-    /// write through the coordinator of a read-only command, such as `serve`.
+    /// Ends read-only mode, so that the next use of the object store claims the prefix. This is
+    /// needed because the coordinator of a read-only command, such as `serve`, also takes other
+    /// commands.
     pub(super) fn allow_writes(&self) {
         self.only_reads.store(false, Ordering::Relaxed);
     }
 
     /// The client, if the prefix belongs to this fleet.
     pub(super) async fn client(&self) -> Result<&Client, StoreFault> {
-        let lost = self.lost.lock().map_or(None, |lost| lost.clone());
-        if let Some(lost) = lost {
-            return Err(lost);
+        let ownership_fault = self
+            .ownership_fault
+            .lock()
+            .map_or(None, |ownership_fault| ownership_fault.clone());
+        if let Some(ownership_fault) = ownership_fault {
+            return Err(ownership_fault);
         }
 
         if self.only_reads() {
@@ -105,7 +115,7 @@ impl Lease {
                 let client = self.open().await?;
                 self.confirm(&client).await.map(|_| client)
             };
-            return self.reader.get_or_try_init(|| check).await;
+            return self.read_only_client.get_or_try_init(|| check).await;
         }
 
         let acquire = async {
@@ -129,11 +139,14 @@ impl Lease {
         client: &Client,
     ) -> Result<Option<(Marker, Position)>, StoreFault> {
         let confirmed = self.read_marker(client).await;
-        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ownership_fault = self
+            .ownership_fault
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         match &confirmed {
-            Ok(_) => *lost = None,
+            Ok(_) => *ownership_fault = None,
             Err(fault) if fault.kind == FaultKind::NotOurs && self.client.initialized() => {
-                *lost = Some(fault.clone());
+                *ownership_fault = Some(fault.clone());
             }
             Err(_) => {}
         }
@@ -143,19 +156,11 @@ impl Lease {
     async fn read_marker(&self, client: &Client) -> Result<Option<(Marker, Position)>, StoreFault> {
         let record = self.parts.attachment.record();
         let app = &self.parts.app;
-        // The marker is read before the stamps, so that its stamp is already stored if this fleet
-        // wrote the marker.
+        // The marker is read before the stamps. A leader stores a stamp before it writes the
+        // marker, so a marker of this fleet then always has a known stamp.
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app
-                .read(|view| {
-                    let library = view.cluster.library();
-                    // Empty segments share a blob.
-                    let references = library
-                        .blobs()
-                        .referenced()
-                        .map(|(_, count)| count as usize);
-                    references.sum::<usize>() > library.segments().len()
-                })
+                .read(|view| references_stored_blobs(view.cluster))
                 .await
                 .map_err(StoreFault::unavailable)?;
             return if has_blobs || self.client.initialized() {
@@ -173,17 +178,21 @@ impl Lease {
         let position = (self.parts.generation, index);
 
         if let Some(stamp) = marker.stamp {
-            let known = stamps::read(&self.parts.runs).await;
-            if !known.map_err(StoreFault::unavailable)?.contains(&stamp) {
+            let own_stamps = stamps::read(&self.parts.runs)
+                .await
+                .map_err(StoreFault::unavailable)?;
+            if !own_stamps.contains(&stamp) {
                 return Err(superseded(&record.address));
             }
         } else if Some(position) < marker.position {
             let fault = superseded(&record.address);
-            // Give up ownership for good. Each start adds to the log, so repeated starts would
-            // otherwise catch up with the marker's position.
+            // Change the owner id, to give up ownership for good. Each start adds to the log, so
+            // repeated starts would otherwise catch up with the log position in the marker.
             let owner = record.owner ^ 1;
-            let disowned = self.parts.attachment.set_record(Record { owner, ..record });
-            disowned.map_err(StoreFault::unavailable)?;
+            self.parts
+                .attachment
+                .set_record(Record { owner, ..record })
+                .map_err(StoreFault::unavailable)?;
             return Err(fault);
         }
 
@@ -191,7 +200,7 @@ impl Lease {
             return Err(StoreFault::unavailable(format!(
                 "the last coordinator of the store {} was not shut down: waiting {} s to see that it has ended",
                 record.address,
-                SILENCE.as_secs()
+                LEASE_TIMEOUT.as_secs()
             )));
         }
 
@@ -215,17 +224,18 @@ impl Lease {
         } = &self.parts;
 
         for _ in 0..RENEW_ATTEMPTS {
-            let (before, position) = self.confirm(client).await?.unzip();
-            if before
+            let (previous, position) = self.confirm(client).await?.unzip();
+            if previous
                 .as_ref()
-                .is_some_and(|before| self.takes_over(before))
+                .is_some_and(|previous| self.takes_over(previous))
             {
-                // This directory may have been copied after the last renewal, and before the last
-                // uploads.
+                // This directory may be a copy that was made between the last renewal and the last
+                // uploads. It would not know those blobs, so they are protected from deletion.
                 let cluster = app.snapshot().await.map_err(StoreFault::unavailable)?;
-                let known = References::read(cluster, runs).await;
-                retained_blobs::keep_unknown(client, &known.map_err(StoreFault::unavailable)?)
-                    .await?;
+                let references = References::read(cluster, runs)
+                    .await
+                    .map_err(StoreFault::unavailable)?;
+                retained_blobs::retain_unknown(client, &references).await?;
             }
 
             let now = i64::try_from(clock.wall().0).unwrap_or(i64::MAX);
@@ -233,27 +243,29 @@ impl Lease {
             let mut marker =
                 Marker::new(&attachment.record(), position.unwrap_or_default(), running);
             marker.lock.clone_from(&attachment.lock);
-            let has_versions = before.as_ref().is_some_and(Marker::has_versions);
+            let has_versions = previous.as_ref().is_some_and(Marker::has_versions);
             self.has_versions.store(has_versions, Ordering::Relaxed);
             marker.is_quiet = is_running && has_versions;
 
             // Many JSON parsers keep only 53 bits of an integer.
-            let new = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
-            let current = before.as_ref().and_then(|before| before.stamp);
-            marker.stamp = match stamps::add(runs, new, current).await {
-                Ok(()) => Some(new),
+            let new_stamp = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
+            let current = previous.as_ref().and_then(|previous| previous.stamp);
+            marker.stamp = match stamps::add(runs, new_stamp, current).await {
+                Ok(()) => Some(new_stamp),
                 Err(error) if self.parts.has_others => return Err(StoreFault::unavailable(error)),
                 // On a full disk, the marker must still show that the fleet runs.
                 Err(_) => current,
             };
 
-            // A marker without a position fences off copies that run an earlier version. A group
-            // keeps the position, because an earlier version may still lead during an upgrade.
+            // Earlier versions ignore stamps, but refuse a marker without a log position. So
+            // removing the position locks out copies of the data directory that run such a version.
+            // A group keeps the position, because an earlier version may still lead during an
+            // upgrade.
             if marker.stamp.is_some() && !self.parts.has_others {
                 marker.position = None;
             }
 
-            if marker.replace(client, before.as_ref()).await? {
+            if marker.replace(client, previous.as_ref()).await? {
                 return Ok(());
             }
         }
@@ -273,22 +285,22 @@ impl Lease {
     }
 
     async fn renew_regularly(&self) {
-        let mut checked = Instant::now();
-        let mut written = Instant::now();
-        // `has_uploads`: blobs were uploaded since the marker was written. `is_quiet`: the flag in
-        // the marker that was read last.
+        let mut last_check = Instant::now();
+        let mut last_write = Instant::now();
+        // Whether blobs were uploaded since the marker was written.
         let mut has_uploads = false;
+        // `Marker::is_quiet` of the marker that was read last.
         let mut is_quiet = false;
 
         loop {
             tokio::time::sleep(BUSY_RENEW_PAUSE).await;
             let is_busy = self.has_uploads.swap(false, Ordering::Relaxed);
             has_uploads |= is_busy;
-            if (is_quiet || !is_busy) && checked.elapsed() < RENEW_PAUSE {
+            if (is_quiet || !is_busy) && last_check.elapsed() < RENEW_PAUSE {
                 continue;
             }
 
-            checked = Instant::now();
+            last_check = Instant::now();
             let renew = async {
                 let Some(client) = self.client.get() else {
                     return match self.parts.attachment.client {
@@ -304,12 +316,12 @@ impl Lease {
                 } else {
                     QUIET_PAUSE
                 };
-                if is_quiet && written.elapsed() < pause {
+                if is_quiet && last_write.elapsed() < pause {
                     return Ok(());
                 }
 
                 self.renew(client, true).await?;
-                written = Instant::now();
+                last_write = Instant::now();
                 has_uploads = false;
                 Ok(())
             };
@@ -321,6 +333,18 @@ impl Lease {
     }
 }
 
+/// Whether the log refers to any blob besides the segments of metrics, which are not in the store.
+fn references_stored_blobs(cluster: &Cluster) -> bool {
+    let library = cluster.library();
+    // References are counted instead of blobs, because empty segments share a blob.
+    let references: usize = library
+        .blobs()
+        .referenced()
+        .map(|(_, count)| count as usize)
+        .sum();
+    references > library.segments().len()
+}
+
 impl Store {
     /// Renews the marker until the coordinator stops.
     pub(crate) async fn hold(self, is_in_group: bool, stop: CancellationToken) {
@@ -330,11 +354,13 @@ impl Store {
         tokio::select! {
             () = stop.cancelled() => {}
             () = lease.renew_regularly() => {}
-            // Each coordinator of a group already publishes the lists in another task.
+            // Each coordinator of a group already publishes the backups' lists in another task.
             () = retained_blobs::publish_regularly(Some(lease.parts.attachment.clone())), if !is_in_group => {}
         }
         // In a group, the marker is not released, because another coordinator may already lead.
-        if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {
+        if let Some(client) = lease.client.get()
+            && !lease.parts.has_others
+        {
             // If this fails, a restore waits to see that the marker does not change.
             let _ = tokio::time::timeout(RELEASE_TIMEOUT, lease.renew(client, false)).await;
         }

@@ -3,6 +3,10 @@
 //! Where possible, clients transfer the bytes themselves through signed URLs. The leader finds a
 //! blob by listing the objects whose names start with its digest. Segments of metrics stay on the
 //! coordinators' disks.
+//!
+//! A fleet's objects are below one path in a bucket: the *prefix*. An object there, the *marker*,
+//! says which data directory owns the prefix (`owner.rs`). Each upload writes its own *copy* of a
+//! blob, with one object for each chunk (`objects.rs`).
 
 mod cleanup;
 mod client;
@@ -38,27 +42,28 @@ pub(crate) use owner::{Attachment, Record};
 pub(crate) use restore::{lost_in_store, restore_store};
 pub(crate) use transfer::Reader;
 
-/// How long the result of a listing is cached. Only other programs can invalidate the result.
-const FOUND_VALID: Duration = Duration::from_secs(15 * 60);
+/// How long the result of a listing is cached. The leader's own deletions clear the cache, so only
+/// other programs can make it stale.
+const LISTING_TTL: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of listings at a time, for one request.
 const LISTINGS_MAX: usize = 32;
 /// How long a newly elected coordinator of a group waits for the store before it starts to lead.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The store of a fleet. Cheap to clone.
+/// The object store of a fleet. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Store(Arc<StoreInner>);
 
 struct StoreInner {
     access: Access,
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
     /// Limits the memory for uploads through the coordinator.
     writers: Arc<tokio::sync::Semaphore>,
-    is_detour_logged: AtomicBool,
+    is_indirect_transfer_logged: AtomicBool,
 }
 
 /// What a client should do with a chunk that it wants to upload.
-pub(crate) enum PieceUpload {
+pub(crate) enum ChunkUpload {
     SendTo(Url),
     /// The blob is already complete. No URL is signed, so that no URL can change a finished copy.
     NotNeeded,
@@ -74,8 +79,8 @@ enum Access {
 
 /// What the leader caches about blobs. A new leader starts with an empty cache.
 #[derive(Default)]
-struct Known {
-    blobs: HashMap<(Area, Digest), KnownBlob>,
+struct Cache {
+    blobs: HashMap<(Area, Digest), CachedBlob>,
     /// Increases after each deletion, so that a listing from before the deletion is not cached.
     deletions: u64,
     /// The lists of blobs that backups retain.
@@ -83,14 +88,26 @@ struct Known {
 }
 
 #[derive(Default)]
-struct KnownBlob {
+struct CachedBlob {
     /// A complete copy, and when it was listed.
-    found: Option<(BlobCopy, Instant)>,
+    listed: Option<ListedCopy>,
     /// When a client last uploaded the blob or asked for its size, which shows that the blob is
     /// about to be used.
-    wanted: Option<Instant>,
+    last_requested: Option<Instant>,
     /// An upload that began while there was no complete copy.
     uploading: Option<BlobCopy>,
+}
+
+#[derive(Clone, Copy)]
+struct ListedCopy {
+    copy: BlobCopy,
+    listed_at: Instant,
+}
+
+impl ListedCopy {
+    fn is_fresh(&self) -> bool {
+        self.listed_at.elapsed() < LISTING_TTL
+    }
 }
 
 impl Store {
@@ -118,9 +135,9 @@ impl Store {
     fn new(access: Access) -> Store {
         Store(Arc::new(StoreInner {
             access,
-            known: Mutex::default(),
+            cache: Mutex::default(),
             writers: Arc::new(tokio::sync::Semaphore::new(transfer::WRITERS_MAX)),
-            is_detour_logged: AtomicBool::new(false),
+            is_indirect_transfer_logged: AtomicBool::new(false),
         }))
     }
 
@@ -145,8 +162,8 @@ impl Store {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Shows a problem of the store in `trial why`, and logs it.
@@ -157,8 +174,12 @@ impl Store {
     }
 
     /// Logs once that a client cannot use signed URLs, although the store works.
-    pub(crate) fn note_detour(&self, problem: &str) {
-        if !self.0.is_detour_logged.swap(true, Ordering::Relaxed) {
+    pub(crate) fn warn_indirect_transfer(&self, problem: &str) {
+        if !self
+            .0
+            .is_indirect_transfer_logged
+            .swap(true, Ordering::Relaxed)
+        {
             tracing::warn!(
                 problem,
                 "some workers or commands cannot use the store directly: their blobs pass through the coordinator"
@@ -166,8 +187,9 @@ impl Store {
         }
     }
 
-    /// Whether clients should wait for the fault to clear. Permissions can be granted while a
-    /// coordinator runs, but a single command should exit and say what it lacks.
+    /// Whether clients should wait for the fault to clear. A long-running coordinator treats every
+    /// fault as temporary, because missing permissions can still be granted. A coordinator inside a
+    /// CLI command waits only for outages, so that the command exits and says what it lacks.
     pub(crate) fn is_temporary(&self, fault: &StoreFault) -> bool {
         let for_command = self.lease().is_some_and(|lease| lease.parts.for_command);
         fault.kind == FaultKind::Unavailable || !for_command
@@ -179,10 +201,14 @@ impl Store {
         area: Area,
         digest: Digest,
     ) -> Result<Option<BlobCopy>, StoreFault> {
-        let found = self.known().blobs.get(&(area, digest)).map(|b| b.found);
-        match found.flatten() {
-            Some((copy, at)) if at.elapsed() < FOUND_VALID => Ok(Some(copy)),
-            _ => self.look_up(area, digest).await,
+        let listed = self
+            .cache()
+            .blobs
+            .get(&(area, digest))
+            .and_then(|blob| blob.listed);
+        match listed {
+            Some(listed) if listed.is_fresh() => Ok(Some(listed.copy)),
+            _ => self.find_uncached(area, digest).await,
         }
     }
 
@@ -193,46 +219,58 @@ impl Store {
         area: Area,
         digest: Digest,
     ) -> Result<Option<BlobCopy>, StoreFault> {
-        self.note_wanted(area, digest);
-        self.look_up(area, digest).await
+        self.note_requested(area, digest);
+        self.find_uncached(area, digest).await
     }
 
-    fn note_wanted(&self, area: Area, digest: Digest) {
+    fn note_requested(&self, area: Area, digest: Digest) {
         if let Some(lease) = self.lease() {
             lease.note_upload();
         }
-        self.known().blobs.entry((area, digest)).or_default().wanted = Some(Instant::now());
+        self.cache()
+            .blobs
+            .entry((area, digest))
+            .or_default()
+            .last_requested = Some(Instant::now());
     }
 
-    async fn look_up(&self, area: Area, digest: Digest) -> Result<Option<BlobCopy>, StoreFault> {
-        let deletions = self.known().deletions;
+    async fn find_uncached(
+        &self,
+        area: Area,
+        digest: Digest,
+    ) -> Result<Option<BlobCopy>, StoreFault> {
+        let deletions = self.cache().deletions;
         let copy = self.copies(area, digest).await?.complete(area);
-        let mut known = self.known();
-        let is_current = known.deletions == deletions;
+
+        let mut cache = self.cache();
+        let is_current = cache.deletions == deletions;
         if let Some(copy) = copy {
-            let blob = known.blobs.entry((area, digest)).or_default();
-            blob.found = is_current.then(|| (copy, Instant::now()));
+            let blob = cache.blobs.entry((area, digest)).or_default();
+            blob.listed = is_current.then(|| ListedCopy {
+                copy,
+                listed_at: Instant::now(),
+            });
             blob.uploading = None;
-        } else if let Some(blob) = known.blobs.get_mut(&(area, digest)) {
-            blob.found = None;
+        } else if let Some(blob) = cache.blobs.get_mut(&(area, digest)) {
+            blob.listed = None;
         }
         Ok(copy)
     }
 
     async fn copies(&self, area: Area, digest: Digest) -> Result<Copies, StoreFault> {
-        let start = format!("{}{}", area.folder(), digest.hex());
-        let objects = self.client().await?.list(&start).await?;
+        let name_prefix = format!("{}{}", area.folder(), digest.hex());
+        let objects = self.client().await?.list(&name_prefix).await?;
         let copies = Copies::by_digest(area, objects).remove(&digest);
         Ok(copies.unwrap_or_default())
     }
 
     /// Must be called after objects of these blobs were deleted, or may have been.
-    fn forget(&self, area: Area, digests: &[Digest]) {
-        let mut known = self.known();
-        known.deletions += 1;
+    fn invalidate(&self, area: Area, digests: &[Digest]) {
+        let mut cache = self.cache();
+        cache.deletions += 1;
         for digest in digests {
-            if let Some(blob) = known.blobs.get_mut(&(area, *digest)) {
-                blob.found = None;
+            if let Some(blob) = cache.blobs.get_mut(&(area, *digest)) {
+                blob.listed = None;
             }
         }
     }
@@ -242,13 +280,13 @@ impl Store {
         let check = |blob: BlobRef| {
             let store = self.clone();
             async move {
-                let found = store.find(Area::Blobs, blob.digest).await?;
-                let is_missing = found.is_none_or(|copy| copy.bytes != blob.bytes);
+                let copy = store.find(Area::Blobs, blob.digest).await?;
+                let is_missing = copy.is_none_or(|copy| copy.bytes != blob.bytes);
                 Ok(is_missing.then_some(blob.digest))
             }
         };
         let mut missing = Vec::new();
-        in_parallel(blobs, LISTINGS_MAX, check, |found| missing.extend(found)).await?;
+        in_parallel(blobs, LISTINGS_MAX, check, |digest| missing.extend(digest)).await?;
         Ok(missing)
     }
 
@@ -269,25 +307,29 @@ impl Store {
         copy: BlobCopy,
         index: u64,
         checksum: &str,
-    ) -> Result<PieceUpload, StoreFault> {
+    ) -> Result<ChunkUpload, StoreFault> {
         let key = (Area::Blobs, copy.digest);
         self.allow_writes();
-        self.note_wanted(Area::Blobs, copy.digest);
+        self.note_requested(Area::Blobs, copy.digest);
 
-        let uploading = self.known().blobs.get(&key).and_then(|b| b.uploading);
+        let uploading = self.cache().blobs.get(&key).and_then(|b| b.uploading);
         if uploading != Some(copy) {
-            if self.look_up(Area::Blobs, copy.digest).await?.is_some() {
-                return Ok(PieceUpload::NotNeeded);
+            if self
+                .find_uncached(Area::Blobs, copy.digest)
+                .await?
+                .is_some()
+            {
+                return Ok(ChunkUpload::NotNeeded);
             }
-            let mut known = self.known();
-            let blob = known.blobs.entry(key).or_default();
-            blob.uploading = blob.found.is_none().then_some(copy);
+            let mut cache = self.cache();
+            let blob = cache.blobs.entry(key).or_default();
+            blob.uploading = blob.listed.is_none().then_some(copy);
         }
 
         let client = self.client().await?;
         let name = copy.name(Area::Blobs, index);
         let address = client.sign_put(&name, checksum).await?;
-        Ok(address.map_or(PieceUpload::Unsigned, PieceUpload::SendTo))
+        Ok(address.map_or(ChunkUpload::Unsigned, ChunkUpload::SendTo))
     }
 }
 

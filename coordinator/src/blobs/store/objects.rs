@@ -1,4 +1,4 @@
-//! The names of objects, and which objects make up a blob. No I/O.
+//! The names of objects in the object store, and which objects make up a blob. No I/O.
 //!
 //! Each upload writes a copy of its own, as objects named `DIGEST.UPLOAD.BYTES.INDEX`. A name is
 //! never used again, so a late write or deletion cannot harm a later upload of the same blob.
@@ -6,17 +6,18 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::Digest;
-use bonfire_proto::blobs::signed::{piece_count, piece_range};
+use bonfire_proto::blobs::signed::{store_chunk_count, store_chunk_range};
 
 /// Suffix for a chunk of a copy whose content did not match its digest.
 pub(super) const DAMAGED: &str = ".damaged";
 
-/// A folder of the store.
+/// A folder of the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Area {
     /// Blobs that the log refers to.
     Blobs,
-    /// Files that programs have logged, to which the database of runs refers.
+    /// Artifacts of MLflow runs and files of registered models. The database of runs refers to
+    /// them.
     Files,
 }
 
@@ -55,7 +56,7 @@ impl BlobCopy {
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Object {
-    /// Relative to the prefix of the fleet.
+    /// Relative to the fleet's path in the bucket.
     pub(super) name: String,
     pub(super) bytes: u64,
     /// Milliseconds since 1970.
@@ -67,13 +68,19 @@ pub(super) struct Object {
 struct CopyObjects {
     area: Area,
     copy: BlobCopy,
-    /// The index of each object, and whether the object is set aside as damaged. Names would take
-    /// twenty times the memory.
-    objects: Vec<(u32, bool)>,
+    chunks: Vec<ChunkObject>,
     /// Number of chunks that have the right size and are not set aside as damaged.
     usable: u64,
     /// Modification time of the newest object.
     modified: i64,
+}
+
+/// One object of a copy. Its name is not stored, because names would take twenty times the memory.
+#[derive(Debug)]
+struct ChunkObject {
+    index: u32,
+    /// The object is set aside as damaged.
+    is_damaged: bool,
 }
 
 /// All copies of a blob, including incomplete copies.
@@ -84,37 +91,39 @@ impl Copies {
     /// Groups the objects of an area by blob. Objects whose names do not fit the scheme are left
     /// out, so they are never deleted.
     pub(super) fn by_digest(area: Area, objects: Vec<Object>) -> BTreeMap<Digest, Copies> {
-        let mut all = BTreeMap::new();
-        Copies::add(&mut all, area, objects);
-        all
+        let mut by_digest = BTreeMap::new();
+        Copies::add(&mut by_digest, area, objects);
+        by_digest
     }
 
     /// Like [`Copies::by_digest`], for a page of a listing.
-    pub(super) fn add(all: &mut BTreeMap<Digest, Copies>, area: Area, objects: Vec<Object>) {
+    pub(super) fn add(by_digest: &mut BTreeMap<Digest, Copies>, area: Area, objects: Vec<Object>) {
         for object in objects {
             let Some((copy, index)) = parse(area, &object.name) else {
                 continue;
             };
-            let copies = &mut all.entry(copy.digest).or_default().0;
-            let known = copies.iter().position(|pieces| pieces.copy == copy);
-            let position = known.unwrap_or(copies.len());
-            if known.is_none() {
+            let copies = &mut by_digest.entry(copy.digest).or_default().0;
+            let existing = copies.iter().position(|stored| stored.copy == copy);
+            let position = existing.unwrap_or(copies.len());
+            if existing.is_none() {
                 copies.reserve_exact(1);
                 copies.push(CopyObjects {
                     area,
                     copy,
-                    objects: Vec::new(),
+                    chunks: Vec::new(),
                     usable: 0,
                     modified: 0,
                 });
             }
 
-            let pieces = &mut copies[position];
-            let range = piece_range(copy.bytes, index.into());
+            let stored = &mut copies[position];
+            let range = store_chunk_range(copy.bytes, index.into());
             let is_damaged = object.name.ends_with(DAMAGED);
-            pieces.usable += u64::from(object.bytes == range.end - range.start && !is_damaged);
-            pieces.modified = pieces.modified.max(object.modified);
-            pieces.objects.push((index, is_damaged));
+            if object.bytes == range.end - range.start && !is_damaged {
+                stored.usable += 1;
+            }
+            stored.modified = stored.modified.max(object.modified);
+            stored.chunks.push(ChunkObject { index, is_damaged });
         }
     }
 
@@ -128,10 +137,10 @@ impl Copies {
         let complete = self
             .0
             .iter()
-            .filter(|pieces| {
-                pieces.usable == piece_count(pieces.copy.bytes) && pieces.modified <= time
+            .filter(|stored| {
+                stored.usable == store_chunk_count(stored.copy.bytes) && stored.modified <= time
             })
-            .map(|pieces| (pieces.modified, pieces.copy));
+            .map(|stored| (stored.modified, stored.copy));
         let preferred = match area {
             // The oldest copy, so that a URL that was signed earlier cannot replace a finished
             // blob.
@@ -145,26 +154,27 @@ impl Copies {
 
     /// Whether nothing was written after this time.
     pub(super) fn is_older(&self, time: i64) -> bool {
-        self.0.iter().all(|pieces| pieces.modified <= time)
+        self.0.iter().all(|stored| stored.modified <= time)
     }
 
     pub(super) fn into_names(self) -> impl Iterator<Item = String> {
-        self.0.into_iter().flat_map(|pieces| {
-            let area = pieces.area;
-            let copy = pieces.copy;
-            pieces.objects.into_iter().map(move |(index, is_damaged)| {
-                copy.name(area, index.into()) + if is_damaged { DAMAGED } else { "" }
+        self.0.into_iter().flat_map(|stored| {
+            let area = stored.area;
+            let copy = stored.copy;
+            stored.chunks.into_iter().map(move |chunk| {
+                let suffix = if chunk.is_damaged { DAMAGED } else { "" };
+                copy.name(area, chunk.index.into()) + suffix
             })
         })
     }
 
-    /// The objects that a blob in use does not need: duplicates and abandoned uploads from before
-    /// `time`. One complete copy from before `time` stays. If there is no such copy, all objects
-    /// stay.
+    /// For a blob that is in use: the objects of duplicates and abandoned uploads from before
+    /// `time`. One complete copy from before `time` is left out. If there is no such copy, nothing
+    /// is returned.
     pub(super) fn into_surplus(mut self, area: Area, time: i64) -> impl Iterator<Item = String> {
-        let kept = self.preferred(area, time);
-        self.0.retain(|pieces| {
-            pieces.modified <= time && kept.is_some_and(|kept| kept != pieces.copy)
+        let preferred = self.preferred(area, time);
+        self.0.retain(|stored| {
+            stored.modified <= time && preferred.is_some_and(|preferred| preferred != stored.copy)
         });
         self.into_names()
     }
@@ -179,13 +189,13 @@ fn parse(area: Area, name: &str) -> Option<(BlobCopy, u32)> {
         bytes: parts.next()?.parse().ok()?,
     };
     let index: u32 = parts.next()?.parse().ok()?;
-    let is_piece = u64::from(index) < piece_count(copy.bytes);
-    (is_piece && copy.name(area, index.into()) == name).then_some((copy, index))
+    let is_valid_index = u64::from(index) < store_chunk_count(copy.bytes);
+    (is_valid_index && copy.name(area, index.into()) == name).then_some((copy, index))
 }
 
 #[cfg(test)]
 mod tests {
-    use bonfire_proto::blobs::signed::PIECE_BYTES;
+    use bonfire_proto::blobs::signed::STORE_CHUNK_BYTES;
 
     use super::*;
 
@@ -197,13 +207,13 @@ mod tests {
         }
     }
 
-    fn pieces(copy: BlobCopy, modified: i64) -> Vec<Object> {
+    fn stored(copy: BlobCopy, modified: i64) -> Vec<Object> {
         let piece = |index| Object {
             name: copy.name(Area::Blobs, index),
-            bytes: piece_range(copy.bytes, index).count() as u64,
+            bytes: store_chunk_range(copy.bytes, index).count() as u64,
             modified,
         };
-        (0..piece_count(copy.bytes)).map(piece).collect()
+        (0..store_chunk_count(copy.bytes)).map(piece).collect()
     }
 
     fn copies(objects: &[&[Object]]) -> Copies {
@@ -213,14 +223,14 @@ mod tests {
 
     #[test]
     fn a_copy_is_complete_with_all_its_own_pieces() {
-        for bytes in [0, 5, PIECE_BYTES, 6 << 30] {
-            let all = pieces(copy(1, bytes), 0);
+        for bytes in [0, 5, STORE_CHUNK_BYTES, 6 << 30] {
+            let all = stored(copy(1, bytes), 0);
             assert_eq!(copies(&[&all]).complete(Area::Blobs), Some(copy(1, bytes)));
             assert_eq!(copies(&[&all[1..]]).complete(Area::Blobs), None);
         }
-        let bytes = PIECE_BYTES + 1;
-        let one = pieces(copy(1, bytes), 0);
-        let other = pieces(copy(2, bytes), 0);
+        let bytes = STORE_CHUNK_BYTES + 1;
+        let one = stored(copy(1, bytes), 0);
+        let other = stored(copy(2, bytes), 0);
         assert_eq!(
             copies(&[&one[..1], &other[1..]]).complete(Area::Blobs),
             None
@@ -229,8 +239,8 @@ mod tests {
 
     #[test]
     fn short_and_damaged_pieces_do_not_count_but_are_deleted() {
-        let mut short = pieces(copy(1, 5), 0);
-        let mut damaged = pieces(copy(2, 5), 0);
+        let mut short = stored(copy(1, 5), 0);
+        let mut damaged = stored(copy(2, 5), 0);
         short[0].bytes = 4;
         damaged[0].name.push_str(DAMAGED);
         let found = copies(&[&short, &damaged]);
@@ -256,8 +266,8 @@ mod tests {
 
     #[test]
     fn an_old_complete_copy_always_stays() {
-        let bytes = PIECE_BYTES + 1;
-        let at = |upload, time| pieces(copy(upload, bytes), time);
+        let bytes = STORE_CHUNK_BYTES + 1;
+        let at = |upload, time| stored(copy(upload, bytes), time);
         let surplus = |objects: &[&[Object]]| {
             copies(objects)
                 .into_surplus(Area::Blobs, 10)

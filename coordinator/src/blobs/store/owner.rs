@@ -1,10 +1,10 @@
-//! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it
-//! does not know.
+//! Makes sure that only one fleet uses a prefix (a path in an object store), because a fleet
+//! deletes all blobs there that it does not know.
 //!
 //! The data directory has a [`Record`] with a random id, and the prefix has a [`Marker`] with the
-//! same id. The leader regularly writes a new stamp into the marker. So a copy of the data
-//! directory is refused, too, if the original is running or has advanced since the copy (decision
-//! 0032).
+//! same id. A copy of the data directory has this id, too. So the leader also regularly writes a
+//! new random number, a stamp, into the marker. A copy is then refused if the original is running
+//! or has advanced since the copy was made (decision 0032).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,7 +17,7 @@ use object_store::UpdateVersion;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, PROBE};
-use super::lease::SILENCE;
+use super::lease::LEASE_TIMEOUT;
 use super::objects::{Area, Object};
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::{DataDir, has_log, io_error, require_store_support, write_private};
@@ -132,17 +132,17 @@ impl Marker {
         Ok(Some(Marker { version, ..marker }))
     }
 
-    /// Replaces the marker that was read as `before`, or claims an empty prefix. Returns false if
+    /// Replaces the marker that was read as `previous`, or claims an empty prefix. Returns false if
     /// somebody else has written first.
     pub(super) async fn replace(
         &self,
         client: &Client,
-        before: Option<&Marker>,
+        previous: Option<&Marker>,
     ) -> Result<bool, StoreFault> {
-        if before.is_none() {
+        if previous.is_none() {
             check_unused(client).await?;
         }
-        let version = before.and_then(|before| before.version.clone());
+        let version = previous.and_then(|previous| previous.version.clone());
         client.replace(MARKER, self.encode()?, version).await
     }
 
@@ -159,8 +159,8 @@ impl Marker {
         version.is_some_and(|version| version != "null")
     }
 
-    /// Asks a quiet leader to write the marker at its next check, so that an unchanged marker
-    /// proves that the leader has stopped.
+    /// Asks a quiet leader (see `is_quiet`) to write the marker at its next check. If the marker
+    /// then stays unchanged, the leader has stopped.
     pub(super) async fn ask_leader(&self, client: &Client) -> Result<(), StoreFault> {
         if self.is_quiet {
             let asking = Marker {
@@ -250,18 +250,24 @@ async fn check_unused(client: &Client) -> Result<(), StoreFault> {
     }
 }
 
-/// The store of an open data directory. Cheap to clone.
+/// Connects an open data directory to its object store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Attachment {
     pub(super) data: PathBuf,
     /// See `DataDir::lock_id`.
     pub(super) lock: Option<String>,
-    /// The marker of a leader elsewhere that was not shut down, and when that marker was first
-    /// read.
-    watched: Arc<Mutex<Option<(Marker, Instant)>>>,
+    /// The marker of a previous leader that was not shut down, as it was first read. If the marker
+    /// changes, that leader still runs.
+    watched: Arc<Mutex<Option<WatchedMarker>>>,
     record: Arc<Mutex<Record>>,
-    /// `None` in a command that may not need the store, and then needs no credentials.
+    /// `None` in a CLI command that may not need the object store, so that the command works
+    /// without credentials.
     pub(super) client: Option<Client>,
+}
+
+struct WatchedMarker {
+    marker: Marker,
+    read_at: Instant,
 }
 
 impl Attachment {
@@ -298,34 +304,34 @@ impl Attachment {
         };
 
         if !config.for_command || config.store.is_some() {
-            let opened = Client::open(&record.address).await?;
+            let client = Client::open(&record.address).await?;
             // A joining coordinator gets the id of the owner from the other coordinators.
             let is_joining = !config.join.is_empty() && !has_log(data);
-            let is_known = stored.as_ref() == Some(&record);
+            let is_unchanged = stored.as_ref() == Some(&record);
             // In a group, the election shows that the previous leader has ended.
             let is_elected = is_joining || (has_others(data) && !config.anew);
-            let mut checked = check(&opened, &record, stored.as_ref(), is_joining).await;
+            let mut checked = check_prefix(&client, &record, stored.as_ref(), is_joining).await;
             if checked.is_ok() && !is_elected {
-                checked = attachment.wait_for_previous(&opened).await;
+                checked = attachment.wait_for_previous_leader(&client).await;
             }
 
             match checked {
-                Err(error) if is_known && error.kind == FaultKind::Unavailable => {
+                Err(error) if is_unchanged && error.kind == FaultKind::Unavailable => {
                     tracing::warn!(%error, "starting without the store");
                 }
                 checked => checked?,
             }
 
-            if !is_known {
+            if !is_unchanged {
                 record.write(data)?;
             }
-            attachment.client = Some(opened);
+            attachment.client = Some(client);
         }
 
         Ok(Some(attachment))
     }
 
-    async fn wait_for_previous(&self, client: &Client) -> Result<(), StoreFault> {
+    async fn wait_for_previous_leader(&self, client: &Client) -> Result<(), StoreFault> {
         while let Some(marker) = Marker::read(client).await? {
             if self.has_ended(client, &marker).await? {
                 break;
@@ -335,8 +341,8 @@ impl Attachment {
         Ok(())
     }
 
-    /// Whether a leader in another directory, or before a restart of this machine, wrote the marker
-    /// and was not shut down.
+    /// Whether the marker's writer was not shut down, and ran in another directory or before this
+    /// machine's last restart.
     pub(super) fn is_from_elsewhere(&self, marker: &Marker) -> bool {
         marker.running.is_some() && (self.lock.is_none() || marker.lock != self.lock)
     }
@@ -357,21 +363,23 @@ impl Attachment {
 
         marker.ask_leader(client).await?;
         let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
-        let (first, since) = watched.get_or_insert_with(|| {
-            let seconds = SILENCE.as_secs();
+        let first = watched.get_or_insert_with(|| {
+            let seconds = LEASE_TIMEOUT.as_secs();
             tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
-            (marker.clone(), Instant::now())
+            WatchedMarker { marker: marker.clone(), read_at: Instant::now() }
         });
-        if marker.is_renewed_since(first) {
+        if marker.is_renewed_since(&first.marker) {
             Err(still_runs(&self.record().address))
         } else {
-            Ok(since.elapsed() >= SILENCE)
+            Ok(first.read_at.elapsed() >= LEASE_TIMEOUT)
         }
     }
 
     pub(crate) fn record(&self) -> Record {
-        let record = self.record.lock();
-        record.unwrap_or_else(PoisonError::into_inner).clone()
+        self.record
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(crate) fn set_record(&self, record: Record) -> Result<(), StartError> {
@@ -382,21 +390,21 @@ impl Attachment {
 }
 
 /// Checks the owner of the prefix, and the permissions. `stored` is the record from the last start.
-async fn check(
+async fn check_prefix(
     client: &Client,
     record: &Record,
     stored: Option<&Record>,
     is_joining: bool,
 ) -> Result<(), StoreFault> {
-    let before = stored.filter(|stored| stored.address != record.address);
-    match (Marker::read(client).await?, before) {
+    let previous = stored.filter(|stored| stored.address != record.address);
+    match (Marker::read(client).await?, previous) {
         _ if is_joining => {}
         // Another address is accepted if the objects were copied there.
         (Some(marker), _) => marker.check_owner(record)?,
-        (None, Some(before)) => {
+        (None, Some(previous)) => {
             return Err(not_ours(format!(
                 "this fleet keeps its files in {}, not in {}; {HOW_TO_MOVE}",
-                before.address, record.address
+                previous.address, record.address
             )));
         }
         (None, None) if stored.is_none() => check_unused(client).await?,

@@ -1,4 +1,4 @@
-//! Checks whether this coordinator, leader or not, reaches the store.
+//! Checks whether this coordinator, leader or not, reaches the object store.
 
 use std::time::Duration;
 

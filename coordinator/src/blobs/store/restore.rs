@@ -1,5 +1,6 @@
-//! Connects a restored data directory to a store: takes over the prefix of its backup, or copies
-//! its blobs to another one.
+//! Connects a restored data directory to an object store. The directory either takes over the
+//! prefix (the path in a bucket) that the backed-up fleet used, or copies the blobs to another
+//! prefix. An object in each prefix, the marker, names the data directory that owns it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,9 +10,9 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_store::LocalBlobs;
 
 use super::client::Client;
-use super::lease::SILENCE;
+use super::lease::LEASE_TIMEOUT;
 use super::owner::{Marker, Record, no_marker, not_ours, other_fleet, still_runs};
-use super::retained_blobs::{self, Kept};
+use super::retained_blobs::{self, RetainedBlobs};
 use super::{Access, Area, FaultKind, Store, StoreFault, in_parallel};
 use crate::blobs::references::References;
 use crate::config::data_dir::{DataDir, TOKEN, read_token};
@@ -32,14 +33,14 @@ pub(crate) struct RestoredStore {
     pub(crate) copied: u64,
     /// Blobs that the backup names, but that are gone or damaged.
     pub(crate) missing: References,
-    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to the
-    /// target store.
+    /// Blobs that the backup's object store has lost, but that the target has from an earlier
+    /// restore.
     pub(crate) only_in_target: References,
     /// Why the store of the backup could not be read, although it was needed.
     pub(crate) unreadable: Option<StoreFault>,
 }
 
-type Name = (Area, Digest);
+type BlobKey = (Area, Digest);
 
 /// Where the blobs of a backup are.
 #[derive(Clone)]
@@ -67,15 +68,15 @@ pub(crate) async fn restore_store(
     mut progress: impl FnMut(&'static str, u64, u64),
 ) -> Result<Option<RestoredStore>, StartError> {
     let data = dir.path();
-    let before = Record::read(data)?;
-    let old_address = before.as_ref().map(|record| record.address.as_str());
+    let old_record = Record::read(data)?;
+    let old_address = old_record.as_ref().map(|record| record.address.as_str());
     let Some(address) = target.or(old_address) else {
         return Ok(None);
     };
 
     let mut record = Record::new(address, &read_token(&data.join(TOKEN))?)?;
-    if let Some(before) = &before {
-        record.fleet.clone_from(&before.fleet);
+    if let Some(old_record) = &old_record {
+        record.fleet.clone_from(&old_record.fleet);
     }
 
     let client = Client::open(address).await?;
@@ -95,21 +96,23 @@ pub(crate) async fn restore_store(
     client.check_rights().await?;
 
     let store = Store::new(Access::Offline(client.clone()));
-    let mut kept = Kept::read(&client, u64::MAX, &retained_blobs::Lists::new()).await?;
-    let earlier = kept.take_until(retained_blobs::time_of_backup(data));
-    let named: BTreeSet<Name> = references.storable().collect();
-    let (mut needed, newer) = compare(&store, named.clone(), &earlier).await?;
-    if target.is_none() && newer > 0 {
+    let mut retained =
+        RetainedBlobs::read(&client, u64::MAX, &retained_blobs::Lists::new()).await?;
+    let earlier_backups = retained.take_until(retained_blobs::time_of_backup(data));
+    let referenced: BTreeSet<BlobKey> = references.storable().collect();
+    let (mut to_copy, unknown_count) =
+        find_missing_and_unknown(&store, referenced.clone(), &earlier_backups).await?;
+    if target.is_none() && unknown_count > 0 {
         return Err(not_ours(format!(
-            "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
+            "the store {address} has {unknown_count} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
         )).into());
     }
 
-    // Whether a tool such as rclone has copied the prefix, with or without its marker. The marker
-    // of an earlier restore has another owner.
-    let is_copy = match (&marker, &before) {
-        (Some(marker), Some(before)) => marker.owner == before.owner,
-        (None, Some(_)) => needed.len() < named.len(),
+    // Whether a tool such as rclone has copied the prefix, with or without its marker. A prefix
+    // that an earlier restore has filled does not count: its marker has another owner.
+    let is_copied_prefix = match (&marker, &old_record) {
+        (Some(marker), Some(old_record)) => marker.owner == old_record.owner,
+        (None, Some(_)) => to_copy.len() < referenced.len(),
         (_, None) => false,
     };
     let mut restored = RestoredStore {
@@ -117,57 +120,57 @@ pub(crate) async fn restore_store(
         ..RestoredStore::default()
     };
 
-    // `gone` has the blobs that the source lacks.
-    let (source, gone) = match old_address {
+    // `lost` has the blobs that the source lacks.
+    let (source, lost) = match old_address {
         None => {
             let blobs = LocalBlobs::open(&dir.blobs())?;
             let files = LocalBlobs::open(&dir.runs().join(FILES))?;
             (Source::Disk { blobs, files }, BTreeSet::new())
         }
-        Some(old) if old == address || (is_copy && needed.is_empty()) => {
-            (Source::Store(store.clone()), needed.clone())
+        Some(old) if old == address || (is_copied_prefix && to_copy.is_empty()) => {
+            (Source::Store(store.clone()), to_copy.clone())
         }
-        Some(old) => match open_source(old, &named).await {
-            Ok((from, gone)) => (Source::Store(from), gone),
+        Some(old) => match open_source(old, &referenced).await {
+            Ok((from, lost)) => (Source::Store(from), lost),
             // The bucket of the backup may be the thing that was lost, so the restore continues.
             Err(fault) => {
                 restored.unreadable = Some(fault);
-                (Source::Store(store.clone()), needed.clone())
+                (Source::Store(store.clone()), to_copy.clone())
             }
         },
     };
 
-    for (area, digest) in gone {
-        if needed.remove(&(area, digest)) {
+    for (area, digest) in lost {
+        if to_copy.remove(&(area, digest)) {
             restored.missing.insert(area, digest);
-        } else if !is_copy {
-            // A restore drill into the prefix of the previous drill must not hide that the fleet
-            // has lost this blob.
+        } else if !is_copied_prefix {
+            // The target may have this blob from an earlier test restore. That must not hide that
+            // the fleet's own object store has lost it.
             restored.only_in_target.insert(area, digest);
         }
     }
 
-    let own = Marker::new(&record, (0, 0), None);
-    if newer > 0 && (is_copy || old_address == Some(address)) {
-        retained_blobs::keep_unknown(&client, references).await?;
+    let new_marker = Marker::new(&record, (0, 0), None);
+    if unknown_count > 0 && (is_copied_prefix || old_address == Some(address)) {
+        retained_blobs::retain_unknown(&client, references).await?;
     }
-    let is_taken = match marker {
-        None if is_copy => own.create(&client).await?,
-        marker => own.replace(&client, marker.as_ref()).await?,
+    let is_claimed = match marker {
+        None if is_copied_prefix => new_marker.create(&client).await?,
+        marker => new_marker.replace(&client, marker.as_ref()).await?,
     };
-    if !is_taken {
+    if !is_claimed {
         return Err(still_runs(address).into());
     }
 
     if old_address != Some(address) {
-        // The backup's list, which usually exists, retains blobs in the old store, so it does not
-        // belong in the new store.
+        // The backup's list of retained blobs is meant for the old object store, and must not be
+        // published to the new one. Errors are ignored, because not every backup has a list.
         let _ = std::fs::remove_dir_all(data.join(retained_blobs::FOLDER));
     }
 
-    let total = needed.len() as u64;
+    let total = to_copy.len() as u64;
     let mut done = 0;
-    let copy = |name| copy_patiently(source.clone(), store.clone(), name);
+    let copy = |key| copy_with_retries(source.clone(), store.clone(), key);
     let count = |((area, digest), is_copied)| {
         if is_copied {
             restored.copied += 1;
@@ -178,7 +181,7 @@ pub(crate) async fn restore_store(
         progress("copying files to the store", done, total);
     };
     in_parallel(
-        needed.into_iter().collect::<Vec<_>>(),
+        to_copy.into_iter().collect::<Vec<_>>(),
         COPIES_MAX,
         copy,
         count,
@@ -205,20 +208,21 @@ pub(crate) async fn restore_store(
 pub(crate) async fn lost_in_store(
     address: &str,
     references: &References,
-) -> Result<impl Iterator<Item = Name> + use<>, StoreFault> {
-    let (_, gone) = open_source(address, &references.storable().collect()).await?;
-    Ok(gone.into_iter())
+) -> Result<impl Iterator<Item = BlobKey> + use<>, StoreFault> {
+    let (_, lost) = open_source(address, &references.storable().collect()).await?;
+    Ok(lost.into_iter())
 }
 
-/// Opens the store of the backup for reading. Also returns the blobs in `named` that the store
+/// Opens the store of the backup for reading. Also returns the blobs in `referenced` that the store
 /// lacks.
 async fn open_source(
     address: &str,
-    named: &BTreeSet<Name>,
-) -> Result<(Store, BTreeSet<Name>), StoreFault> {
+    referenced: &BTreeSet<BlobKey>,
+) -> Result<(Store, BTreeSet<BlobKey>), StoreFault> {
     let store = Store::new(Access::Offline(Client::open(address).await?));
-    let (gone, _) = compare(&store, named.clone(), &Kept::default()).await?;
-    Ok((store, gone))
+    let (lost, _) =
+        find_missing_and_unknown(&store, referenced.clone(), &RetainedBlobs::default()).await?;
+    Ok((store, lost))
 }
 
 /// Refuses a prefix whose fleet still runs. If the fleet was not shut down, only a timeout shows
@@ -228,61 +232,67 @@ async fn wait_until_stopped(
     marker: &mut Marker,
     progress: &mut impl FnMut(&'static str, u64, u64),
 ) -> Result<(), StoreFault> {
-    let seconds = marker.running.map_or(0, |_| SILENCE.as_secs());
+    let seconds = marker.running.map_or(0, |_| LEASE_TIMEOUT.as_secs());
     marker.ask_leader(client).await?;
     for second in 0..seconds {
         progress("checking that the fleet has ended", second, seconds);
         tokio::time::sleep(Duration::from_secs(1)).await;
         match Marker::read(client).await? {
-            Some(now) if now.running.is_none() => {
-                *marker = now;
+            Some(current) if current.running.is_none() => {
+                *marker = current;
                 break;
             }
-            Some(now) if now.is_renewed_since(marker) => return Err(still_runs(&client.address)),
-            Some(now) => *marker = now,
+            Some(current) if current.is_renewed_since(marker) => {
+                return Err(still_runs(&client.address));
+            }
+            Some(current) => *marker = current,
             None => {}
         }
     }
     Ok(())
 }
 
-/// Returns the blobs in `named` that a store lacks, and the number of other blobs in the store, not
-/// counting the blobs that earlier backups retain.
-async fn compare(
+/// Returns the blobs in `referenced` that the object store lacks, and the number of unknown blobs.
+/// A stored blob is unknown if it is neither in `referenced` nor retained by an earlier backup.
+async fn find_missing_and_unknown(
     store: &Store,
-    mut named: BTreeSet<Name>,
-    earlier: &Kept,
-) -> Result<(BTreeSet<Name>, u64), StoreFault> {
-    let mut others = 0;
+    mut referenced: BTreeSet<BlobKey>,
+    earlier_backups: &RetainedBlobs,
+) -> Result<(BTreeSet<BlobKey>, u64), StoreFault> {
+    let mut unknown_count = 0;
     for area in Area::ALL {
         for (digest, copies) in store.list(area).await? {
             if copies.complete(area).is_some()
-                && !named.remove(&(area, digest))
-                && !earlier.has(area, &digest)
+                && !referenced.remove(&(area, digest))
+                && !earlier_backups.has(area, &digest)
             {
-                others += 1;
+                unknown_count += 1;
             }
         }
     }
-    Ok((named, others))
+    Ok((referenced, unknown_count))
 }
 
-/// Copies a blob, and retries during an outage. Returns the name, and whether the source had an
-/// intact copy.
-async fn copy_patiently(source: Source, to: Store, name: Name) -> Result<(Name, bool), StoreFault> {
-    let began = Instant::now();
+/// Copies a blob, and retries during an outage. Returns `key`, and whether the source had an intact
+/// copy.
+async fn copy_with_retries(
+    source: Source,
+    to: Store,
+    key: BlobKey,
+) -> Result<(BlobKey, bool), StoreFault> {
+    let start = Instant::now();
     loop {
-        match copy(&source, &to, name).await {
-            Err(fault) if fault.kind == FaultKind::Damaged => return Ok((name, false)),
-            Err(fault) if fault.kind == FaultKind::Unavailable && began.elapsed() < OUTAGE_MAX => {
+        match copy(&source, &to, key).await {
+            Err(fault) if fault.kind == FaultKind::Damaged => return Ok((key, false)),
+            Err(fault) if fault.kind == FaultKind::Unavailable && start.elapsed() < OUTAGE_MAX => {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            result => return result.map(|is_copied| (name, is_copied)),
+            result => return result.map(|is_copied| (key, is_copied)),
         }
     }
 }
 
-async fn copy(source: &Source, to: &Store, (area, digest): Name) -> Result<bool, StoreFault> {
+async fn copy(source: &Source, to: &Store, (area, digest): BlobKey) -> Result<bool, StoreFault> {
     match source {
         Source::Disk { blobs, files } => {
             let local = if area == Area::Blobs { blobs } else { files };

@@ -1,5 +1,5 @@
-//! Lists of blobs that stay in the store for a time because a backup refers to them, although the
-//! fleet may not need them.
+//! Lists of blobs that stay in the object store for a time because a backup refers to them,
+//! although the fleet may not need them.
 //!
 //! A list is the object `backups/MILLISECONDS.RANDOM`. While a backup is in progress, an object
 //! with the suffix `.begun` retains all blobs. `coordinator backup` needs no credentials: the
@@ -23,7 +23,7 @@ use crate::config::error::StartError;
 
 /// The folder with the lists, in a store and in a data directory.
 pub(crate) const FOLDER: &str = "backups";
-const BEGUN: &str = ".begun";
+const BEGUN_SUFFIX: &str = ".begun";
 /// A backup that has written no list after this time is assumed to have been killed.
 const BEGUN_MS_MAX: u64 = 3_600_000;
 const PUBLISH_PAUSE: Duration = Duration::from_millis(250);
@@ -33,9 +33,9 @@ pub(super) type Lists = BTreeMap<String, Arc<References>>;
 
 /// The blobs that backups currently protect from deletion.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct RetainedBlobs {
     /// A backup is being made, so everything must stay.
-    pub(super) is_all: bool,
+    pub(super) retains_all: bool,
     pub(super) lists: Lists,
     /// Names of the list objects that have expired.
     pub(super) expired: Vec<String>,
@@ -48,8 +48,11 @@ pub(crate) fn new_name() -> io::Result<String> {
 }
 
 /// When a list was made, in milliseconds since 1970. `None` for other names.
-fn time_of(name: &str) -> Option<u64> {
-    let (time, random) = name.strip_suffix(BEGUN).unwrap_or(name).split_once('.')?;
+fn creation_time(name: &str) -> Option<u64> {
+    let (time, random) = name
+        .strip_suffix(BEGUN_SUFFIX)
+        .unwrap_or(name)
+        .split_once('.')?;
     u64::from_str_radix(random, 16).ok()?;
     time.parse().ok()
 }
@@ -62,7 +65,10 @@ pub(crate) fn write(data: &Path, name: &str, list: Option<&References>) -> Resul
     if let Ok(opened) = std::fs::File::open(&folder) {
         give_to_owner(&opened, &folder);
     }
-    let path = folder.join(format!("{name}{}", if list.is_some() { "" } else { BEGUN }));
+    let path = folder.join(format!(
+        "{name}{}",
+        if list.is_some() { "" } else { BEGUN_SUFFIX }
+    ));
     let text = serde_json::to_vec(&list).map_err(|e| io_error(&path, e.into()))?;
     write_private(&path, &text)
 }
@@ -77,15 +83,21 @@ pub(crate) fn pending(data: &Path) -> io::Result<BTreeSet<String>> {
     for entry in entries {
         let name = entry?.file_name().to_string_lossy().into_owned();
         // Files that are still being written end with `.new`.
-        names.extend(time_of(&name).map(|_| name.clone()));
+        if creation_time(&name).is_some() {
+            names.insert(name);
+        }
     }
     Ok(names)
 }
 
-/// When the backup was made from which a directory was unpacked. 0 for backups of earlier versions.
+/// The time of the backup that was unpacked into `data`. 0 for backups of earlier versions.
 pub(super) fn time_of_backup(data: &Path) -> u64 {
     let names = pending(data).unwrap_or_default();
-    names.iter().filter_map(|n| time_of(n)).max().unwrap_or(0)
+    names
+        .iter()
+        .filter_map(|n| creation_time(n))
+        .max()
+        .unwrap_or(0)
 }
 
 /// Moves the lists of a data directory to the store.
@@ -117,9 +129,9 @@ pub(crate) async fn publish_regularly(attachment: Option<Attachment>) {
     }
 }
 
-/// Retains the complete blobs of a store that are not in `known`. The previous owner of the prefix
-/// may have acknowledged these blobs.
-pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<(), StoreFault> {
+/// Retains the complete blobs in the object store that are not in `known`. The data directory that
+/// owned the object store before may have acknowledged these blobs.
+pub(super) async fn retain_unknown(client: &Client, known: &References) -> Result<(), StoreFault> {
     let mut unknown = References::default();
     for area in Area::ALL {
         for (digest, copies) in client.list_copies(area).await? {
@@ -137,31 +149,31 @@ pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<
     client.put(&format!("{FOLDER}/{name}"), text.into()).await
 }
 
-impl Kept {
+impl RetainedBlobs {
     /// Reads the lists of a store that are younger than `keep_ms`. Lists in `cached` are not
     /// downloaded again.
     pub(super) async fn read(
         client: &Client,
         keep_ms: u64,
         cached: &Lists,
-    ) -> Result<Kept, StoreFault> {
+    ) -> Result<RetainedBlobs, StoreFault> {
         let objects = client.list(&format!("{FOLDER}/")).await?;
         let names: BTreeSet<String> = objects.into_iter().map(|object| object.name).collect();
         let now = system_time().0;
-        let mut kept = Kept::default();
+        let mut retained = RetainedBlobs::default();
 
         for name in &names {
-            let Some(time) = time_of(&name[FOLDER.len() + 1..]) else {
+            let Some(time) = creation_time(&name[FOLDER.len() + 1..]) else {
                 continue;
             };
             let age_ms = now.saturating_sub(time);
-            match (name.strip_suffix(BEGUN), cached.get(name)) {
-                _ if age_ms >= keep_ms => kept.expired.push(name.clone()),
+            match (name.strip_suffix(BEGUN_SUFFIX), cached.get(name)) {
+                _ if age_ms >= keep_ms => retained.expired.push(name.clone()),
                 (Some(list), _) if names.contains(list) || age_ms >= BEGUN_MS_MAX => {
-                    kept.expired.push(name.clone());
+                    retained.expired.push(name.clone());
                 }
-                (Some(_), _) => kept.is_all = true,
-                (None, Some(list)) => drop(kept.lists.insert(name.clone(), list.clone())),
+                (Some(_), _) => retained.retains_all = true,
+                (None, Some(list)) => drop(retained.lists.insert(name.clone(), list.clone())),
                 (None, None) => {
                     let Some(text) = client.get(name).await? else {
                         continue;
@@ -172,62 +184,64 @@ impl Kept {
                             "{address}/{name} is damaged ({error}), so nothing is deleted: remove this object"
                         ))
                     })?;
-                    kept.lists.insert(name.clone(), Arc::new(list));
+                    retained.lists.insert(name.clone(), Arc::new(list));
                 }
             }
         }
 
-        Ok(kept)
+        Ok(retained)
     }
 
     pub(super) fn has(&self, area: Area, digest: &Digest) -> bool {
-        self.is_all || self.lists.values().any(|list| list.has(area, digest))
+        self.retains_all || self.lists.values().any(|list| list.has(area, digest))
     }
 
     /// Removes the lists that were made up to a time, and returns them.
-    pub(super) fn take_until(&mut self, time: u64) -> Kept {
-        let is_old = |name: &String| time_of(&name[FOLDER.len() + 1..]) <= Some(time);
-        let all = std::mem::take(&mut self.lists).into_iter();
-        let (lists, newer) = all.partition(|(name, _)| is_old(name));
+    pub(super) fn take_until(&mut self, time: u64) -> RetainedBlobs {
+        let is_old = |name: &String| creation_time(&name[FOLDER.len() + 1..]) <= Some(time);
+        let (lists, newer) = std::mem::take(&mut self.lists)
+            .into_iter()
+            .partition(|(name, _)| is_old(name));
         self.lists = newer;
-        Kept {
+        RetainedBlobs {
             lists,
-            ..Kept::default()
+            ..RetainedBlobs::default()
         }
     }
 }
 
 impl Store {
-    /// The blobs that backups retain. Call this after finding that the fleet does not need a blob,
-    /// so that no later backup can refer to the blob.
-    pub(super) async fn kept(&self, users: &BlobUsers) -> Result<Kept, StoreFault> {
+    /// The blobs that backups retain. Call this only after finding that the fleet does not need a
+    /// blob. A backup that begins later then cannot refer to that blob.
+    pub(super) async fn retained(&self, users: &BlobUsers) -> Result<RetainedBlobs, StoreFault> {
         let client = self.client().await?;
         publish(&users.data, client).await?;
-        let cached = self.known().lists.clone();
-        let kept = Kept::read(client, users.backup_keep_ms, &cached).await?;
-        self.known().lists = kept.lists.clone();
-        Ok(kept)
+        let cached = self.cache().lists.clone();
+        let retained = RetainedBlobs::read(client, users.backup_keep_ms, &cached).await?;
+        self.cache().lists = retained.lists.clone();
+        Ok(retained)
     }
 
-    /// The space that backups take. Unless this is a dry run, backups made up to the time `give_up`
-    /// stop retaining their blobs.
+    /// The space that backups take. Unless this is a dry run, backups made up to the time
+    /// `release_until` stop retaining their blobs.
     pub(crate) async fn backup_space(
         &self,
         users: &BlobUsers,
-        give_up: Option<u64>,
+        release_until: Option<u64>,
         is_dry_run: bool,
     ) -> Result<BackupSpace, StoreFault> {
         if !is_dry_run {
             self.allow_writes();
         }
 
-        let mut staying = self.kept(users).await?;
-        staying.is_all = false;
-        if staying.lists.is_empty() {
+        let mut remaining = self.retained(users).await?;
+        remaining.retains_all = false;
+        if remaining.lists.is_empty() {
             return Ok(BackupSpace::default());
         }
 
-        let going = give_up.map_or_else(Kept::default, |time| staying.take_until(time));
+        let released =
+            release_until.map_or_else(RetainedBlobs::default, |time| remaining.take_until(time));
         let cluster = users
             .app
             .snapshot()
@@ -237,27 +251,29 @@ impl Store {
             .await
             .map_err(StoreFault::unavailable)?;
         let mut space = BackupSpace {
-            count: staying.lists.len(),
+            count: remaining.lists.len(),
             ..BackupSpace::default()
         };
 
         for area in Area::ALL {
             for (digest, copies) in self.list(area).await? {
-                let unused = copies.complete(area).filter(|_| !used.has(area, &digest));
-                let bytes = unused.map_or(0, |copy| copy.bytes);
-                if staying.has(area, &digest) {
+                let bytes = match copies.complete(area) {
+                    Some(copy) if !used.has(area, &digest) => copy.bytes,
+                    _ => 0,
+                };
+                if remaining.has(area, &digest) {
                     space.bytes += bytes;
-                } else if going.has(area, &digest) {
+                } else if released.has(area, &digest) {
                     space.freed_bytes += bytes;
                 }
             }
         }
 
         if !is_dry_run {
-            let names = going
+            let names = released
                 .lists
                 .into_keys()
-                .flat_map(|name| [format!("{name}{BEGUN}"), name]);
+                .flat_map(|name| [format!("{name}{BEGUN_SUFFIX}"), name]);
             self.delete(Area::Blobs, &[], names.collect()).await?;
         }
 

@@ -1,8 +1,8 @@
-//! Stamps: random numbers that show whether a data directory continues the history of the prefix,
-//! or is an outdated copy (decision 0032).
+//! Stamps: random numbers that reveal an outdated copy of a data directory (decision 0032).
 //!
-//! The leader stores a new stamp in the database of runs, which all coordinators have, and only
-//! then writes the stamp into the marker.
+//! The leader stores a new stamp in the database of runs, which all coordinators have. Only then
+//! does it write the stamp into the marker, the object that names the object store's owner. So a
+//! data directory that does not know the marker's stamp is outdated.
 
 use bonfire_records::{DataWrite, FeaturesWrite, NewestRow, RunsError, Write};
 use serde_json::{Map, Value, json};
@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use crate::tracking::runs::Runs;
 
 /// The stamps are stored as the row of a feature view whose name no user can choose. Earlier
-/// versions apply this change of the database, so a coordinator that is upgraded after the leader
-/// has the stamps, too.
+/// versions understand writes to feature views. So a coordinator that is upgraded later than the
+/// leader has the stamps, too.
 const VIEW: &str = "/store";
 const FIELD: &str = "stamps";
 /// Older stamps are remembered because, in a store without conditional writes, a delayed write may
@@ -20,14 +20,17 @@ const STAMPS_MAX: usize = 16;
 
 /// The last stamps of this fleet, newest first.
 pub(super) async fn read(runs: &Runs) -> Result<Vec<u64>, RunsError> {
-    let read =
-        runs.read(|db| bonfire_records::features(db, &[VIEW.to_owned()], &[json!(FIELD)], 0.0));
-    let row = read.await?.pop().map(Value::Object).unwrap_or_default();
+    let row = runs
+        .read(|db| bonfire_records::features(db, &[VIEW.to_owned()], &[json!(FIELD)], 0.0))
+        .await?
+        .pop()
+        .map(Value::Object)
+        .unwrap_or_default();
     Ok(serde_json::from_value(row[VIEW][FIELD].clone()).unwrap_or_default())
 }
 
-/// Stores a new stamp. `current`, the stamp in the marker, stays in the list however often writing
-/// the marker fails.
+/// Stores a new stamp. Always keeps `current`, the stamp in the marker, because repeated failures
+/// to write the marker would otherwise push it out of the list.
 pub(super) async fn add(runs: &Runs, new: u64, current: Option<u64>) -> Result<(), RunsError> {
     let others = read(runs)
         .await?
@@ -52,6 +55,7 @@ pub(super) async fn add(runs: &Runs, new: u64, current: Option<u64>) -> Result<(
         rows: vec![row],
         is_end: false,
     };
-    let written = runs.write(Write::Data(DataWrite::Features(write))).await;
-    written.map(drop)
+    runs.write(Write::Data(DataWrite::Features(write)))
+        .await
+        .map(drop)
 }

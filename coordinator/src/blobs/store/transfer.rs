@@ -1,16 +1,16 @@
-//! Blobs whose bytes pass through this process: for browsers, MLflow's client, clients without
-//! signed URLs, and restores. The digests of these blobs are verified.
+//! Reads and writes blobs in the object store through this process, and verifies their digests.
+//! This is for browsers, MLflow's client, clients without signed URLs, and restores.
 
 use std::ops::Range;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_proto::blobs::signed::{PIECE_BYTES, piece_range};
+use bonfire_proto::blobs::signed::{STORE_CHUNK_BYTES, store_chunk_range};
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::client::Chunks;
+use super::client::ByteStream;
 use super::objects::DAMAGED;
 use super::{Area, BlobCopy, FaultKind, Store, StoreFault};
 
@@ -24,9 +24,9 @@ pub(crate) struct BlobCopyWriter {
     store: Store,
     area: Area,
     copy: BlobCopy,
-    /// The index of the chunk whose first bytes are buffered in `piece`.
+    /// The index of the chunk whose first bytes are in `buffer`.
     index: u64,
-    piece: Vec<u8>,
+    buffer: Vec<u8>,
     hash: blake3::Hasher,
     _permit: OwnedSemaphorePermit,
 }
@@ -37,9 +37,9 @@ pub(crate) struct Reader {
     store: Store,
     area: Area,
     copy: BlobCopy,
-    missing: Range<u64>,
+    remaining: Range<u64>,
     /// The rest of the object that is being read.
-    chunks: Option<Chunks>,
+    stream: Option<ByteStream>,
     hash: blake3::Hasher,
 }
 
@@ -60,7 +60,7 @@ impl Store {
                 bytes: blob.bytes,
             },
             index: 0,
-            piece: Vec::new(),
+            buffer: Vec::new(),
             hash: blake3::Hasher::new(),
             _permit: permit.map_err(StoreFault::unavailable)?,
         })
@@ -76,8 +76,11 @@ impl Store {
         let mut writer = self.writer(area, blob).await?;
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            let read = file.read(&mut buffer).await;
-            match read.map_err(StoreFault::unavailable)? {
+            match file
+                .read(&mut buffer)
+                .await
+                .map_err(StoreFault::unavailable)?
+            {
                 0 => return writer.finish().await,
                 count => writer.write(&buffer[..count]).await?,
             }
@@ -98,8 +101,8 @@ impl Store {
             store: self.clone(),
             area,
             copy,
-            missing: range,
-            chunks: None,
+            remaining: range,
+            stream: None,
             hash: blake3::Hasher::new(),
         }
     }
@@ -114,13 +117,13 @@ impl BlobCopyWriter {
         while !bytes.is_empty() {
             // A full chunk is only sent when more bytes follow, so the last chunk waits for
             // `finish`.
-            if self.piece.len() as u64 == PIECE_BYTES {
-                self.send_piece().await?;
+            if self.buffer.len() as u64 == STORE_CHUNK_BYTES {
+                self.send_chunk().await?;
             }
-            let free = PIECE_BYTES as usize - self.piece.len();
-            let (now, later) = bytes.split_at(free.min(bytes.len()));
-            self.piece.extend_from_slice(now);
-            bytes = later;
+            let free = STORE_CHUNK_BYTES as usize - self.buffer.len();
+            let (head, rest) = bytes.split_at(free.min(bytes.len()));
+            self.buffer.extend_from_slice(head);
+            bytes = rest;
         }
         Ok(())
     }
@@ -130,7 +133,7 @@ impl BlobCopyWriter {
         if self.hash.count() != self.copy.bytes || digest(&self.hash) != self.copy.digest {
             return Err(self.mismatch());
         }
-        self.send_piece().await?;
+        self.send_chunk().await?;
         match self.store.find_for_use(self.area, self.copy.digest).await? {
             Some(_) => Ok(()),
             None => Err(StoreFault::unavailable(format!(
@@ -140,20 +143,21 @@ impl BlobCopyWriter {
         }
     }
 
-    async fn send_piece(&mut self) -> Result<(), StoreFault> {
-        self.store.note_wanted(self.area, self.copy.digest);
+    async fn send_chunk(&mut self) -> Result<(), StoreFault> {
+        self.store.note_requested(self.area, self.copy.digest);
         let name = self.copy.name(self.area, self.index);
-        let piece = &mut self.piece;
         let client = self.store.client().await?;
-        client.put(&name, std::mem::take(piece).into()).await?;
+        client
+            .put(&name, std::mem::take(&mut self.buffer).into())
+            .await?;
         self.index += 1;
         Ok(())
     }
 
     fn mismatch(&self) -> StoreFault {
         let expected = self.copy.digest.short();
-        let found = digest(&self.hash).short();
-        let text = format!("the bytes sent as blob {expected} have the digest {found}");
+        let actual = digest(&self.hash).short();
+        let text = format!("the bytes sent as blob {expected} have the digest {actual}");
         StoreFault::new(FaultKind::Damaged, text)
     }
 }
@@ -165,23 +169,23 @@ impl Reader {
     /// [`FaultKind::Damaged`]: the copy is set aside, and counts as missing from now on.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, StoreFault> {
         let chunk = self.next_unverified().await?;
-        if !self.is_wrong() {
+        if !self.has_wrong_digest() {
             return Ok(chunk);
         }
 
         // The bytes may have been corrupted in transit, so they are read again.
-        let mut again = self.store.reader(self.area, self.copy, 0..self.copy.bytes);
-        while again.next_unverified().await?.is_some() {}
+        let mut second_reader = self.store.reader(self.area, self.copy, 0..self.copy.bytes);
+        while second_reader.next_unverified().await?.is_some() {}
         let client = self.store.client().await?;
         let name = self.copy.name(self.area, 0);
         let short = self.copy.digest.short();
-        if !again.is_wrong() {
+        if !second_reader.has_wrong_digest() {
             let text = format!("blob {short} was damaged on its way from the store");
             return Err(StoreFault::unavailable(text));
         }
 
         let renamed = client.rename(&name, &format!("{name}{DAMAGED}")).await;
-        self.store.forget(self.area, &[self.copy.digest]);
+        self.store.invalidate(self.area, &[self.copy.digest]);
         renamed?;
         tracing::error!(object = name, "a damaged blob was set aside");
         let text = format!("blob {short} is damaged in the store {}", client.address);
@@ -189,49 +193,49 @@ impl Reader {
     }
 
     /// Whether the whole blob was read, and its digest does not match.
-    fn is_wrong(&self) -> bool {
+    fn has_wrong_digest(&self) -> bool {
         self.hash.count() == self.copy.bytes && digest(&self.hash) != self.copy.digest
     }
 
     async fn next_unverified(&mut self) -> Result<Option<Bytes>, StoreFault> {
-        if self.missing.is_empty() {
+        if self.remaining.is_empty() {
             return Ok(None);
         }
         let chunk = self.read().await;
         if chunk.is_err() {
             // The object may be gone. The next listing shows that.
-            self.store.forget(self.area, &[self.copy.digest]);
+            self.store.invalidate(self.area, &[self.copy.digest]);
         }
         chunk.map(Some)
     }
 
     async fn read(&mut self) -> Result<Bytes, StoreFault> {
         let client = self.store.client().await?;
-        let index = self.missing.start / PIECE_BYTES;
-        let piece = piece_range(self.copy.bytes, index);
-        let end = self.missing.end.min(piece.end);
-        let mut chunks = match self.chunks.take() {
-            Some(chunks) => chunks,
+        let index = self.remaining.start / STORE_CHUNK_BYTES;
+        let object_range = store_chunk_range(self.copy.bytes, index);
+        let end = self.remaining.end.min(object_range.end);
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
             None => {
-                let range = self.missing.start - piece.start..end - piece.start;
+                let range = self.remaining.start - object_range.start..end - object_range.start;
                 let name = self.copy.name(self.area, index);
                 client.read(&name, range).await?
             }
         };
 
-        let mut chunk = client.next_chunk(&mut chunks).await?.ok_or_else(|| {
+        let mut chunk = client.next_chunk(&mut stream).await?.ok_or_else(|| {
             let short = self.copy.digest.short();
             StoreFault::unavailable(format!("the store sent only a part of blob {short}"))
         })?;
-        chunk.truncate((end - self.missing.start) as usize);
+        chunk.truncate((end - self.remaining.start) as usize);
         self.hash.update(&chunk);
-        self.missing.start += chunk.len() as u64;
+        self.remaining.start += chunk.len() as u64;
 
-        if self.missing.start < end {
-            self.chunks = Some(chunks);
+        if self.remaining.start < end {
+            self.stream = Some(stream);
         } else {
             // A connection is only used again if its response was read to the end.
-            let _ = client.next_chunk(&mut chunks).await;
+            let _ = client.next_chunk(&mut stream).await;
         }
         Ok(chunk)
     }

@@ -1,4 +1,4 @@
-//! Jobs that the user's own commands start and stop, such as machines in a cloud.
+//! A pool's jobs that the user's own commands start and stop, such as machines in a cloud.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,35 +11,39 @@ use super::site::NewJob;
 use crate::config::pools::kinds::Commands;
 
 /// Timeout for a start or stop command.
-const COMMAND_MAX: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Commands {
     pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), String> {
-        let mut start = for_job(&self.start, job.name);
+        let mut start = job_command(&self.start, job.name);
         start.env("BONFIRE_TOKEN", job.token.text());
         start.env("BONFIRE_WORKER", shell_line(&job.worker));
         run("start", start, &job.log).await
     }
 
     pub(super) async fn stop(&self, job: &str, log: &Path) -> Result<(), String> {
-        let stopped = run("stop", for_job(&self.stop, job), log).await;
-        stopped.map_err(
-            |error| match last_lines_of(log).unwrap_or_default().lines().last() {
-                Some(line) => format!("{error}: {line}"),
-                None => error,
-            },
-        )
+        run("stop", job_command(&self.stop, job), log)
+            .await
+            .map_err(|error| {
+                let output = last_lines_of(log).unwrap_or_default();
+                match output.lines().last() {
+                    Some(line) => format!("{error}: {line}"),
+                    None => error,
+                }
+            })
     }
 }
 
-fn for_job(words: &[String], job: &str) -> Command {
+fn job_command(words: &[String], job: &str) -> Command {
     let mut command = command(words.first().map_or("", String::as_str));
     command.args(words.iter().skip(1)).env("BONFIRE_JOB", job);
     command
 }
 
-/// Runs a start or stop command. Its output goes to a file, because a worker that is started in the
-/// background would keep a pipe open.
+/// Runs a start or stop command. `key` is `start` or `stop`, for error messages.
+///
+/// The output goes to a file. A worker that is started in the background would keep a pipe open, so
+/// reading the pipe would not end.
 async fn run(key: &str, mut command: Command, log: &Path) -> Result<(), String> {
     let cannot_run = |e| format!("cannot run the command {key}: {e}");
     let file = File::options()
@@ -51,7 +55,7 @@ async fn run(key: &str, mut command: Command, log: &Path) -> Result<(), String> 
         .stdout(file.try_clone().map_err(cannot_run)?)
         .stderr(file);
 
-    match tokio::time::timeout(COMMAND_MAX, command.status()).await {
+    match tokio::time::timeout(COMMAND_TIMEOUT, command.status()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("the command {key} has ended with {status}")),
         Ok(Err(error)) => Err(cannot_run(error)),

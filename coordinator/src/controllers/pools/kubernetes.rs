@@ -1,5 +1,5 @@
-//! Jobs on Kubernetes, through `kubectl`. Each job is a Job with one pod, and a Secret of the same
-//! name that holds the job's token.
+//! A pool's jobs on Kubernetes, through `kubectl`. Each job runs one worker. It consists of a
+//! Kubernetes Job with one pod, and a Secret of the same name that holds the worker's token.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,21 +9,21 @@ use bonfire_domain::model::allocation::{Eviction, POD_CPUS, POD_MEMORY, POD_SHM}
 use serde_json::{Value, json};
 
 use super::process::{NO_ANSWER, command, last_lines, run};
-use super::site::{MARK, NewJob};
+use super::site::{JOB_NAME_PREFIX, NewJob};
 use crate::config::pools::kinds::Kubernetes;
 
 /// Labels of all objects of a job.
-const POOL: &str = "bonfire-pool";
-const JOB: &str = "bonfire-job";
-/// The termination grace period: the time that a worker has for saving, plus a margin.
+const POOL_LABEL: &str = "bonfire-pool";
+const JOB_NAME_LABEL: &str = "bonfire-job";
+/// The termination grace period: the time that a worker has to save checkpoints, plus a margin.
 const GRACE_SECONDS: u32 = 130;
 /// Kubernetes deletes a finished Job after this time, if no coordinator has deleted it.
-const KEPT_SECONDS: u32 = 3_600;
+const FINISHED_JOB_TTL_SECONDS: u32 = 3_600;
 /// The kubelet's reason for ending a pod that exceeds a limit, or whose node is full. A drain or a
 /// preemption deletes the pod instead.
 const EVICTED: &str = "Evicted";
 /// Substrings of the errors of an API server that restarts or is overloaded.
-const BUSY: [&str; 14] = [
+const TRANSIENT_ERRORS: [&str; 14] = [
     NO_ANSWER,
     "was refused",
     "connection refused",
@@ -39,24 +39,23 @@ const BUSY: [&str; 14] = [
     "(TooManyRequests)",
     "(Timeout)",
 ];
-/// The address that `kubectl` tries if it has no configuration.
-const UNCONFIGURED: &str = "localhost:8080";
+/// The address that `kubectl` tries if it has no configuration. Failing to reach it is permanent.
+const UNCONFIGURED_ADDRESS: &str = "localhost:8080";
 
 impl Kubernetes {
     /// The first of `cpu` and `memory` for which the worker has neither a limit nor a request.
-    pub(super) fn unrequested(&self) -> Option<&'static str> {
+    pub(super) fn unrequested_resource(&self) -> Option<&'static str> {
         let container = &self.template["spec"]["containers"][0];
-        let mut resources = ["cpu", "memory"].into_iter();
-        resources.find(|resource| asked_as(container, resource).is_none())
+        ["cpu", "memory"]
+            .into_iter()
+            .find(|resource| resource_key(container, resource).is_none())
     }
 
     async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
         let mut kubectl = command("kubectl");
-        kubectl.args(
-            self.namespace
-                .iter()
-                .map(|name| format!("--namespace={name}")),
-        );
+        if let Some(name) = &self.namespace {
+            kubectl.arg(format!("--namespace={name}"));
+        }
         kubectl.args(arguments);
         run(kubectl, input).await
     }
@@ -87,31 +86,31 @@ impl Kubernetes {
         pool: &str,
     ) -> Result<BTreeMap<String, JobState>, ClusterError> {
         let mut objects = self
-            .get("jobs,pods", &format!("--selector={POOL}={pool}"))
+            .get("jobs,pods", &format!("--selector={POOL_LABEL}={pool}"))
             .await
             .map_err(classify)?;
-        let states = read_list(&objects);
+        let states = job_states(&objects);
 
-        // Only events say why a Job gets no pod, for example because of a quota. Events are also
-        // needed for a pod whose worker has exited successfully: its status may not show that it
-        // was evicted.
-        let is_waiting = states
+        // Events are fetched in two cases. Only an event says why a Job gets no pod, for example
+        // because of a quota. And if a worker has exited successfully, the status of its pod may
+        // not show that the pod was evicted.
+        let has_unexplained_wait = states
             .values()
             .any(|state| *state == JobState::Queued(None));
         let is_over = states.values().any(JobState::is_over);
-        for (is_needed, reason) in [(is_waiting, "FailedCreate"), (is_over, EVICTED)] {
+        for (is_needed, reason) in [(has_unexplained_wait, "FailedCreate"), (is_over, EVICTED)] {
             if is_needed {
                 let selector = format!("--field-selector=reason={reason}");
                 objects.extend(self.get("events", &selector).await.map_err(classify)?);
             }
         }
 
-        Ok(read_list(&objects))
+        Ok(job_states(&objects))
     }
 
     pub(super) async fn last_lines(&self, job: &str) -> Option<String> {
         let pods = self
-            .get("pods", &format!("--selector={JOB}={job}"))
+            .get("pods", &format!("--selector={JOB_NAME_LABEL}={job}"))
             .await
             .ok()?;
         let mut containers = pods.iter().flat_map(|pod| {
@@ -124,7 +123,7 @@ impl Kubernetes {
 
     pub(super) async fn stop(&self, job: &str) -> Result<(), String> {
         let delete = async |kind: &str, cascade: &str| {
-            let name = format!("{kind}/{MARK}{job}");
+            let name = format!("{kind}/{JOB_NAME_PREFIX}{job}");
             self.kubectl(
                 &[
                     "delete",
@@ -146,7 +145,9 @@ impl Kubernetes {
 fn classify(error: String) -> ClusterError {
     if error.contains("exceeded quota") {
         ClusterError::Full(error)
-    } else if BUSY.iter().any(|part| error.contains(part)) && !error.contains(UNCONFIGURED) {
+    } else if TRANSIENT_ERRORS.iter().any(|part| error.contains(part))
+        && !error.contains(UNCONFIGURED_ADDRESS)
+    {
         ClusterError::Busy(error)
     } else {
         ClusterError::Broken(error)
@@ -155,11 +156,11 @@ fn classify(error: String) -> ClusterError {
 
 /// The manifests of a job's Secret and Job.
 fn objects(template: &Value, job: &NewJob<'_>) -> Value {
-    let name = format!("{MARK}{}", job.name);
+    let name = format!("{JOB_NAME_PREFIX}{}", job.name);
     let pool = job.name.rsplit_once('-').map(|(pool, _)| pool);
     let mut pod = template.clone();
-    pod["metadata"]["labels"][POOL] = json!(pool);
-    pod["metadata"]["labels"][JOB] = json!(job.name);
+    pod["metadata"]["labels"][POOL_LABEL] = json!(pool);
+    pod["metadata"]["labels"][JOB_NAME_LABEL] = json!(job.name);
 
     // Queues such as Kueue read the labels of the Job.
     let metadata = json!({ "name": name, "labels": pod["metadata"]["labels"] });
@@ -185,26 +186,23 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
     container["env"] = variables.into();
 
     let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": { "token": job.token.text() } });
-    let spec =
-        json!({ "backoffLimit": 0, "ttlSecondsAfterFinished": KEPT_SECONDS, "template": pod });
+    let spec = json!({ "backoffLimit": 0, "ttlSecondsAfterFinished": FINISHED_JOB_TTL_SECONDS, "template": pod });
     let job =
         json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec });
     json!({ "apiVersion": "v1", "kind": "List", "items": [secret, job] })
 }
 
-/// Environment variables that tell the worker which resources its pod has requested: without a
-/// limit, the worker only sees the whole node. The template can override these variables.
+/// Environment variables that tell the worker which resources its pod has requested. If the pod has
+/// no limit, the worker would otherwise see the whole node. The template can override them.
 ///
-/// - `offered`: `offers.memory`, for a pod that asks for no memory.
+/// - `offered`: the pool's setting `offers.memory`. Used if the pod asks for no memory.
 fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
     let container = &spec["containers"][0];
-    let variable = |name: &str, resource: &str, default: Option<u64>| match asked_as(
-        container, resource,
-    ) {
-        Some(kind) => {
-            json!({ "name": name, "valueFrom": { "resourceFieldRef": { "resource": format!("{kind}.{resource}") } } })
-        }
-        None => json!({ "name": name, "value": default.unwrap_or(0).to_string() }),
+    let variable = |name: &str, resource: &str, default: Option<u64>| {
+        let Some(kind) = resource_key(container, resource) else {
+            return json!({ "name": name, "value": default.unwrap_or(0).to_string() });
+        };
+        json!({ "name": name, "valueFrom": { "resourceFieldRef": { "resource": format!("{kind}.{resource}") } } })
     };
 
     let mut variables = vec![
@@ -218,20 +216,21 @@ fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
 }
 
 /// The key under which a container specifies a resource: `limits`, or else `requests`.
-fn asked_as(container: &Value, resource: &str) -> Option<&'static str> {
-    let mut kinds = ["limits", "requests"].into_iter();
-    kinds.find(|kind| !container["resources"][*kind][resource].is_null())
+fn resource_key(container: &Value, resource: &str) -> Option<&'static str> {
+    ["limits", "requests"]
+        .into_iter()
+        .find(|kind| !container["resources"][*kind][resource].is_null())
 }
 
 /// Whether the worker's container is the only user of its `/dev/shm`.
 fn has_own_shared_memory(spec: &Value) -> bool {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let mounts = list(&spec["containers"][0]["volumeMounts"]);
-    let is_on_it = |mount: &&Value| {
+    let overlaps_shm = |mount: &&Value| {
         let path = mount["mountPath"].as_str().unwrap_or_default();
         Path::new("/dev/shm").starts_with(path) || Path::new(path).starts_with("/dev/shm")
     };
-    let is_of_pod = |mount: &Value| {
+    let is_empty_dir = |mount: &Value| {
         let mut volumes = list(&spec["volumes"]).into_iter();
         volumes.any(|volume| volume["name"] == mount["name"] && volume["emptyDir"].is_object())
     };
@@ -240,11 +239,11 @@ fn has_own_shared_memory(spec: &Value) -> bool {
     spec["hostIPC"] != true
         && !list(&spec["initContainers"]).iter().any(is_sidecar)
         && list(&spec["containers"]).len() == 1
-        && mounts.iter().filter(is_on_it).all(is_of_pod)
+        && mounts.iter().filter(overlaps_shm).all(is_empty_dir)
 }
 
 /// The state of each job, by name. `objects` holds Jobs, their pods, and events.
-fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
+fn job_states(objects: &[Value]) -> BTreeMap<String, JobState> {
     let of_kind = |kind: &'static str| objects.iter().filter(move |object| object["kind"] == kind);
     let pods: BTreeMap<_, _> = of_kind("Pod").map(|pod| (job_name(pod), pod)).collect();
     let events: BTreeMap<_, _> = of_kind("Event")
@@ -256,56 +255,81 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
         })
         .collect();
 
-    let read = |job: &Value| {
-        let name = job_name(job);
-        let full_name = job["metadata"]["name"].as_str();
-        let state = match pods.get(&name) {
-            Some(pod) => {
-                let template = &job["spec"]["template"];
-                let state = pod_state(pod, template);
-                let event = events.get(&pod["metadata"]["name"].as_str()).copied();
-                let reason = eviction(pod, template, event.flatten());
-                reason
-                    .filter(|_| state.is_over())
-                    .map_or(state, JobState::Evicted)
-            }
-            // Somebody has deleted the pod.
-            None if ["Failed", "Complete"]
-                .iter()
-                .any(|kind| condition(job, kind, "True").is_some()) =>
-            {
-                JobState::Ended
-            }
-            None if job["spec"]["suspend"] == true => {
-                JobState::Queued(Some("the Job is suspended".to_owned()))
-            }
-            // The pod's name is stripped from the message, so that equal reasons are shown once.
-            None => JobState::Queued(events.get(&full_name).copied().flatten().map(|message| {
-                message
-                    .split_once("is forbidden: ")
-                    .map_or(message, |(_, reason)| reason)
-                    .to_owned()
-            })),
+    of_kind("Job")
+        .filter_map(|job| {
+            let name = job_name(job);
+            let state = job_state(job, pods.get(&name).copied(), &events);
+            Some((name?.to_owned(), state))
+        })
+        .collect()
+}
+
+/// The state of a Job.
+///
+/// - `events`: the messages of events, by the name of the Job or pod that the event is about.
+fn job_state<'a>(
+    job: &'a Value,
+    pod: Option<&'a Value>,
+    events: &BTreeMap<Option<&'a str>, Option<&'a str>>,
+) -> JobState {
+    if let Some(pod) = pod {
+        let template = &job["spec"]["template"];
+        let state = pod_state(pod, template);
+        let event = events
+            .get(&pod["metadata"]["name"].as_str())
+            .copied()
+            .flatten();
+        return match eviction(pod, template, event) {
+            Some(eviction) if state.is_over() => JobState::Evicted(eviction),
+            _ => state,
         };
-        Some((name?.to_owned(), state))
-    };
-    of_kind("Job").filter_map(read).collect()
+    }
+
+    // If a finished Job has no pod, somebody has deleted the pod.
+    let is_finished = ["Failed", "Complete"]
+        .iter()
+        .any(|kind| condition(job, kind, "True").is_some());
+    if is_finished {
+        return JobState::Ended;
+    }
+
+    if job["spec"]["suspend"] == true {
+        return JobState::Queued(Some("the Job is suspended".to_owned()));
+    }
+
+    // The pod's name is stripped from the message, so that equal reasons are shown once.
+    let event = events
+        .get(&job["metadata"]["name"].as_str())
+        .copied()
+        .flatten();
+    JobState::Queued(event.map(|message| {
+        message
+            .split_once("is forbidden: ")
+            .map_or(message, |(_, reason)| reason)
+            .to_owned()
+    }))
 }
 
 fn job_name(object: &Value) -> Option<&str> {
-    object["metadata"]["labels"][JOB].as_str()
+    object["metadata"]["labels"][JOB_NAME_LABEL].as_str()
 }
 
 /// Why the kubelet has ended a pod, if that was for disk, memory or time. `event`: the message of
 /// the pod's event `Evicted`.
 fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Eviction> {
-    // Autoscalers such as Karpenter also write the event `Evicted` when they drain a node. Unlike
-    // the kubelet, autoscalers delete the pod.
-    let event = event.filter(|_| pod["metadata"]["deletionTimestamp"].is_null());
+    // The event of a deleted pod is ignored. It comes from an autoscaler such as Karpenter that
+    // drains the node, because the kubelet does not delete the pods that it evicts.
+    let is_deleted = !pod["metadata"]["deletionTimestamp"].is_null();
+    let event = if is_deleted { None } else { event };
 
     let status = &pod["status"];
-    let is_for_use = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
-    if let Some(message) = status["message"].as_str().filter(|_| is_for_use).or(event) {
+    let is_ended_by_kubelet = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
+    let status_message = if is_ended_by_kubelet {
+        status["message"].as_str()
+    } else {
+        None
+    };
+    if let Some(message) = status_message.or(event) {
         return Some(Eviction {
             reason: format!("its pod was evicted: {}", message.trim()),
             // The kubelet's messages about the limits of a container, a pod or a volume contain
@@ -314,8 +338,8 @@ fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Evicti
         });
     }
 
-    // The exit code is checked too: the reason `OOMKilled` is also given if the kernel has only
-    // killed a trial, and the worker exits much later.
+    // The reason `OOMKilled` is not enough: it is also given if the kernel has only killed a trial,
+    // and the worker exits much later. Exit code 137 (SIGKILL) shows that the worker was killed.
     let end = &worker_state(pod, template)?["terminated"];
     (end["reason"] == "OOMKilled" && end["exitCode"] == 137).then(|| Eviction {
         reason: "its pod ran out of memory (OOMKilled)".to_owned(),
@@ -329,7 +353,7 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let status = &pod["status"];
     let worker = worker_state(pod, template);
-    let is_taken_away = condition(pod, "DisruptionTarget", "True").is_some()
+    let is_disrupted = condition(pod, "DisruptionTarget", "True").is_some()
         || !pod["metadata"]["deletionTimestamp"].is_null();
 
     let states = || worker.into_iter().chain(container_states(pod));
@@ -343,12 +367,12 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
         (phase, None) => phase.unwrap_or_default(),
     };
 
-    let waits_for =
+    let waiting_reason =
         |state: &Value| text(&state["waiting"]["message"]).or(text(&state["waiting"]["reason"]));
     match phase {
         "Running" => JobState::Running,
         "Succeeded" => JobState::Ended,
-        "Failed" if is_taken_away => JobState::Ended,
+        "Failed" if is_disrupted => JobState::Ended,
         "Failed" => {
             let code = states()
                 .filter_map(exit_code)
@@ -364,12 +388,12 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
             // Unlike a failed image pull, an invalid image name never recovers.
             let invalid = states().find(|state| state["waiting"]["reason"] == "InvalidImageName");
             match (
-                invalid.and_then(waits_for),
+                invalid.and_then(waiting_reason),
                 condition(pod, "PodScheduled", "False"),
             ) {
                 (Some(reason), _) => JobState::Failed(reason),
                 (None, Some(condition)) => JobState::Queued(text(&condition["message"])),
-                (None, None) => JobState::Queued(container_states(pod).find_map(waits_for)),
+                (None, None) => JobState::Queued(container_states(pod).find_map(waiting_reason)),
             }
         }
     }
@@ -379,13 +403,18 @@ fn pod_state(pod: &Value, template: &Value) -> JobState {
 /// an injected sidecar may come before the worker's container.
 fn worker_state<'a>(pod: &'a Value, template: &Value) -> Option<&'a Value> {
     let name = &template["spec"]["containers"][0]["name"];
-    let mut containers = pod["status"]["containerStatuses"].as_array()?.iter();
-    Some(&containers.find(|container| container["name"] == *name)?["state"])
+    let container = pod["status"]["containerStatuses"]
+        .as_array()?
+        .iter()
+        .find(|container| container["name"] == *name)?;
+    Some(&container["state"])
 }
 
 fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
-    let mut conditions = object["status"]["conditions"].as_array()?.iter();
-    conditions.find(|condition| condition["type"] == kind && condition["status"] == status)
+    object["status"]["conditions"]
+        .as_array()?
+        .iter()
+        .find(|condition| condition["type"] == kind && condition["status"] == status)
 }
 
 fn container_states(pod: &Value) -> impl Iterator<Item = &Value> {

@@ -1,4 +1,4 @@
-//! Runs the programs of a cluster, and reads what jobs have written.
+//! Runs a cluster's programs, such as `sbatch` or `kubectl`, and reads the output of a pool's jobs.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -10,14 +10,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Timeout for a cluster's program, such as `sbatch` or `kubectl`.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The end of the error message for a program that times out.
 pub(super) const NO_ANSWER: &str = "has not answered within a minute";
 /// How much of the end of an output is shown.
 const LAST_LINES: usize = 10;
 const LAST_BYTES: usize = 2_000;
-/// The `SLURM_*` variables that say how to reach Slurm. All other `SLURM_*` variables describe the
-/// job in which the coordinator runs.
+/// The `SLURM_*` variables that say how to reach Slurm. If the coordinator itself runs in a Slurm
+/// job, all other `SLURM_*` variables describe that job, and new jobs must not inherit them.
 const SLURM_SETTINGS: [&str; 4] = [
     "SLURM_CONF",
     "SLURM_CONF_SERVER",
@@ -31,17 +31,18 @@ pub(super) fn command(program: &str) -> Command {
     let is_in_job = std::env::var_os("SLURM_JOB_ID").is_some();
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        let is_of_job = (name.starts_with("SLURM_") && !SLURM_SETTINGS.contains(&&*name))
+        let describes_job = (name.starts_with("SLURM_") && !SLURM_SETTINGS.contains(&&*name))
             || name.ends_with("_VISIBLE_DEVICES");
         if name.starts_with("BONFIRE_TOKEN")
             || name == "BONFIRE_COORDINATOR"
-            || (is_in_job && is_of_job)
+            || (is_in_job && describes_job)
         {
             command.env_remove(&*name);
         }
     }
 
-    // In its own process group, the program is not killed by the Ctrl-C that pauses `run`.
+    // In its own process group, the program is not killed when the user pauses `bonfire run` with
+    // Ctrl-C.
     command
         .stdin(Stdio::null())
         .process_group(0)
@@ -75,8 +76,8 @@ pub(super) async fn run(mut command: Command, input: &str) -> Result<String, Str
         }
     };
 
-    let both = async { tokio::join!(write, child.wait_with_output()).1 };
-    let output = tokio::time::timeout(ANSWER_MAX, both)
+    let write_and_wait = async { tokio::join!(write, child.wait_with_output()).1 };
+    let output = tokio::time::timeout(PROGRAM_TIMEOUT, write_and_wait)
         .await
         .map_err(|_| format!("{name} {NO_ANSWER}"))?
         .map_err(cannot_run)?;

@@ -19,15 +19,16 @@ use crate::config::pools::kinds::Kind;
 /// Maximum number of jobs of a pool that are started or stopped at a time.
 const CALLS_MAX: usize = 8;
 /// The prefix of a job's name in the cluster.
-pub(super) const MARK: &str = "bonfire-";
+pub(super) const JOB_NAME_PREFIX: &str = "bonfire-";
 
+/// The cluster on which one pool starts its jobs. Each job runs one worker.
 pub(super) struct Site {
     pub(super) config: PoolConfig,
     /// The addresses of the coordinators, as workers reach them.
     coordinators: String,
     /// The folder for the output of jobs.
     logs: PathBuf,
-    calls: Semaphore,
+    call_permits: Semaphore,
 }
 
 /// What a cluster needs to start a job.
@@ -36,7 +37,7 @@ pub(super) struct NewJob<'a> {
     /// The command line of the job's worker.
     pub(super) worker: Vec<String>,
     pub(super) token: &'a Token,
-    /// `offers.memory`, in bytes.
+    /// The setting `offers.memory` of the pool: the memory of each worker, in bytes.
     pub(super) memory: Option<u64>,
     /// The file for the job's output.
     pub(super) log: PathBuf,
@@ -44,12 +45,8 @@ pub(super) struct NewJob<'a> {
 
 impl Site {
     pub(super) fn new(config: PoolConfig, parts: &PoolsParts) -> Site {
-        let group = parts
-            .nodes
-            .iter()
-            .flat_map(|nodes| nodes.addresses.values());
         if let Kind::Kubernetes(kubernetes) = &config.kind
-            && let Some(resource) = kubernetes.unrequested()
+            && let Some(resource) = kubernetes.unrequested_resource()
         {
             tracing::warn!(
                 pool = config.settings.name,
@@ -58,7 +55,12 @@ impl Site {
         }
 
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let group: Vec<String> = group.cloned().collect();
+        let group: Vec<String> = parts
+            .nodes
+            .iter()
+            .flat_map(|nodes| nodes.addresses.values())
+            .cloned()
+            .collect();
         Site {
             coordinators: coordinators(
                 config.coordinator.as_deref(),
@@ -67,7 +69,7 @@ impl Site {
                 host.trim(),
             ),
             logs: parts.data.join("pools"),
-            calls: Semaphore::new(CALLS_MAX),
+            call_permits: Semaphore::new(CALLS_MAX),
             config,
         }
     }
@@ -92,14 +94,16 @@ impl Site {
             format!("--idle={}s", settings.idle_ms.div_ceil(1_000)),
         ]);
 
-        // A container may see GPUs that it was not given.
+        // A container may see GPUs that it was not given, so a pool without GPUs turns them off.
         let has_gpu_flag = words.iter().any(|word| word.starts_with("--gpus"));
-        words.extend((offer.gpus == 0 && !has_gpu_flag).then(|| "--gpus=none".to_owned()));
+        if offer.gpus == 0 && !has_gpu_flag {
+            words.push("--gpus=none".to_owned());
+        }
         words
     }
 
     pub(super) async fn start(&self, job: &str, token: &Token) -> Result<(), ClusterError> {
-        let _permit = self.calls.acquire().await;
+        let _permit = self.call_permits.acquire().await;
         tracing::info!(pool = self.config.settings.name, job, "asking for a worker");
         create_private_dir(&self.logs).map_err(|e| ClusterError::Broken(e.to_string()))?;
 
@@ -128,7 +132,7 @@ impl Site {
     }
 
     pub(super) async fn stop(&self, job: String, has_failed: bool) -> Reply {
-        let _permit = self.calls.acquire().await;
+        let _permit = self.call_permits.acquire().await;
         // The log folder may be missing, because another coordinator may have started the job. If
         // creating the folder fails, a command that needs it reports the error.
         let _ = create_private_dir(&self.logs);
@@ -165,11 +169,15 @@ fn coordinators(
     listen: SocketAddr,
     host: &str,
 ) -> String {
-    let with_port =
-        |address: &str| match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-            Some(_) => address.to_owned(),
-            None => format!("{address}:{}", listen.port()),
-        };
+    let with_port = |address: &str| {
+        let has_port = address.contains(':') && !address.ends_with(']');
+        if has_port {
+            address.to_owned()
+        } else {
+            format!("{address}:{}", listen.port())
+        }
+    };
+
     match configured {
         Some(list) => list
             .split(',')

@@ -6,16 +6,18 @@ use bonfire_domain::leader::pool::{ClusterError, JobState};
 use tokio::process::Command;
 
 use super::process::{NO_ANSWER, command, run, shell_line};
-use super::site::{MARK, NewJob};
+use super::site::{JOB_NAME_PREFIX, NewJob};
 use crate::config::pools::kinds::Slurm;
 
 /// Substrings of the names of Slurm's limits on submitted jobs, such as
-/// `QOSMaxSubmitJobPerUserLimit`. Only the name is matched: Slurm prints the same sentence after
-/// the name for limits that waiting does not cure, such as a job's time limit.
-const FULL: [&str; 2] = ["MaxSubmit", "GrpSubmit"];
+/// `QOSMaxSubmitJobPerUserLimit`. Waiting cures these errors.
+///
+/// The sentence after the name is not matched. Slurm also prints it for limits that waiting does
+/// not cure, such as a job's time limit.
+const SUBMIT_LIMIT_ERRORS: [&str; 2] = ["MaxSubmit", "GrpSubmit"];
 /// Substrings of the errors of a Slurm controller that restarts, fails over to its backup, or is
 /// overloaded.
-const BUSY: [&str; 9] = [
+const TRANSIENT_ERRORS: [&str; 9] = [
     NO_ANSWER,
     "Unable to contact slurm controller",
     "Socket timed out",
@@ -42,14 +44,17 @@ impl Slurm {
             .env_remove("SBATCH_WAIT")
             .env_remove("SBATCH_ARRAY_INX");
 
-        // If an option is given twice, `sbatch` uses the last value. In a file name, `%` begins a
-        // pattern and must be escaped.
+        // `--output` comes before the user's options, so that they can override it: `sbatch` uses
+        // the last value. In a file name, `%` begins a pattern and must be escaped.
         sbatch.arg(format!(
             "--output={}",
             job.log.to_string_lossy().replace('%', "%%")
         ));
         sbatch.args(&self.options);
-        sbatch.args([&format!("--job-name={MARK}{}", job.name), "--no-requeue"]);
+        sbatch.args([
+            &format!("--job-name={JOB_NAME_PREFIX}{}", job.name),
+            "--no-requeue",
+        ]);
 
         run(sbatch, &self.script(job))
             .await
@@ -80,17 +85,19 @@ exec {}
 }
 
 fn classify(error: String) -> ClusterError {
-    let has = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
-    match (has(&FULL), has(&BUSY)) {
-        (true, _) => ClusterError::Full(error),
-        (_, true) => ClusterError::Busy(error),
-        _ => ClusterError::Broken(error),
+    let contains_any = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
+    if contains_any(&SUBMIT_LIMIT_ERRORS) {
+        ClusterError::Full(error)
+    } else if contains_any(&TRANSIENT_ERRORS) {
+        ClusterError::Busy(error)
+    } else {
+        ClusterError::Broken(error)
     }
 }
 
 /// A `squeue` or `scancel` command without the environment variables that filter jobs, such as
 /// `SCANCEL_PARTITION`.
-fn unfiltered(program: &str) -> Command {
+fn command_without_filters(program: &str) -> Command {
     let mut command = command(program);
     let prefix = format!("{}_", program.to_uppercase());
     for (name, _) in std::env::vars_os() {
@@ -102,7 +109,7 @@ fn unfiltered(program: &str) -> Command {
 }
 
 pub(super) async fn list() -> Result<BTreeMap<String, JobState>, ClusterError> {
-    let mut squeue = unfiltered("squeue");
+    let mut squeue = command_without_filters("squeue");
     squeue.args([
         "--me",
         "--all",
@@ -110,39 +117,40 @@ pub(super) async fn list() -> Result<BTreeMap<String, JobState>, ClusterError> {
         "--states=all",
         "--format=%j|%T|%r",
     ]);
-    Ok(read_list(&run(squeue, "").await.map_err(classify)?))
+    Ok(parse_squeue(&run(squeue, "").await.map_err(classify)?))
 }
 
 pub(super) async fn stop(job: &str) -> Result<(), String> {
-    let mut scancel = unfiltered("scancel");
-    scancel.arg(format!("--name={MARK}{job}"));
+    let mut scancel = command_without_filters("scancel");
+    scancel.arg(format!("--name={JOB_NAME_PREFIX}{job}"));
     run(scancel, "").await.map(drop)
 }
 
-fn read_list(text: &str) -> BTreeMap<String, JobState> {
-    let read = |line: &str| {
-        let mut fields = line.trim().strip_prefix(MARK)?.splitn(3, '|');
-        let job = fields.next()?;
-        let state = fields.next()?;
-        let reason = fields.next()?;
-        let reason = (reason != "None").then(|| reason.to_owned());
+fn parse_squeue(text: &str) -> BTreeMap<String, JobState> {
+    text.lines().filter_map(parse_squeue_line).collect()
+}
 
-        let state = match state {
-            "RUNNING" | "COMPLETING" | "SIGNALING" | "STAGE_OUT" | "RESIZING" => JobState::Running,
-            "COMPLETED" | "CANCELLED" | "PREEMPTED" | "NODE_FAIL" | "REVOKED" => JobState::Ended,
-            "FAILED" | "TIMEOUT" | "OUT_OF_MEMORY" | "BOOT_FAIL" | "DEADLINE" => {
-                JobState::Failed(match reason {
-                    Some(reason) => format!("Slurm says {state} ({reason})"),
-                    None => format!("Slurm says {state}"),
-                })
-            }
-            "PENDING" => JobState::Queued(reason),
-            other => JobState::Queued(reason.or_else(|| Some(other.to_owned()))),
-        };
-        Some((job.to_owned(), state))
+/// The name and the state of a job. `None` for a job that bonfire has not submitted.
+fn parse_squeue_line(line: &str) -> Option<(String, JobState)> {
+    let mut fields = line.trim().strip_prefix(JOB_NAME_PREFIX)?.splitn(3, '|');
+    let job = fields.next()?;
+    let state = fields.next()?;
+    let reason = fields.next()?;
+    let reason = (reason != "None").then(|| reason.to_owned());
+
+    let state = match state {
+        "RUNNING" | "COMPLETING" | "SIGNALING" | "STAGE_OUT" | "RESIZING" => JobState::Running,
+        "COMPLETED" | "CANCELLED" | "PREEMPTED" | "NODE_FAIL" | "REVOKED" => JobState::Ended,
+        "FAILED" | "TIMEOUT" | "OUT_OF_MEMORY" | "BOOT_FAIL" | "DEADLINE" => {
+            JobState::Failed(match reason {
+                Some(reason) => format!("Slurm says {state} ({reason})"),
+                None => format!("Slurm says {state}"),
+            })
+        }
+        "PENDING" => JobState::Queued(reason),
+        other => JobState::Queued(reason.or_else(|| Some(other.to_owned()))),
     };
-
-    text.lines().filter_map(read).collect()
+    Some((job.to_owned(), state))
 }
 
 #[cfg(test)]
@@ -183,7 +191,7 @@ mod tests {
             JobState::Queued(Some("CONFIGURING".into())),
         ];
         assert_eq!(
-            read_list(text),
+            parse_squeue(text),
             (1..).map(|n| format!("a-{n}")).zip(expected).collect()
         );
     }

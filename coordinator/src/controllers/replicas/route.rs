@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Replica;
+use super::{Replica, Report};
 
 /// A server that has not reported for this long has missed a report.
-const QUIET_MS: u64 = 2_500;
+const MISSED_REPORT_MS: u64 = 2_500;
 /// A request is late when it has taken both this long and `LATE_FACTOR` times as long as the
 /// slowest recent answer.
 const LATE_MS_MIN: u64 = 5_000;
@@ -24,13 +24,15 @@ const AVOIDED_MS: u64 = 10_000;
 /// The servers to which one request has been sent.
 pub(crate) struct Route {
     pub(super) deployment: String,
+    /// The size of the request's body.
     bytes: usize,
-    asked: Vec<Asked>,
+    sent: Vec<SentRequest>,
 }
 
-struct Asked {
+/// One copy of a request, sent to one server.
+struct SentRequest {
     address: String,
-    at: u64,
+    sent_at: u64,
     /// The server has neither responded nor failed.
     is_open: bool,
     is_late: bool,
@@ -42,14 +44,14 @@ impl Route {
         Route {
             deployment: deployment.to_owned(),
             bytes,
-            asked: Vec::new(),
+            sent: Vec::new(),
         }
     }
 
     /// Records that a server has responded or failed.
     pub(crate) fn close(&mut self, address: &str) {
-        for asked in self.asked.iter_mut().filter(|one| one.address == address) {
-            asked.is_open = false;
+        for sent in self.sent.iter_mut().filter(|sent| sent.address == address) {
+            sent.is_open = false;
         }
     }
 }
@@ -57,9 +59,12 @@ impl Route {
 /// Statistics of the requests to one deployment, for routing.
 #[derive(Default)]
 pub(super) struct Traffic {
+    /// Counts the choices, so that the servers are chosen in round-robin order.
     turn: usize,
-    /// The duration of the slowest recent answer, and when that answer arrived.
-    longest: (u64, u64),
+    /// The duration of the slowest recent answer.
+    slowest_ms: u64,
+    /// When that answer arrived.
+    slowest_at: u64,
     /// The size of the largest request that was answered.
     bytes_max: Option<usize>,
     /// Servers by their address, each with the time until which it is avoided.
@@ -67,75 +72,86 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// - `heard`: the running servers, each with the time of its last report.
+    /// Chooses the next server for a request, and records the choice in `route`.
+    ///
+    /// - `reports`: the last report of each running server.
     pub(super) fn next(
         &mut self,
         route: &mut Route,
-        heard: Vec<(Replica, u64)>,
+        reports: Vec<Report>,
         now: u64,
     ) -> Option<Replica> {
-        let reports = |address: &str| {
-            let mut recent = heard.iter().filter(|(_, at)| at + QUIET_MS > now);
-            recent.any(|(replica, _)| replica.address == address)
+        let is_reporting = |address: &str| {
+            reports.iter().any(|report| {
+                report.received_at + MISSED_REPORT_MS > now && report.replica.address == address
+            })
         };
 
-        // Only the first server of a request can count as late. If all servers are overloaded,
-        // further copies of each request would make the overload worse.
-        if let [first] = &mut route.asked[..] {
+        // A request counts as late only while it has gone to a single server. If all servers are
+        // overloaded, further copies of each request would make the overload worse.
+        if let [first] = &mut route.sent[..] {
             first.is_late = self
-                .patience(route.bytes)
-                .is_some_and(|ms| first.at + ms <= now);
+                .late_after_ms(route.bytes)
+                .is_some_and(|ms| first.sent_at + ms <= now);
         }
 
-        let open = || route.asked.iter().filter(|asked| asked.is_open);
-        if open().any(|asked| reports(&asked.address) && !asked.is_late) {
+        let open_requests = || route.sent.iter().filter(|sent| sent.is_open);
+        if open_requests().any(|sent| is_reporting(&sent.address) && !sent.is_late) {
             return None;
         }
 
         self.avoided.retain(|_, until| *until > now);
-        let is_new = |one: &&Replica| route.asked.iter().all(|a| a.address != one.address);
-        let others = heard.iter().map(|(replica, _)| replica).filter(is_new);
-        let (sound, doubtful): (Vec<&Replica>, Vec<&Replica>) = others
-            .partition(|one| reports(&one.address) && !self.avoided.contains_key(&one.address));
+        let (healthy, suspect): (Vec<&Replica>, Vec<&Replica>) = reports
+            .iter()
+            .map(|report| &report.replica)
+            .filter(|replica| {
+                route
+                    .sent
+                    .iter()
+                    .all(|sent| sent.address != replica.address)
+            })
+            .partition(|replica| {
+                is_reporting(&replica.address) && !self.avoided.contains_key(&replica.address)
+            });
 
-        // A doubtful server is better than no server, but no better than a server that already has
-        // the request.
-        let choice = if sound.is_empty() && open().next().is_none() {
-            doubtful
+        // A suspect server has missed a report or is avoided. It is only chosen as a last resort:
+        // if there is no healthy server, and no other server still works on the request.
+        let candidates = if healthy.is_empty() && open_requests().next().is_none() {
+            suspect
         } else {
-            sound
+            healthy
         };
-        let chosen = choice[self.turn.checked_rem(choice.len())?].clone();
+        let replica = candidates[self.turn.checked_rem(candidates.len())?].clone();
         self.turn = self.turn.wrapping_add(1);
 
-        route.asked.push(Asked {
-            address: chosen.address.clone(),
-            at: now,
+        route.sent.push(SentRequest {
+            address: replica.address.clone(),
+            sent_at: now,
             is_open: true,
             is_late: false,
         });
 
-        Some(chosen)
+        Some(replica)
     }
 
     /// The time after which a request is late. `None` if no request of about this size has been
     /// answered yet: the request may then take any time.
-    fn patience(&self, bytes: usize) -> Option<u64> {
-        let is_usual = bytes <= 2 * self.bytes_max?;
-        is_usual.then(|| LATE_MS_MIN.max(LATE_FACTOR * self.longest.0))
+    fn late_after_ms(&self, bytes: usize) -> Option<u64> {
+        let is_usual_size = bytes <= 2 * self.bytes_max?;
+        is_usual_size.then(|| LATE_MS_MIN.max(LATE_FACTOR * self.slowest_ms))
     }
 
     pub(super) fn record_answer(&mut self, route: &Route, address: &str, now: u64) {
-        for asked in &route.asked {
-            if asked.address == address {
-                let took = now.saturating_sub(asked.at);
-                let (longest, at) = self.longest;
-                if took >= longest || at + RECENT_MS <= now {
-                    self.longest = (took, now);
+        for sent in &route.sent {
+            if sent.address == address {
+                let latency_ms = now.saturating_sub(sent.sent_at);
+                if latency_ms >= self.slowest_ms || self.slowest_at + RECENT_MS <= now {
+                    self.slowest_ms = latency_ms;
+                    self.slowest_at = now;
                 }
                 self.bytes_max = self.bytes_max.max(Some(route.bytes));
-            } else if asked.is_open && asked.is_late {
-                self.avoided.insert(asked.address.clone(), now + AVOIDED_MS);
+            } else if sent.is_open && sent.is_late {
+                self.avoided.insert(sent.address.clone(), now + AVOIDED_MS);
             }
         }
     }
@@ -149,13 +165,11 @@ mod tests {
     /// The next server out of a, b and c; empty if there is none. Those in `frozen` have last
     /// reported at the time 0.
     fn next(traffic: &mut Traffic, route: &mut Route, frozen: &str, now: u64) -> String {
-        let heard = |name| {
-            (
-                replica(name, false),
-                if frozen.contains(name) { 0 } else { now },
-            )
+        let report = |name| Report {
+            replica: replica(name, false),
+            received_at: if frozen.contains(name) { 0 } else { now },
         };
-        let chosen = traffic.next(route, ["a", "b", "c"].map(heard).into(), now);
+        let chosen = traffic.next(route, ["a", "b", "c"].map(report).into(), now);
         chosen.map(|one| one.address).unwrap_or_default()
     }
 

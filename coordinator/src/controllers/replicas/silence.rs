@@ -1,4 +1,5 @@
-//! Finds servers that hang while their worker is alive.
+//! Finds model servers that hang while their worker is alive. A healthy server reports every
+//! second.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,35 +11,39 @@ const HANG_MS: u64 = 30_000;
 const FORGET_MS: u64 = 600_000;
 /// At most this much of the time between two checks counts as silence, because the coordinator
 /// itself may have been frozen.
-const STEP_MS_MAX: u64 = 1_000;
+const CHECK_GAP_MS_MAX: u64 = 1_000;
 
 /// How long each server has been silent since its last report.
 #[derive(Default)]
-pub(super) struct Silences {
-    ms: BTreeMap<AttemptId, u64>,
-    checked: u64,
+pub(super) struct HangDetector {
+    silent_ms: BTreeMap<AttemptId, u64>,
+    last_check: u64,
 }
 
-impl Silences {
-    /// Records a report. A server that is shutting down (`leaves`) may stay silent for any time.
-    pub(super) fn hear(&mut self, attempt: AttemptId, leaves: bool) {
-        if leaves {
-            self.ms.remove(&attempt);
+impl HangDetector {
+    /// Records a report. A server that is shutting down may stay silent for any time.
+    pub(super) fn record_report(&mut self, attempt: AttemptId, is_shutting_down: bool) {
+        if is_shutting_down {
+            self.silent_ms.remove(&attempt);
         } else {
-            self.ms.insert(attempt, 0);
+            self.silent_ms.insert(attempt, 0);
         }
     }
 
     /// The attempts whose servers hang. Must be called several times a second.
     pub(super) fn hanging(&mut self, now: u64) -> BTreeSet<AttemptId> {
-        let step = now.saturating_sub(self.checked).min(STEP_MS_MAX);
-        self.checked = now;
-        self.ms.retain(|_, ms| {
+        let step = now.saturating_sub(self.last_check).min(CHECK_GAP_MS_MAX);
+        self.last_check = now;
+        self.silent_ms.retain(|_, ms| {
             *ms += step;
             *ms < FORGET_MS
         });
-        let hanging = self.ms.iter().filter(|(_, ms)| **ms >= HANG_MS);
-        hanging.map(|(attempt, _)| *attempt).collect()
+
+        self.silent_ms
+            .iter()
+            .filter(|(_, ms)| **ms >= HANG_MS)
+            .map(|(attempt, _)| *attempt)
+            .collect()
     }
 }
 
@@ -57,18 +62,18 @@ mod tests {
             },
             attempt: Attempt(1),
         });
-        let mut silences = Silences::default();
+        let mut detector = HangDetector::default();
         for attempt in [talks, hangs, leaves] {
-            silences.hear(attempt, false);
+            detector.record_report(attempt, false);
         }
-        silences.hear(leaves, true);
+        detector.record_report(leaves, true);
         // The coordinator is frozen for the first 100 seconds.
         for second in 100..129 {
-            assert!(silences.hanging(second * 1_000).is_empty());
-            silences.hear(talks, false);
+            assert!(detector.hanging(second * 1_000).is_empty());
+            detector.record_report(talks, false);
         }
-        assert_eq!(silences.hanging(129_000), [hangs].into());
-        silences.hear(hangs, false);
-        assert!(silences.hanging(130_000).is_empty());
+        assert_eq!(detector.hanging(129_000), [hangs].into());
+        detector.record_report(hangs, false);
+        assert!(detector.hanging(130_000).is_empty());
     }
 }

@@ -6,10 +6,11 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::{add, escape_label};
+use super::{escape_label, register};
 
 #[derive(Debug)]
 pub(super) struct GpuGauges {
+    /// The number of trials that hold the GPU.
     jobs: Family<GpuLabels, Gauge>,
     load: Family<GpuLabels, Gauge>,
     memory: Family<GpuLabels, Gauge>,
@@ -20,17 +21,18 @@ pub(super) struct GpuGauges {
 struct GpuLabels {
     worker: String,
     device: String,
-    /// The owners of the GPU's jobs. Empty for a free GPU, and for jobs of the fleet's own token.
+    /// The owners of the trials on the GPU. Empty for a free GPU, and for trials that were
+    /// submitted with the fleet's own token.
     user: String,
 }
 
 impl GpuGauges {
     pub(super) fn new(to: &mut Registry) -> GpuGauges {
         GpuGauges {
-            jobs: add(to, "gpu_jobs", "Trials that hold a GPU"),
-            load: add(to, "gpu_load_percent", "Load of a GPU"),
-            memory: add(to, "gpu_memory_used_bytes", "Memory in use on a GPU"),
-            idle: add(
+            jobs: register(to, "gpu_jobs", "Trials that hold a GPU"),
+            load: register(to, "gpu_load_percent", "Load of a GPU"),
+            memory: register(to, "gpu_memory_used_bytes", "Memory in use on a GPU"),
+            idle: register(
                 to,
                 "gpu_idle_seconds",
                 "Time for which a GPU has been held without work",

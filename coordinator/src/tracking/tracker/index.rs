@@ -1,5 +1,8 @@
-//! Finds the reports of a trial in journals and segments. Also keeps the number of the last batch
-//! of each attempt, so that repeated batches are recognised.
+//! Finds the reports of a trial in journals and segments. Also keeps each attempt's watermark (the
+//! sequence number of its last stored batch), so that repeated batches are recognised.
+//!
+//! New reports go to the current journal. A *complete* journal takes no more reports. It is
+//! *sealed* once its segment is in the Raft log.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -28,15 +31,15 @@ pub(crate) struct Index {
     /// Segments, by number of the journal.
     sealed: BTreeMap<u64, SegmentReader>,
     /// The last batch of each attempt, in ascending order of attempts.
-    marks: HashMap<TrialId, Vec<Watermark>>,
+    watermarks: HashMap<TrialId, Vec<Watermark>>,
     /// Sizes of the complete journals that have no segment yet.
-    complete: BTreeMap<u64, u64>,
+    complete_sizes: BTreeMap<u64, u64>,
     /// The bytes that deleted sweeps occupy in each journal that has no segment.
-    deleted: BTreeMap<u64, u64>,
+    deleted_bytes: BTreeMap<u64, u64>,
     /// The journal for new reports.
     current: Option<Journal>,
     /// The number of the next journal.
-    next: u64,
+    next_number: u64,
 }
 
 impl Index {
@@ -52,7 +55,7 @@ impl Index {
     ) -> Result<Index, StoreError> {
         std::fs::create_dir_all(dir).map_err(|e| StoreError::io("create", dir, e))?;
         let mut index = Index {
-            next: 1,
+            next_number: 1,
             ..Index::default()
         };
         journal_sizes::check(dir, |number| {
@@ -61,11 +64,11 @@ impl Index {
 
         for (number, blob) in cluster.library().segments() {
             index.add_segment(*number, blobs, *blob)?;
-            index.next = index.next.max(number + 1);
+            index.next_number = index.next_number.max(number + 1);
         }
 
         for number in journals(dir)? {
-            index.next = index.next.max(number + 1);
+            index.next_number = index.next_number.max(number + 1);
             if index.sealed.contains_key(&number) {
                 remove_journal(dir, number)?;
                 continue;
@@ -74,7 +77,7 @@ impl Index {
             let (journal, batches) = Journal::open(dir, number)?;
             let reports = group_by_trial(batches);
             for (trial, reports) in &reports {
-                index.update_marks(*trial, watermarks(reports));
+                index.update_watermarks(*trial, watermarks(reports));
             }
             index.unsealed.insert(number, Arc::new(reports));
             index.rotate();
@@ -88,8 +91,10 @@ impl Index {
 
     /// Stores the sizes of the journals, so that the next start notices if data is missing.
     pub(super) fn store_journal_sizes(&self, dir: &Path) {
-        let mut journals = self.complete.clone();
-        journals.extend(self.current.iter().map(|j| (j.number(), j.bytes())));
+        let mut journals = self.complete_sizes.clone();
+        if let Some(journal) = &self.current {
+            journals.insert(journal.number(), journal.bytes());
+        }
         if let Err(error) = journal_sizes::write(dir, journals) {
             tracing::warn!(%error, "cannot store the sizes of the journals");
         }
@@ -108,15 +113,15 @@ impl Index {
         }
         let reader = SegmentReader::open(&blobs.path(blob.digest))?;
         for entry in reader.entries() {
-            self.update_marks(entry.trial, entry.attempts.clone());
+            self.update_watermarks(entry.trial, entry.attempts.clone());
         }
         self.sealed.insert(number, reader);
         Ok(())
     }
 
     /// Updates the last batches of a trial's attempts.
-    fn update_marks(&mut self, trial: TrialId, marks: Vec<Watermark>) {
-        let current = self.marks.entry(trial).or_default();
+    fn update_watermarks(&mut self, trial: TrialId, marks: Vec<Watermark>) {
+        let current = self.watermarks.entry(trial).or_default();
         for mark in marks {
             match current.iter_mut().find(|m| m.attempt == mark.attempt) {
                 Some(newer) if newer.sequence >= mark.sequence => {}
@@ -129,8 +134,10 @@ impl Index {
 
     /// Whether a batch is already stored.
     pub(super) fn has_batch(&self, batch: &ReportBatch) -> bool {
-        let marks = self.marks.get(&batch.trial).into_iter().flatten();
-        marks
+        self.watermarks
+            .get(&batch.trial)
+            .into_iter()
+            .flatten()
             .filter(|m| m.attempt == batch.attempt)
             .any(|m| m.sequence >= batch.sequence)
     }
@@ -140,9 +147,9 @@ impl Index {
         let journal = match self.current.take() {
             Some(journal) => journal,
             None => {
-                let journal = Journal::create(dir, self.next)?;
-                self.unsealed.insert(self.next, Arc::default());
-                self.next += 1;
+                let journal = Journal::create(dir, self.next_number)?;
+                self.unsealed.insert(self.next_number, Arc::default());
+                self.next_number += 1;
                 journal
             }
         };
@@ -159,9 +166,10 @@ impl Index {
 
     /// Completes the current journal. The next batch starts a new journal.
     pub(super) fn rotate(&mut self) {
-        let complete = self.current.take();
-        self.complete
-            .extend(complete.map(|j| (j.number(), j.bytes())));
+        if let Some(journal) = self.current.take() {
+            self.complete_sizes
+                .insert(journal.number(), journal.bytes());
+        }
     }
 
     /// Adds batches that are stored in the current journal.
@@ -175,7 +183,7 @@ impl Index {
                 from_step: batch.from_step,
                 sequence: batch.sequence,
             };
-            self.update_marks(batch.trial, vec![mark]);
+            self.update_watermarks(batch.trial, vec![mark]);
         }
         let reports = Arc::make_mut(self.unsealed.entry(number).or_default());
         for batch in batches {
@@ -204,20 +212,23 @@ impl Index {
     ) -> Result<(), StoreError> {
         self.add_segment(number, blobs, blob)?;
         self.unsealed.remove(&number);
-        self.complete.remove(&number);
-        self.deleted.remove(&number);
+        self.complete_sizes.remove(&number);
+        self.deleted_bytes.remove(&number);
         remove_journal(dir, number)
     }
 
     /// Forgets the reports of deleted sweeps. Segments that are created from now on leave out these
     /// reports.
     pub(super) fn remove_sweeps(&mut self, is_deleted: impl Fn(SweepId) -> bool) {
-        self.marks.retain(|trial, _| !is_deleted(trial.sweep));
+        self.watermarks.retain(|trial, _| !is_deleted(trial.sweep));
         for (number, reports) in &mut self.unsealed {
-            let deleted = reports.iter().filter(|(trial, _)| is_deleted(trial.sweep));
-            let bytes: u64 = deleted.map(|(_, reports)| encoded_bytes(reports)).sum();
+            let bytes: u64 = reports
+                .iter()
+                .filter(|(trial, _)| is_deleted(trial.sweep))
+                .map(|(_, reports)| encoded_bytes(reports))
+                .sum();
             if bytes > 0 {
-                *self.deleted.entry(*number).or_default() += bytes;
+                *self.deleted_bytes.entry(*number).or_default() += bytes;
                 Arc::make_mut(reports).retain(|trial, _| !is_deleted(trial.sweep));
             }
         }
@@ -225,20 +236,20 @@ impl Index {
 
     /// Roughly how many bytes deleted sweeps occupy in the journals.
     pub(super) fn deleted_bytes(&self) -> u64 {
-        self.deleted.values().sum()
+        self.deleted_bytes.values().sum()
     }
 
     /// Completes the current journal if it has reports of deleted sweeps.
-    pub(super) fn rotate_if_any_deleted(&mut self) {
+    pub(super) fn rotate_if_it_has_deleted_sweeps(&mut self) {
         let current = self.current.as_ref().map(Journal::number);
-        if current.is_some_and(|number| self.deleted.contains_key(&number)) {
+        if current.is_some_and(|number| self.deleted_bytes.contains_key(&number)) {
             self.rotate();
         }
     }
 
     /// The reports of a trial. Does not read segments.
     pub(super) fn find(&self, trial: TrialId) -> Series {
-        let Some(starts) = self.marks.get(&trial) else {
+        let Some(starts) = self.watermarks.get(&trial) else {
             return Series::default();
         };
 
@@ -267,7 +278,9 @@ pub(crate) fn journals(dir: &Path) -> Result<Vec<u64>, StoreError> {
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(fail)? {
         let name = entry.map_err(fail)?.file_name();
-        numbers.extend(journal::parse_name(&name.to_string_lossy()));
+        if let Some(number) = journal::parse_name(&name.to_string_lossy()) {
+            numbers.push(number);
+        }
     }
     numbers.sort_unstable();
     Ok(numbers)

@@ -2,10 +2,10 @@
 //! missing.
 //!
 //! A crash can leave an incomplete record at the end of a journal. That record was never
-//! acknowledged, so the next start removes it. But a journal that has later lost acknowledged data
-//! would look just like that. So a clean shutdown writes the sizes of all journals to
-//! `tracker.note`, and the next start refuses smaller journals. The file does not exist while the
-//! tracker runs.
+//! acknowledged, so the next start removes it. But a journal that was truncated later, and has lost
+//! acknowledged data, would look the same. So a clean shutdown writes the sizes of all journals to
+//! `tracker.note`, and the next start refuses smaller journals. `tracker.note` does not exist while
+//! the tracker runs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,8 +38,9 @@ fn path(dir: &Path) -> PathBuf {
 pub(super) fn write(dir: &Path, journals: BTreeMap<u64, u64>) -> Result<(), StartError> {
     let path = path(dir);
     let format = FORMAT;
-    let text = serde_json::to_vec(&JournalSizes { format, journals });
-    write_private(&path, &text.map_err(|e| io_error(&path, e.into()))?)
+    let text = serde_json::to_vec(&JournalSizes { format, journals })
+        .map_err(|e| io_error(&path, e.into()))?;
+    write_private(&path, &text)
 }
 
 /// Checks that no journal is smaller than recorded. Journals that have a segment (`is_sealed`) are

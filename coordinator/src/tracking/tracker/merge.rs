@@ -17,18 +17,19 @@ use super::journal_sizes;
 /// A journal is damaged.
 pub(crate) fn unsealed(dir: &Path, cluster: &Cluster) -> Result<Vec<ReportBatch>, StoreError> {
     let sealed = cluster.library().segments();
-    let mut all = Vec::new();
+    let mut batches = Vec::new();
     for number in journals(dir)? {
         if !sealed.contains_key(&number) {
-            all.extend(Journal::open(dir, number)?.1);
+            let (_, journal_batches) = Journal::open(dir, number)?;
+            batches.extend(journal_batches);
         }
     }
-    Ok(all)
+    Ok(batches)
 }
 
-/// Replaces all local journals by a single journal with their reports and the reports of other
-/// coordinators, except reports that are already in segments. Returns the new journal's number and
-/// content.
+/// Replaces all local journals by a single journal, which has their reports and `other_reports`
+/// from the other coordinators. Reports that are already in segments are left out. Returns the new
+/// journal's number and content.
 ///
 /// # Errors
 /// Files are damaged or cannot be written. The old journals are then still there.
@@ -55,22 +56,23 @@ pub(crate) fn merge(
     let own_reports = unsealed(dir, cluster)?;
     // The batches are ordered by sequence number, because the tracker ignores a batch if it already
     // has a later batch.
-    let all: BTreeMap<(TrialId, Attempt, u64), ReportBatch> = own_reports
+    let by_sequence: BTreeMap<(TrialId, Attempt, u64), ReportBatch> = own_reports
         .into_iter()
         .chain(other_reports)
         .filter(is_new)
         .map(|batch| ((batch.trial, batch.attempt, batch.sequence), batch))
         .collect();
-    let all: Vec<ReportBatch> = all.into_values().collect();
+    let merged: Vec<ReportBatch> = by_sequence.into_values().collect();
 
     let old_journals = journals(dir)?;
-    let numbers = old_journals
+    let number = old_journals
         .iter()
-        .chain(cluster.library().segments().keys());
-    let number = numbers.max().map_or(1, |last| last + 1);
+        .chain(cluster.library().segments().keys())
+        .max()
+        .map_or(1, |last| last + 1);
     let mut journal = Journal::create(dir, number)?;
-    if !all.is_empty() {
-        journal.append(&all)?;
+    if !merged.is_empty() {
+        journal.append(&merged)?;
     }
 
     // The file with the journal sizes describes the old journals.
@@ -79,7 +81,7 @@ pub(crate) fn merge(
         remove_journal(dir, old)?;
     }
 
-    Ok((number, all))
+    Ok((number, merged))
 }
 
 #[cfg(test)]

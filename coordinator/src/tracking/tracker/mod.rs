@@ -34,7 +34,7 @@ use crate::replication::replicator::Replicator;
 use writer::TrackerWriter;
 
 /// Maximum number of requests that wait for the tracker's thread.
-const JOBS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// Receives the result of the tracker's thread. Dropped if the thread panicked.
 pub(crate) type TrackerEnd = oneshot::Receiver<Result<(), StoreError>>;
@@ -50,30 +50,30 @@ pub(crate) enum TrackerRequest {
     /// Finds the reports of trials, without reading segments.
     Find {
         trials: Vec<TrialId>,
-        found: oneshot::Sender<Vec<Series>>,
+        reply: oneshot::Sender<Vec<Series>>,
     },
-    /// Reports whether the segment of a journal was added to the log.
+    /// Says whether the segment of a journal was added to the Raft log.
     SegmentLogged {
         journal: u64,
         result: Result<BlobRef, String>,
     },
     SweepDeleted(SweepId),
-    /// The log has a new segment for this journal.
+    /// The Raft log has replaced this journal's segment by another blob.
     SegmentReplaced {
         journal: u64,
         blob: BlobRef,
     },
-    /// Counts the bytes that deleted sweeps occupy in journals. With `frees`, these journals become
-    /// segments, which leave out the deleted sweeps.
+    /// Counts the bytes that deleted sweeps occupy in journals. With `reclaim`, these journals
+    /// become segments, which leave out the deleted sweeps.
     FindDeleted {
-        frees: bool,
+        reclaim: bool,
         bytes: oneshot::Sender<u64>,
     },
     Tick,
     Stop,
 }
 
-/// The segment of a journal. The segment is stored as a blob, and must still be added to the log.
+/// The segment of a journal. It is stored as a blob, and must still be added to the Raft log.
 pub(crate) struct StoredSegment {
     pub(crate) journal: u64,
     pub(crate) blob: BlobRef,
@@ -96,7 +96,7 @@ pub(crate) struct TrackerParts {
 /// A handle to the tracker's thread. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Tracker {
-    jobs: mpsc::Sender<TrackerRequest>,
+    requests: mpsc::Sender<TrackerRequest>,
     /// Changes whenever reports are stored.
     changes: watch::Receiver<u64>,
 }
@@ -109,15 +109,15 @@ pub(crate) struct TrackerGone;
 impl Tracker {
     /// Starts the tracker's thread, which ends with an error if the disk fails.
     pub(crate) fn start(parts: TrackerParts) -> std::io::Result<(Tracker, TrackerEnd)> {
-        let (jobs, queue) = mpsc::channel(JOBS_MAX);
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (changed, changes) = watch::channel(0);
-        let writer = TrackerWriter::new(parts, jobs.downgrade(), changed);
+        let writer = TrackerWriter::new(parts, requests.downgrade(), changed);
         let (ended, end) = oneshot::channel();
         let run = move || drop(ended.send(writer.run(queue)));
         std::thread::Builder::new()
             .name("tracker".into())
             .spawn(run)?;
-        Ok((Tracker { jobs, changes }, end))
+        Ok((Tracker { requests, changes }, end))
     }
 
     /// Queues a batch. The returned receiver is signalled when the batch is stored, and gets an
@@ -134,26 +134,26 @@ impl Tracker {
     /// The reports of trials, in the given order. Segments are only read when the caller uses the
     /// result.
     pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
-        let (found, answer) = oneshot::channel();
-        self.send(TrackerRequest::Find { trials, found }).await?;
+        let (reply, answer) = oneshot::channel();
+        self.send(TrackerRequest::Find { trials, reply }).await?;
         answer.await.map_err(|_| TrackerGone)
     }
 
     /// See [`TrackerRequest::FindDeleted`].
-    pub(crate) async fn find_deleted(&self, frees: bool) -> Result<u64, TrackerGone> {
+    pub(crate) async fn find_deleted(&self, reclaim: bool) -> Result<u64, TrackerGone> {
         let (bytes, answer) = oneshot::channel();
-        self.send(TrackerRequest::FindDeleted { frees, bytes })
+        self.send(TrackerRequest::FindDeleted { reclaim, bytes })
             .await?;
         answer.await.map_err(|_| TrackerGone)
     }
 
-    pub(crate) async fn send(&self, job: TrackerRequest) -> Result<(), TrackerGone> {
-        self.jobs.send(job).await.map_err(|_| TrackerGone)
+    pub(crate) async fn send(&self, request: TrackerRequest) -> Result<(), TrackerGone> {
+        self.requests.send(request).await.map_err(|_| TrackerGone)
     }
 
     /// Sends a tick. The tick is dropped if the thread is busy.
     pub(crate) fn tick(&self) {
-        let _ = self.jobs.try_send(TrackerRequest::Tick);
+        let _ = self.requests.try_send(TrackerRequest::Tick);
     }
 
     /// Signals when new reports have been stored.

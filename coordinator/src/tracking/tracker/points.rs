@@ -18,18 +18,24 @@ use bonfire_store::{SegmentReader, StoreError, TrialReports};
 use super::Series;
 
 /// Maximum number of points in a chunk.
-const PIECE_POINTS: usize = 10_000;
+const CHUNK_POINTS_MAX: usize = 10_000;
 
-/// If a metric has several points at one step, the point with the lowest rank is valid. A rank
-/// consists of the position of the ancestor (0 for the trial itself), the attempt, and the position
-/// of the part.
-type Rank = (usize, Attempt, usize);
+/// Decides between several points of a metric at one step: the point with the lowest rank wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Position in `Points::ancestors`: 0 for the trial itself.
+    ancestor: usize,
+    attempt: Attempt,
+    /// Position in `Points::parts`.
+    part: usize,
+}
 
 /// The trial itself, or a trial from which it was forked.
 struct Ancestor {
     /// The first step of each attempt.
     starts: Vec<(Attempt, u64)>,
-    /// The last valid step, at which the next trial was forked. `None` for the trial itself.
+    /// The step at which the descendant was forked. Later points are not inherited. `None` for the
+    /// trial itself.
     last_step: Option<u64>,
 }
 
@@ -46,11 +52,26 @@ struct Part {
     first_steps: BTreeMap<String, u64>,
 }
 
-/// A point without its metric.
+/// A point without its metric and its step.
 struct Sample {
+    rank: Rank,
     epoch: f64,
     value: f64,
     time: WallMs,
+}
+
+/// The last point of a metric.
+struct LastPoint {
+    step: u64,
+    rank: Rank,
+    value: f64,
+}
+
+/// A part that has points of the current metric. Parts are read in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct UnreadPart {
+    first_step: u64,
+    part: usize,
 }
 
 /// Returns the points of a trial in chunks.
@@ -58,8 +79,8 @@ struct Sample {
 pub(crate) struct Points {
     ancestors: Vec<Ancestor>,
     parts: Vec<Part>,
-    /// The last point of each metric: its step, rank and value.
-    last: BTreeMap<String, (u64, Rank, f64)>,
+    /// The last point of each metric.
+    last: BTreeMap<String, LastPoint>,
     /// A summary of each `system.` metric.
     usage: BTreeMap<String, Usage>,
     /// Metrics that are still to be read.
@@ -67,18 +88,18 @@ pub(crate) struct Points {
     /// The metric that is being read.
     key: String,
     /// Parts with `key` that are still to be read, in ascending order of their first step.
-    next: VecDeque<(u64, usize)>,
+    unread_parts: VecDeque<UnreadPart>,
     /// Points of `key` that were read but not returned yet, by step.
-    pending: BTreeMap<u64, (Rank, Sample)>,
+    pending: BTreeMap<u64, Sample>,
     /// The part that was read last, so that a trial with a single part is only read once.
-    read: Option<(usize, Arc<TrialReports>)>,
+    cached_part: Option<(usize, Arc<TrialReports>)>,
 }
 
 impl Points {
     /// Finds the metrics of a trial. Blocks on the disk.
     ///
-    /// - `chain`: the reports of the trial, then the reports of the ancestors from which it was
-    ///   forked, each with its last valid step.
+    /// - `chain`: the reports of the trial, then those of the ancestors from which it was forked.
+    ///   Each ancestor comes with the step of the fork.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
@@ -89,12 +110,13 @@ impl Points {
         for (series, last_step) in chain {
             let ancestor = points.ancestors.len();
             // If several workers run an attempt, only the first member reports points.
-            let starts = series.starts.iter().filter(|w| w.attempt.member() == 0);
-            let starts = starts.map(|w| (w.attempt, w.from_step));
-            points.ancestors.push(Ancestor {
-                starts: starts.collect(),
-                last_step,
-            });
+            let starts = series
+                .starts
+                .iter()
+                .filter(|start| start.attempt.member() == 0)
+                .map(|start| (start.attempt, start.from_step))
+                .collect();
+            points.ancestors.push(Ancestor { starts, last_step });
 
             let Some(trial) = series.trial else { continue };
             let sealed = series
@@ -112,8 +134,12 @@ impl Points {
             }
         }
 
-        let keys = points.last.keys().filter(|key| !is_system(key));
-        points.keys = keys.cloned().collect();
+        points.keys = points
+            .last
+            .keys()
+            .filter(|key| !is_system(key))
+            .cloned()
+            .collect();
         Ok(points)
     }
 
@@ -124,8 +150,12 @@ impl Points {
 
     /// Restricts the following chunks to these metrics.
     pub(crate) fn select(&mut self, keys: &[String]) {
-        let selected = self.last.keys().filter(|key| keys.contains(key));
-        self.keys = selected.cloned().collect();
+        self.keys = self
+            .last
+            .keys()
+            .filter(|key| keys.contains(key))
+            .cloned()
+            .collect();
     }
 
     /// Mean and peak of each `system.` metric.
@@ -135,8 +165,10 @@ impl Points {
 
     /// The value of each metric at its last step.
     pub(crate) fn last_values(&self) -> BTreeMap<&str, f64> {
-        let last = self.last.iter().filter(|(key, _)| !is_system(key));
-        last.map(|(key, (_, _, value))| (key.as_str(), *value))
+        self.last
+            .iter()
+            .filter(|(key, _)| !is_system(key))
+            .map(|(key, last)| (key.as_str(), last.value))
             .collect()
     }
 
@@ -144,38 +176,45 @@ impl Points {
     ///
     /// # Errors
     /// As [`Points::open`].
-    pub(crate) fn next_piece(&mut self) -> Result<Vec<Point>, StoreError> {
-        let mut piece = Vec::new();
-        while piece.len() < PIECE_POINTS {
-            // The first step of the next part. The unread parts have no points before this step.
-            let complete_until = self.next.front().map_or(u64::MAX, |(step, _)| *step);
-            let first = self.pending.first_entry();
-            if let Some(first) = first.filter(|e| *e.key() < complete_until || self.next.is_empty())
+    pub(crate) fn next_chunk(&mut self) -> Result<Vec<Point>, StoreError> {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_POINTS_MAX {
+            // The unread parts have no points before this step.
+            let first_unread_step = self.unread_parts.front().map(|unread| unread.first_step);
+            if let Some(first) = self.pending.first_entry()
+                && first_unread_step.is_none_or(|step| *first.key() < step)
             {
-                let (step, (_, sample)) = first.remove_entry();
-                piece.push(Point {
+                let (step, sample) = first.remove_entry();
+                chunk.push(Point {
                     key: self.key.clone(),
                     step,
                     epoch: sample.epoch,
                     value: sample.value,
                     time: sample.time,
                 });
-            } else if let Some((_, part)) = self.next.pop_front() {
-                self.read_points(part)?;
+            } else if let Some(unread) = self.unread_parts.pop_front() {
+                self.read_points(unread.part)?;
             } else if let Some(key) = self.keys.pop_front() {
-                let parts = self.parts.iter().enumerate();
-                let with_key =
-                    parts.filter_map(|(at, part)| Some((*part.first_steps.get(&key)?, at)));
-                let mut next: Vec<(u64, usize)> = with_key.collect();
-                next.sort_unstable();
-                self.key = key;
-                self.next = next.into();
+                self.begin_metric(key);
             } else {
                 break;
             }
         }
 
-        Ok(piece)
+        Ok(chunk)
+    }
+
+    /// Makes `key` the current metric, and queues the parts that have this metric.
+    fn begin_metric(&mut self, key: String) {
+        let mut unread_parts = Vec::new();
+        for (part, Part { first_steps, .. }) in self.parts.iter().enumerate() {
+            if let Some(&first_step) = first_steps.get(&key) {
+                unread_parts.push(UnreadPart { first_step, part });
+            }
+        }
+        unread_parts.sort_unstable();
+        self.key = key;
+        self.unread_parts = unread_parts.into();
     }
 
     /// Finds the metrics of a part.
@@ -197,14 +236,24 @@ impl Points {
                 None => _ = first_steps.insert(point.key.clone(), point.step),
             }
 
-            let rank = (*ancestor, attempt, part);
+            let rank = Rank {
+                ancestor: *ancestor,
+                attempt,
+                part,
+            };
+            let candidate = LastPoint {
+                step: point.step,
+                rank,
+                value: point.value,
+            };
             match self.last.get_mut(&point.key) {
-                Some((step, other, _))
-                    if point.step < *step || (point.step == *step && rank >= *other) => {}
-                Some(last) => *last = (point.step, rank, point.value),
+                Some(last) => {
+                    if point.step > last.step || (point.step == last.step && rank < last.rank) {
+                        *last = candidate;
+                    }
+                }
                 None => {
-                    let last = (point.step, rank, point.value);
-                    self.last.insert(point.key.clone(), last);
+                    self.last.insert(point.key.clone(), candidate);
                 }
             }
         }
@@ -217,16 +266,21 @@ impl Points {
         let ancestor = self.parts[part].ancestor;
         let points = valid_points(&self.ancestors[ancestor], &reports);
         for (attempt, point) in points.filter(|(_, point)| point.key == self.key) {
-            let rank = (ancestor, attempt, part);
+            let rank = Rank {
+                ancestor,
+                attempt,
+                part,
+            };
             let sample = Sample {
+                rank,
                 epoch: point.epoch,
                 value: point.value,
                 time: point.time,
             };
             match self.pending.entry(point.step) {
-                Entry::Vacant(entry) => _ = entry.insert((rank, sample)),
-                Entry::Occupied(mut entry) if rank < entry.get().0 => {
-                    entry.insert((rank, sample));
+                Entry::Vacant(entry) => _ = entry.insert(sample),
+                Entry::Occupied(mut entry) if rank < entry.get().rank => {
+                    entry.insert(sample);
                 }
                 Entry::Occupied(_) => {}
             }
@@ -235,15 +289,18 @@ impl Points {
     }
 
     fn read(&mut self, part: usize) -> Result<Arc<TrialReports>, StoreError> {
-        if let Some((_, reports)) = self.read.as_ref().filter(|(at, _)| *at == part) {
+        if let Some((cached, reports)) = &self.cached_part
+            && *cached == part
+        {
             return Ok(reports.clone());
         }
-        self.read = None; // frees the memory before the next part is read
+
+        self.cached_part = None; // frees the memory before the next part is read
         let reports = match &self.parts[part].source {
             Storage::Sealed(segment, trial) => Arc::new(segment.trial(*trial)?.unwrap_or_default()),
             Storage::Unsealed(reports) => reports.clone(),
         };
-        self.read = Some((part, reports.clone()));
+        self.cached_part = Some((part, reports.clone()));
         Ok(reports)
     }
 }
@@ -324,7 +381,7 @@ mod tests {
         let mut found = Vec::new();
         let mut lengths = Vec::new();
         loop {
-            let piece = points.next_piece().unwrap();
+            let piece = points.next_chunk().unwrap();
             if piece.is_empty() {
                 break;
             }
@@ -388,14 +445,14 @@ mod tests {
 
     #[test]
     fn many_points_are_returned_in_pieces() {
-        let steps = 3 * PIECE_POINTS as u64 + 5;
+        let steps = 3 * CHUNK_POINTS_MAX as u64 + 5;
         let parts = [0..10_001, 10_001..10_002, 10_002..steps]
             .into_iter()
             .map(|steps| reports(1, steps))
             .collect();
         let (found, lengths) = read(vec![(series(&[(1, 0)], parts), None)]);
         assert!(found.iter().map(|(step, _)| *step).eq(0..steps));
-        assert!(lengths.iter().all(|length| *length <= PIECE_POINTS));
+        assert!(lengths.iter().all(|length| *length <= CHUNK_POINTS_MAX));
         assert_eq!(lengths.len(), 7);
     }
 
@@ -416,10 +473,10 @@ mod tests {
         };
         assert_eq!(open().usage()["system.x"], expected);
         assert_eq!(open().last_values().into_keys().collect::<Vec<_>>(), ["a"]);
-        assert!(open().next_piece().unwrap().iter().all(|p| p.key == "a"));
+        assert!(open().next_chunk().unwrap().iter().all(|p| p.key == "a"));
         let mut points = open();
         points.select(&["system.x".to_owned()]);
-        let steps = points.next_piece().unwrap().into_iter().map(|p| p.step);
+        let steps = points.next_chunk().unwrap().into_iter().map(|p| p.step);
         assert_eq!(steps.collect::<Vec<_>>(), [1_000, 1_015]);
     }
 
@@ -429,8 +486,8 @@ mod tests {
         let mut points = Points::open([(series(&[(1, 0)], parts), None)]).unwrap();
         assert_eq!(points.keys().collect::<Vec<_>>(), ["a", "b"]);
         points.select(&["b".to_owned()]);
-        let piece = points.next_piece().unwrap();
+        let piece = points.next_chunk().unwrap();
         assert!(piece.len() == 2 && piece.iter().all(|p| p.key == "b"));
-        assert!(points.next_piece().unwrap().is_empty());
+        assert!(points.next_chunk().unwrap().is_empty());
     }
 }

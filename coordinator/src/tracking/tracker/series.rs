@@ -16,7 +16,8 @@ use bonfire_store::{SegmentReader, StoreError, TrialReports};
 pub(crate) struct Series {
     /// `None` if there are no reports.
     pub(crate) trial: Option<TrialId>,
-    /// The first step of each attempt, in ascending order of attempts.
+    /// One watermark for each attempt, in ascending order of attempts. It gives the attempt's first
+    /// step.
     pub(crate) starts: Vec<Watermark>,
     pub(crate) segments: Vec<SegmentReader>,
     /// Reports in memory, which are not in a segment yet.
@@ -32,7 +33,8 @@ pub(crate) struct LogEntry {
     pub(crate) line: LogLine,
 }
 
-/// Which lines of a log are wanted. Each member of an attempt counts as a separate attempt.
+/// Which lines of a log are wanted. If several workers run an attempt together, each of them counts
+/// as a separate attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogRange {
     /// All lines, after skipping this many at the start.
@@ -47,22 +49,23 @@ impl LogRange {
     /// The positions of the wanted lines in each attempt. `totals`: the number of lines of each
     /// attempt.
     fn select(&self, totals: BTreeMap<Attempt, usize>) -> BTreeMap<Attempt, Range<usize>> {
-        let mut before = 0;
-        let mut taken = 0;
-        let select = |(attempt, total): (Attempt, usize)| {
+        let mut lines_before = 0;
+        let mut lines_selected = 0;
+        let mut selected = BTreeMap::new();
+        for (attempt, total) in totals {
             let range = match self {
-                LogRange::From(from) => from.saturating_sub(before)..total,
+                LogRange::From(from) => from.saturating_sub(lines_before)..total,
                 LogRange::Tail(count) => total.saturating_sub(*count)..total,
                 LogRange::After(read) => {
                     let first = read.get(&attempt).map_or(0, |read| total.min(*read));
-                    first..total.min(first + LOG_PAGE_LINES - taken)
+                    first..total.min(first + LOG_PAGE_LINES - lines_selected)
                 }
             };
-            before += total;
-            taken += range.len();
-            (attempt, range)
-        };
-        totals.into_iter().map(select).collect()
+            lines_before += total;
+            lines_selected += range.len();
+            selected.insert(attempt, range);
+        }
+        selected
     }
 }
 
@@ -86,40 +89,40 @@ impl Series {
 
         // For each segment and journal, the positions of its lines within each attempt's log.
         let mut totals = BTreeMap::new();
-        let mut places = Vec::new();
+        let mut line_ranges = Vec::new();
         for counts in sealed.chain(unsealed) {
-            let place = |(attempt, count): (Attempt, usize)| {
+            let next_range = |(attempt, count): (Attempt, usize)| {
                 let total: &mut usize = totals.entry(attempt).or_default();
                 *total += count;
                 (attempt, *total - count..*total)
             };
-            places.push(counts?.into_iter().map(place).collect::<Vec<_>>());
+            line_ranges.push(counts?.into_iter().map(next_range).collect::<Vec<_>>());
         }
 
-        let wanted = range.select(totals);
-        let mut entries = Vec::new();
-        let shared = |attempt: &Attempt, own: &Range<usize>| {
-            own.start.max(wanted[attempt].start)..own.end.min(wanted[attempt].end)
+        let selected = range.select(totals);
+        let selected_within = |attempt: &Attempt, lines: &Range<usize>| {
+            lines.start.max(selected[attempt].start)..lines.end.min(selected[attempt].end)
         };
 
-        for (at, places) in places.iter().enumerate() {
-            let reports = match segments.get(at) {
-                _ if places
-                    .iter()
-                    .all(|(attempt, own)| shared(attempt, own).is_empty()) =>
-                {
-                    continue;
-                }
+        let mut entries = Vec::new();
+        for (part, ranges) in line_ranges.iter().enumerate() {
+            if ranges
+                .iter()
+                .all(|(attempt, lines)| selected_within(attempt, lines).is_empty())
+            {
+                continue;
+            }
+            let reports = match segments.get(part) {
                 Some((segment, trial)) => Arc::new(segment.trial(*trial)?.unwrap_or_default()),
-                None => Arc::clone(&self.unsealed[at - segments.len()]),
+                None => Arc::clone(&self.unsealed[part - segments.len()]),
             };
-            for (attempt, own) in places {
-                let entry = |place: usize| LogEntry {
+            for (attempt, lines) in ranges {
+                let entry = |position: usize| LogEntry {
                     attempt: *attempt,
-                    number: place + 1,
-                    line: reports[attempt].logs[place - own.start].clone(),
+                    number: position + 1,
+                    line: reports[attempt].logs[position - lines.start].clone(),
                 };
-                entries.extend(shared(attempt, own).map(entry));
+                entries.extend(selected_within(attempt, lines).map(entry));
             }
         }
 

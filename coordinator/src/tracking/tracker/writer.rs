@@ -16,10 +16,10 @@ use crate::observe::metrics::Metrics;
 use crate::replication::replicator::Replicator;
 
 /// Maximum number of requests that are handled together.
-const BATCH_JOBS_MAX: usize = 64;
+const REQUESTS_PER_ROUND_MAX: usize = 64;
 /// Maximum number of batches that wait while the disk is full. Further batches are dropped, and
 /// workers send them again.
-const WAITING_MAX: usize = 128;
+const WAITING_BATCHES_MAX: usize = 128;
 /// After this many ticks without new reports, a journal becomes a segment although it has not
 /// reached its maximum size.
 const IDLE_TICKS: u32 = 120;
@@ -28,6 +28,13 @@ const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// Number of ticks after a failure before the next segment is created.
 const SEAL_PAUSE_TICKS: u32 = 10;
 
+/// A batch that is not stored yet.
+struct WaitingBatch {
+    batch: ReportBatch,
+    /// Signals the caller when the batch is stored.
+    durable: oneshot::Sender<()>,
+}
+
 pub(super) struct TrackerWriter {
     dir: PathBuf,
     blobs: LocalBlobs,
@@ -35,24 +42,23 @@ pub(super) struct TrackerWriter {
     journal_bytes_max: u64,
     /// Number of ticks since the last new report.
     idle_ticks: u32,
-    /// Batches that are not stored yet, each with the sender that signals its caller.
-    waiting: Vec<(ReportBatch, oneshot::Sender<()>)>,
+    waiting: Vec<WaitingBatch>,
     /// A journal is being converted to a segment.
     is_sealing: bool,
     /// Number of ticks before the next segment may be created.
-    seal_pause: u32,
+    seal_pause_ticks: u32,
     health: Health,
     metrics: Arc<Metrics>,
     replicator: Option<Replicator>,
     stored_segments: mpsc::UnboundedSender<StoredSegment>,
-    jobs: mpsc::WeakSender<TrackerRequest>,
+    requests: mpsc::WeakSender<TrackerRequest>,
     changed: watch::Sender<u64>,
 }
 
 impl TrackerWriter {
     pub(super) fn new(
         parts: TrackerParts,
-        jobs: mpsc::WeakSender<TrackerRequest>,
+        requests: mpsc::WeakSender<TrackerRequest>,
         changed: watch::Sender<u64>,
     ) -> TrackerWriter {
         TrackerWriter {
@@ -63,12 +69,12 @@ impl TrackerWriter {
             idle_ticks: 0,
             waiting: Vec::new(),
             is_sealing: false,
-            seal_pause: 0,
+            seal_pause_ticks: 0,
             health: parts.health,
             metrics: parts.metrics,
             replicator: parts.replicator,
             stored_segments: parts.stored_segments,
-            jobs,
+            requests,
             changed,
         }
     }
@@ -81,11 +87,13 @@ impl TrackerWriter {
         mut self,
         mut queue: mpsc::Receiver<TrackerRequest>,
     ) -> Result<(), StoreError> {
-        let mut jobs = Vec::with_capacity(BATCH_JOBS_MAX);
-        while queue.blocking_recv_many(&mut jobs, BATCH_JOBS_MAX) > 0 {
-            let is_stopping = jobs.iter().any(|job| matches!(job, TrackerRequest::Stop));
-            for job in jobs.drain(..) {
-                self.take(job)?;
+        let mut requests = Vec::with_capacity(REQUESTS_PER_ROUND_MAX);
+        while queue.blocking_recv_many(&mut requests, REQUESTS_PER_ROUND_MAX) > 0 {
+            let is_stopping = requests
+                .iter()
+                .any(|request| matches!(request, TrackerRequest::Stop));
+            for request in requests.drain(..) {
+                self.handle(request)?;
             }
             self.write()?;
             if is_stopping {
@@ -97,14 +105,16 @@ impl TrackerWriter {
         Ok(())
     }
 
-    fn take(&mut self, job: TrackerRequest) -> Result<(), StoreError> {
-        match job {
+    fn handle(&mut self, request: TrackerRequest) -> Result<(), StoreError> {
+        match request {
             // Drops `durable`. The report stream then ends, and the worker sends the batch again.
-            TrackerRequest::Report { .. } if self.waiting.len() >= WAITING_MAX => {}
-            TrackerRequest::Report { batch, durable } => self.waiting.push((batch, durable)),
-            TrackerRequest::Find { trials, found } => {
+            TrackerRequest::Report { .. } if self.waiting.len() >= WAITING_BATCHES_MAX => {}
+            TrackerRequest::Report { batch, durable } => {
+                self.waiting.push(WaitingBatch { batch, durable })
+            }
+            TrackerRequest::Find { trials, reply } => {
                 let series = trials.into_iter().map(|trial| self.index.find(trial));
-                drop(found.send(series.collect()));
+                drop(reply.send(series.collect()));
             }
             TrackerRequest::SegmentLogged { journal, result } => {
                 self.is_sealing = false;
@@ -119,33 +129,33 @@ impl TrackerWriter {
                             reason,
                             "the segment of a journal cannot be added to the log yet"
                         );
-                        self.seal_pause = SEAL_PAUSE_TICKS;
+                        self.seal_pause_ticks = SEAL_PAUSE_TICKS;
                     }
                 }
             }
             TrackerRequest::SweepDeleted(sweep) => self.index.remove_sweeps(|other| other == sweep),
             TrackerRequest::SegmentReplaced { journal, blob } => {
-                // The segment is missing if the log has replaced it again. A request for the newer
-                // segment then follows.
+                // The blob is missing if the Raft log has already replaced this segment, too. That
+                // is harmless, because a request for the newer segment follows.
                 if let Err(error) = self.index.add_segment(journal, &self.blobs, blob) {
                     tracing::warn!(%error, "cannot open a new segment");
                 }
             }
-            TrackerRequest::FindDeleted { frees, bytes } => {
+            TrackerRequest::FindDeleted { reclaim, bytes } => {
                 // The caller may have stopped waiting.
                 let _ = bytes.send(self.index.deleted_bytes());
-                if frees {
-                    self.index.rotate_if_any_deleted();
+                if reclaim {
+                    self.index.rotate_if_it_has_deleted_sweeps();
                 }
             }
             TrackerRequest::Tick => {
                 self.idle_ticks = self.idle_ticks.saturating_add(1);
-                self.seal_pause = self.seal_pause.saturating_sub(1);
+                self.seal_pause_ticks = self.seal_pause_ticks.saturating_sub(1);
                 if self.idle_ticks >= IDLE_TICKS && self.index.current_bytes() >= IDLE_BYTES_MIN {
                     self.index.rotate();
                 }
             }
-            TrackerRequest::Stop => {} // `run` ends after this batch of jobs
+            TrackerRequest::Stop => {} // `run` ends after this batch of requests
         }
 
         Ok(())
@@ -157,18 +167,7 @@ impl TrackerWriter {
             return Ok(());
         }
 
-        // Positions of the new batches in `waiting`. Repeated batches are acknowledged but not
-        // written again.
-        let mut sequences: BTreeMap<_, u64> = BTreeMap::new();
-        let mut new_batches = BTreeSet::new();
-        for (at, (batch, _)) in self.waiting.iter().enumerate() {
-            let highest = sequences.entry((batch.trial, batch.attempt)).or_insert(0);
-            if batch.sequence > *highest && !self.index.has_batch(batch) {
-                *highest = batch.sequence;
-                new_batches.insert(at);
-            }
-        }
-
+        let new_batches = self.new_batches();
         match self.append_and_copy(&new_batches) {
             Ok(true) => {}
             Ok(false) => {
@@ -192,12 +191,14 @@ impl TrackerWriter {
         }
 
         self.idle_ticks = 0;
-        let (batches, durable): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.waiting).into_iter().unzip();
+        let (batches, durable): (Vec<_>, Vec<_>) = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .map(|waiting| (waiting.batch, waiting.durable))
+            .unzip();
         let batches: Vec<ReportBatch> = batches
             .into_iter()
             .enumerate()
-            .filter(|(at, _)| new_batches.contains(at))
+            .filter(|(position, _)| new_batches.contains(position))
             .map(|(_, b)| b)
             .collect();
         self.metrics.report_batches.inc_by(batches.len() as u64);
@@ -219,6 +220,21 @@ impl TrackerWriter {
         Ok(())
     }
 
+    /// The positions of the new batches in `waiting`. Repeated batches are acknowledged but not
+    /// written again.
+    fn new_batches(&self) -> BTreeSet<usize> {
+        let mut sequences: BTreeMap<_, u64> = BTreeMap::new();
+        let mut positions = BTreeSet::new();
+        for (position, WaitingBatch { batch, .. }) in self.waiting.iter().enumerate() {
+            let highest = sequences.entry((batch.trial, batch.attempt)).or_insert(0);
+            if batch.sequence > *highest && !self.index.has_batch(batch) {
+                *highest = batch.sequence;
+                positions.insert(position);
+            }
+        }
+        positions
+    }
+
     /// Appends new batches to the journal, and then copies the batches to the other coordinators.
     /// Returns false if too few coordinators respond. Nothing is copied while the disk is full.
     fn append_and_copy(&mut self, new_batches: &BTreeSet<usize>) -> Result<bool, StoreError> {
@@ -226,8 +242,10 @@ impl TrackerWriter {
             return Ok(true);
         }
         let journal = self.index.journal(&self.dir)?;
-        let batches: Vec<&ReportBatch> =
-            new_batches.iter().map(|at| &self.waiting[*at].0).collect();
+        let batches: Vec<&ReportBatch> = new_batches
+            .iter()
+            .map(|position| &self.waiting[*position].batch)
+            .collect();
         journal.append(batches.iter().copied())?;
         Ok(match &self.replicator {
             Some(replicator) => replicator.copy_reports_blocking(journal.number(), &batches),
@@ -238,7 +256,7 @@ impl TrackerWriter {
     /// Creates the segment of the next complete journal. Uses another thread, so that
     /// acknowledgements are not delayed.
     fn seal_next(&mut self) {
-        if self.is_sealing || self.seal_pause > 0 {
+        if self.is_sealing || self.seal_pause_ticks > 0 {
             return;
         }
         let Some((journal, reports)) = self.index.next_to_seal() else {
@@ -247,15 +265,16 @@ impl TrackerWriter {
 
         let blobs = self.blobs.clone();
         let stored_segments = self.stored_segments.clone();
-        let jobs = self.jobs.clone();
-        let seal = move || match store(&blobs, &reports) {
+        let requests = self.requests.clone();
+        let seal = move || match store_segment(&blobs, &reports) {
             Ok(blob) => drop(stored_segments.send(StoredSegment { journal, blob })),
             Err(error) => {
                 let result = Err(error.to_string());
                 // Sending fails only if the coordinator stops. The segment is then created after
                 // the next start.
-                if let Some(jobs) = jobs.upgrade() {
-                    let _ = jobs.blocking_send(TrackerRequest::SegmentLogged { journal, result });
+                if let Some(requests) = requests.upgrade() {
+                    let _ =
+                        requests.blocking_send(TrackerRequest::SegmentLogged { journal, result });
                 }
             }
         };
@@ -267,6 +286,6 @@ impl TrackerWriter {
     }
 }
 
-fn store(blobs: &LocalBlobs, reports: &Reports) -> Result<BlobRef, StoreError> {
+fn store_segment(blobs: &LocalBlobs, reports: &Reports) -> Result<BlobRef, StoreError> {
     blobs.put(&segment::encode(reports)?)
 }

@@ -6,7 +6,7 @@ use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
 
-use bonfire_domain::admission::leftover_checkpoints::LeftOver;
+use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::outputs::is_credentials;
 use bonfire_domain::spec::Program;
@@ -36,7 +36,7 @@ pub struct Files {
     listed: Vec<PathBuf>,
     /// Files by their path in the archive, with their path on disk and size.
     all: BTreeMap<PathBuf, (PathBuf, u64)>,
-    left_over: LeftOver,
+    left_over: LeftoverFilter,
     /// The paths on disk of the sources in `data.files`.
     data: Vec<PathBuf>,
     /// The files and folders that were left out because they may have credentials, by their paths
@@ -124,7 +124,7 @@ impl Files {
             .map(|source| canonical(&folder.join(source.text)));
         let mut files = Files {
             data: data.collect(),
-            left_over: LeftOver::new(program, listed.clone()),
+            left_over: LeftoverFilter::new(program, listed.clone()),
             listed,
             root,
             all: BTreeMap::new(),
@@ -337,7 +337,7 @@ impl Files {
     }
 
     /// The checkpoints that were found among the files.
-    pub fn left_over(&self) -> &LeftOver {
+    pub fn left_over(&self) -> &LeftoverFilter {
         &self.left_over
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bonfire_domain::Digest;
 use bonfire_domain::admission::{
-    Admitted, KnownData, Notices, Stage, Workers, admit, own_warnings,
+    Admitted, KnownData, Notices, Stage, Workers, admit, warnings_from_spec_alone,
 };
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::model::capability;
@@ -230,7 +230,7 @@ pub fn admit_file(
 ) -> Result<Admitted, Error> {
     let mut admitted =
         admit(spec, &Stage::Written, data, workers).map_err(|problems| file.problems(problems))?;
-    let known = own_warnings(spec);
+    let known = warnings_from_spec_alone(spec);
     admitted.notices.warnings.retain(|one| !known.contains(one));
     Ok(admitted)
 }
@@ -251,7 +251,7 @@ async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
         return Ok(());
     }
     let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    let mut notes: Vec<_> = bonfire_domain::admission::fit::mixed_models(spec, &fleet)
+    let mut notes: Vec<_> = bonfire_domain::admission::fit::mixed_gpu_models_warning(spec, &fleet)
         .into_iter()
         .collect();
     let is_known = fleet.settings.iter().any(|s| s == settings::GPU_IN_PERCENT);

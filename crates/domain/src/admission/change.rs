@@ -67,8 +67,9 @@ pub enum PlanError {
 
 /// Tries all the steps, and returns the plan for the first step.
 ///
-/// - `cluster`: a copy of the state. A change with a single step is not tried, because a refused
-///   command changes nothing. The sweep's [`Cluster::excerpt`] is enough for such a change.
+/// - `cluster`: a copy of the state. A change with a single step is not tried on the copy: if its
+///   only command is refused, nothing is half applied. So the sweep's [`Cluster::excerpt`] is
+///   enough for such a change.
 ///
 /// # Errors
 /// One of the steps is invalid, or would be refused.
@@ -84,10 +85,12 @@ pub fn plan(
     for step in steps {
         let mut planned = plan_step(&cluster, id, &stored, step, at)?;
         planned.specs.retain(|(old, new)| **old != *new);
-        if let Some(command) = planned.command.clone().filter(|_| steps.len() > 1) {
+        if steps.len() > 1
+            && let Some(command) = planned.command.clone()
+        {
             let is_edit = matches!(step, ChangeStep::Edit(_));
-            let tried = try_command(&mut cluster, command);
-            tried.map_err(|refusal| PlanError::Refused { refusal, is_edit })?;
+            try_command(&mut cluster, command)
+                .map_err(|refusal| PlanError::Refused { refusal, is_edit })?;
         }
         match &mut first {
             Some(first) => first.specs.extend(planned.specs),
@@ -129,8 +132,8 @@ fn plan_step(
 ) -> Result<ChangePlan, PlanError> {
     let sweep = find(cluster, id)?;
     let parameters_of = |number| sweep.trial(number).map(|trial| trial.parameters.clone());
-    // Invalid parameters yield no specs. For a fork, the command refuses such parameters. For a
-    // stored trial, this change has not introduced them.
+    // Invalid parameters yield no specs, and no error here. A fork's command refuses them later. A
+    // stored trial already had them before this change.
     let trial_specs = |old: &Assignment, new: &Assignment| {
         let old = stored.with_parameters(old).ok()?;
         Some((Arc::new(old), sweep.spec.with_parameters(new).ok()?))
@@ -141,11 +144,16 @@ fn plan_step(
         ChangeStep::Edit(settings) => {
             let edit = plan_edit(sweep, settings).map_err(PlanError::Invalid)?;
             let edited = Spec::from_canonical(&edit.spec).ok();
-            plan.specs.extend(edited.map(|new| (stored.clone(), new)));
+            if let Some(edited) = edited {
+                plan.specs.push((stored.clone(), edited));
+            }
             plan.changes.clone_from(&edit.changes);
-            let what = describe_edit(&edit.changes);
-            let what = what.chars().take(EDIT_CHARS_MAX).collect();
-            (!edit.changes.is_empty()).then(|| edit.command(id, what, at))
+
+            let description = describe_edit(&edit.changes)
+                .chars()
+                .take(EDIT_CHARS_MAX)
+                .collect();
+            (!edit.changes.is_empty()).then(|| edit.command(id, description, at))
         }
         ChangeStep::Sweep(action) => {
             let action = match action {
@@ -155,17 +163,22 @@ fn plan_step(
                 },
                 action => action.clone(),
             };
-            if let SweepAction::Extend { limits } = action {
-                let raised = limits.raise(&sweep.spec).ok();
-                plan.specs.extend(raised.map(|new| (stored.clone(), new)));
+            if let SweepAction::Extend { limits } = action
+                && let Ok(raised) = limits.raise(&sweep.spec)
+            {
+                plan.specs.push((stored.clone(), raised));
             }
-            let sweep = id;
-            Some(Command::ControlSweep { sweep, action, at })
+            Some(Command::ControlSweep {
+                sweep: id,
+                action,
+                at,
+            })
         }
         ChangeStep::Trial { number, action } => {
             let trial = sweep.id_of(*number);
             let action = cluster.action_on_trial(trial, *action);
-            let mut specs = parameters_of(*number).and_then(|own| trial_specs(&own, &own));
+            let mut specs =
+                parameters_of(*number).and_then(|parameters| trial_specs(&parameters, &parameters));
             if let (Some((_, new)), TrialAction::TrainTo { epochs }) = (&mut specs, action) {
                 new.train.epochs = epochs;
             }
@@ -178,11 +191,8 @@ fn plan_step(
             step,
             parameters: changed,
         } => {
-            if let Some((key, why)) = sweep
-                .spec
-                .program
-                .as_ref()
-                .and_then(|program| program.why_only_one_trial(true))
+            if let Some(program) = &sweep.spec.program
+                && let Some((key, why)) = program.why_only_one_trial(true)
             {
                 return Err(PlanError::Invalid(format!("{key}: {why}")));
             }

@@ -13,28 +13,30 @@ const NAMED_MAX: usize = 5;
 
 /// Decides which of a program's files the trials get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeftOver {
+pub struct LeftoverFilter {
+    /// The patterns of `checkpoint.files`.
     patterns: Vec<String>,
-    /// The paths that `files` and `command` name.
-    listed: Vec<PathBuf>,
+    /// The paths that `files` names.
+    in_files: Vec<PathBuf>,
+    /// The paths that `command` names.
     in_command: Vec<PathBuf>,
-    /// The checkpoints that are left out, and the checkpoints that trials get only because the
-    /// command names them.
-    left_out: BTreeSet<PathBuf>,
-    given: BTreeSet<PathBuf>,
+    /// The checkpoints that trials do not get.
+    excluded: BTreeSet<PathBuf>,
+    /// The checkpoints that trials get only because the command names them.
+    included_by_command: BTreeSet<PathBuf>,
 }
 
-impl LeftOver {
-    /// `listed`: the entries of `files`. Like all paths here, they are relative to the working
+impl LeftoverFilter {
+    /// `in_files`: the entries of `files`. Like all paths here, they are relative to the working
     /// directory.
-    pub fn new(program: &Program, listed: Vec<PathBuf>) -> LeftOver {
+    pub fn new(program: &Program, in_files: Vec<PathBuf>) -> LeftoverFilter {
         let words = program.command.iter().flat_map(|argument| words(argument));
-        let fixed = words.filter(|word| !word.contains(['{', '*', '%', '$']));
-        LeftOver {
+        let literal_words = words.filter(|word| !word.contains(['{', '*', '%', '$']));
+        LeftoverFilter {
             patterns: program.checkpoint_files.clone(),
-            listed,
-            in_command: fixed.filter_map(relative_path).collect(),
-            ..LeftOver::default()
+            in_files,
+            in_command: literal_words.filter_map(relative_path).collect(),
+            ..LeftoverFilter::default()
         }
     }
 
@@ -46,47 +48,52 @@ impl LeftOver {
 
         // A folder above the checkpoint, such as `.` or the value of `--output_dir`, does not count
         // as naming the checkpoint.
-        let names = |path: &PathBuf| path.starts_with(checkpoint) && file.starts_with(path);
-        if self.listed.iter().any(names) {
+        let names_file = |path: &PathBuf| path.starts_with(checkpoint) && file.starts_with(path);
+        if self.in_files.iter().any(names_file) {
             return true;
         }
 
-        let is_given = self.in_command.iter().any(names);
-        if is_given {
-            self.given.insert(checkpoint.to_owned());
+        let is_in_command = self.in_command.iter().any(names_file);
+        if is_in_command {
+            self.included_by_command.insert(checkpoint.to_owned());
         } else {
-            self.left_out.insert(checkpoint.to_owned());
+            self.excluded.insert(checkpoint.to_owned());
         }
-        is_given
+        is_in_command
     }
 
     /// The path, or the outermost folder above it, that matches `checkpoint.files`.
     pub fn checkpoint_of<'a>(&self, path: &'a Path) -> Option<&'a Path> {
-        let is_match = |path: &&Path| {
-            let names: Option<Vec<&str>> = path.iter().map(|name| name.to_str()).collect();
-            let names = names.unwrap_or_default();
-            // A pattern such as `model*` also matches the code.
-            names.last().is_some_and(|name| !is_script(name))
-                && self.patterns.iter().any(|pattern| {
-                    let parts = pattern.split('/').filter(|part| !["", "."].contains(part));
-                    matches(&parts.collect::<Vec<_>>(), &names)
-                })
-        };
-        path.ancestors().filter(is_match).last()
+        path.ancestors()
+            .filter(|ancestor| self.is_checkpoint(ancestor))
+            .last()
+    }
+
+    /// Whether this exact path matches `checkpoint.files`.
+    fn is_checkpoint(&self, path: &Path) -> bool {
+        let names: Option<Vec<&str>> = path.iter().map(|name| name.to_str()).collect();
+        let names = names.unwrap_or_default();
+
+        // Scripts are never checkpoints, although a pattern such as `model*` matches `model.py`.
+        names.last().is_some_and(|name| !is_script(name))
+            && self.patterns.iter().any(|pattern| {
+                let parts = pattern.split('/').filter(|part| !["", "."].contains(part));
+                matches(&parts.collect::<Vec<_>>(), &names)
+            })
     }
 
     pub fn warnings(&self) -> Vec<String> {
-        let left_out = listing(&self.left_out).map(|names| {
+        let excluded = list_paths(&self.excluded).map(|names| {
             format!(
                 "left out, because trials would continue from what matches checkpoint.files: {names}; if they need it, add its path to files"
             )
         });
-        let given = listing(&self.given).map(|names| {
+        let included_by_command = list_paths(&self.included_by_command).map(|names| {
             format!(
                 "each trial starts with what the command names, although it matches checkpoint.files: {names}; if it is from a run by hand, move it away; otherwise add its path to files"
             )
         });
-        left_out.into_iter().chain(given).collect()
+        excluded.into_iter().chain(included_by_command).collect()
     }
 }
 
@@ -103,9 +110,10 @@ fn matches(pattern: &[&str], names: &[&str]) -> bool {
     }
 }
 
-fn listing(paths: &BTreeSet<PathBuf>) -> Option<String> {
-    let names = paths.iter().take(NAMED_MAX);
-    let mut text = names
+fn list_paths(paths: &BTreeSet<PathBuf>) -> Option<String> {
+    let mut text = paths
+        .iter()
+        .take(NAMED_MAX)
         .map(|path| path.display().to_string())
         .collect::<Vec<_>>()
         .join(", ");
@@ -129,11 +137,12 @@ mod tests {
             command: vec![command.to_owned()],
             ..Program::default()
         };
-        let mut found = LeftOver::new(&program, files.split(' ').map(PathBuf::from).collect());
-        let left_out = FILES
+        let mut found =
+            LeftoverFilter::new(&program, files.split(' ').map(PathBuf::from).collect());
+        let excluded = FILES
             .split(' ')
             .filter(|file| !found.keeps(Path::new(file)));
-        assert_eq!(left_out.collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(excluded.collect::<Vec<_>>().join(" "), expected);
         assert_eq!(found.warnings().len(), warnings);
     }
 

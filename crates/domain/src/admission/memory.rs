@@ -4,7 +4,8 @@ use crate::dataset::Column;
 use crate::spec::{Problem, Spec};
 use crate::validate::{complete, memory};
 
-/// A trial may need this many times its estimate, for example while a worker joins.
+/// A trial may need this many times its estimated memory, for example while a worker joins the
+/// running trial.
 const PEAK_FACTOR: f64 = 1.2;
 
 /// Describes the memory that a trial needs, such as `about 450.0 MiB of memory on each worker`.
@@ -17,13 +18,15 @@ pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<Str
     } else {
         format!("{least} to {most}")
     };
-    let holder = if spec.resources.gpu > 0.0 {
+    let device_kind = if spec.resources.gpu > 0.0 {
         "GPU"
     } else {
         "worker"
     };
-    let texts = longest_texts(spec, columns, rows);
-    Some(format!("about {size} of memory on each {holder}{texts}"))
+    let caveat = text_length_caveat(spec, columns, rows);
+    Some(format!(
+        "about {size} of memory on each {device_kind}{caveat}"
+    ))
 }
 
 /// Returns a warning if a trial may not fit into a GPU. The spec is never refused for that: the
@@ -40,14 +43,14 @@ pub(super) fn gpu_warning(
         return None;
     }
 
-    let (bytes, whose) = match gpu_bytes {
+    let (bytes, limit_source) = match gpu_bytes {
         Some(bytes) => (bytes, "it can get a GPU with"),
         None => (spec.resources.gpu_memory?, "resources.gpu_memory is"),
     };
     let (_, largest) = memory(spec, columns, rows)?;
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
 
-    let fewer_rows = if spec.virtual_shards() < spec.data.as_ref()?.batch {
+    let shards_advice = if spec.virtual_shards() < spec.data.as_ref()?.batch {
         "train.virtual_shards to compute fewer rows at a time, or "
     } else {
         ""
@@ -55,17 +58,17 @@ pub(super) fn gpu_warning(
 
     (peak > bytes).then(|| {
         format!(
-            "a trial may need up to {} of GPU memory{}, but {whose} {}; raise {fewer_rows}resources.gpu_memory to get larger GPUs",
+            "a trial may need up to {} of GPU memory{}, but {limit_source} {}; raise {shards_advice}resources.gpu_memory to get larger GPUs",
             size_text(peak),
-            longest_texts(spec, columns, rows),
+            text_length_caveat(spec, columns, rows),
             size_text(bytes)
         )
     })
 }
 
-/// The clause that qualifies the estimate for a pretrained text network, whose batches are only as
-/// wide as their longest text.
-fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
+/// The condition under which the estimate holds, as the end of a sentence. Only a pretrained text
+/// network has one: its batches are only as wide as their longest text, so short texts need less.
+fn text_length_caveat(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
     let has_texts = || {
         complete(spec, columns, rows)
             .data
@@ -90,22 +93,25 @@ pub(super) fn check(
     rows: u64,
     worker_bytes: Option<u64>,
 ) -> Result<Option<String>, Problem> {
-    let of_spec = spec.resources.memory;
+    // A model that trains on a GPU is not in host memory.
+    if spec.resources.gpu != 0.0 {
+        return Ok(None);
+    }
+
     let limits = [
-        of_spec.map(|bytes| (bytes, "resources.memory is")),
+        spec.resources
+            .memory
+            .map(|bytes| (bytes, "resources.memory is")),
         worker_bytes.map(|bytes| (bytes, "the largest worker has")),
     ];
-    let limit = limits.into_iter().flatten().min();
-
-    // A model that trains on a GPU is not in host memory.
-    let Some((bytes, whose)) = limit.filter(|_| spec.resources.gpu == 0.0) else {
+    let Some((bytes, limit_source)) = limits.into_iter().flatten().min() else {
         return Ok(None);
     };
     let Some((smallest, largest)) = memory(spec, columns, rows) else {
         return Ok(None);
     };
 
-    let limit = format!("{whose} {}", size_text(bytes));
+    let limit = format!("{limit_source} {}", size_text(bytes));
     if smallest.bytes_min > bytes {
         let message = format!(
             "{} weights with their gradients and optimiser state need {} on each worker, but {limit}; use a smaller model or more memory",

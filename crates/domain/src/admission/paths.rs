@@ -13,15 +13,19 @@ pub fn script_of(command: &[String]) -> Option<PathBuf> {
     if words.contains(&"cd") {
         return None;
     }
+
     let first = words.iter().find(|word| !word.is_empty());
     let program = first.filter(|word| word.contains('/') && !word.starts_with('/'));
     let word = program.or_else(|| words.iter().find(|word| is_script(word)))?;
-    relative_path(word).filter(|_| !word.contains('{'))
+    if word.contains('{') {
+        return None;
+    }
+    relative_path(word)
 }
 
 pub(super) fn is_script(name: &str) -> bool {
-    let ends = [".py", ".sh", ".R", ".jl"];
-    ends.iter().any(|end| name.ends_with(end))
+    let extensions = [".py", ".sh", ".R", ".jl"];
+    extensions.iter().any(|extension| name.ends_with(extension))
 }
 
 /// Splits a line of a shell script or a configuration file into words.

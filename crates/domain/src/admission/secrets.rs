@@ -5,20 +5,21 @@ use crate::model::password;
 use crate::spec::Program;
 
 /// Words that mark a variable as a secret when they end its name.
-const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
-/// Words that make an ending in `ENDINGS` harmless when they precede it, as in `EOS_TOKEN`.
-const HARMLESS: &str = "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
+const SECRET_SUFFIXES: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
+/// Words that make an ending in `SECRET_SUFFIXES` harmless when they precede it, as in `EOS_TOKEN`.
+const HARMLESS_QUALIFIERS: &str =
+    "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
 /// Substrings that mark a variable as a secret anywhere in its name.
-const PARTS: &str =
+const SECRET_SUBSTRINGS: &str =
     "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
 /// Substrings that mark a value as a secret: the HTTP header for a token, and the signatures in
 /// Azure and S3 URLs.
-const SIGNS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
+const VALUE_MARKERS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
 /// Name endings which show that a variable only says where a secret is.
-const REFERENCES: &str = "DIR FILE ID NAME PATH";
+const REFERENCE_SUFFIXES: &str = "DIR FILE ID NAME PATH";
 
-/// Returns a warning for each variable that looks like a secret. A variable whose value is still to
-/// be read from a shell is judged by its name.
+/// Returns a warning for each variable that looks like a secret. If the spec lists a variable
+/// without a value, because the value comes from the user's shell, only the name is judged.
 ///
 /// - `is_file`: whether a value is the path of a file, and so only says where a secret is. Only a
 ///   client can know that.
@@ -42,7 +43,7 @@ pub fn secret_warnings(program: &Program, is_file: fn(&str) -> bool) -> Vec<Stri
 fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool {
     match value {
         Some(value) if password::hide_in(value) != value => true,
-        Some(value) if SIGNS.iter().any(|sign| value.contains(sign)) => true,
+        Some(value) if VALUE_MARKERS.iter().any(|marker| value.contains(marker)) => true,
         Some(value) if value.is_empty() || is_file(value) => false,
         _ => is_name_of_secret(&name.to_ascii_uppercase()),
     }
@@ -51,11 +52,12 @@ fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool
 fn is_name_of_secret(name: &str) -> bool {
     let mut words = name.rsplit('_');
     let last = words.next();
-    let before = words.next();
-    let is_in = |list: &str, word: Option<&str>| list.split(' ').any(|known| Some(known) == word);
-    let has_ending = is_in(ENDINGS, last) && !is_in(HARMLESS, before) && name != "PWD";
-    let has_part = PARTS.split(' ').any(|part| name.contains(part));
-    has_ending || (has_part && !is_in(REFERENCES, last))
+    let second_last = words.next();
+    let is_in = |list: &str, word: Option<&str>| list.split(' ').any(|entry| Some(entry) == word);
+    let has_secret_suffix =
+        is_in(SECRET_SUFFIXES, last) && !is_in(HARMLESS_QUALIFIERS, second_last) && name != "PWD";
+    let has_secret_substring = SECRET_SUBSTRINGS.split(' ').any(|part| name.contains(part));
+    has_secret_suffix || (has_secret_substring && !is_in(REFERENCE_SUFFIXES, last))
 }
 
 #[cfg(test)]

@@ -26,8 +26,9 @@ use crate::model::place::Place;
 use crate::numerics;
 use crate::placement::{QUEUE_PER_SLOT, numerics_class};
 
-/// A trial fails if this many cluster jobs in a row are killed while they run the trial, without a
-/// new checkpoint. The trial may be the cause, and would otherwise get new jobs forever.
+/// A trial fails if this many allocations (batch jobs that run a worker) in a row are killed while
+/// they run the trial, without a new checkpoint. The trial may be the cause, and would otherwise
+/// get new allocations forever.
 const JOB_ENDS_MAX: u32 = 10;
 
 impl Cluster {
@@ -42,7 +43,7 @@ impl Cluster {
         let first = places.first().ok_or(Refusal::NoSuchWorker)?.first();
         for place in places {
             self.check_free(id, place, places)?;
-            self.check_open(place)?;
+            self.check_not_cordoned(place)?;
         }
 
         self.check_slots_fit(id.sweep, places)?;
@@ -57,18 +58,18 @@ impl Cluster {
             .map(|spec| numerics_class(&worker.info, spec, first.slot))
             .unwrap_or_default();
         let is_repeatable = spec.is_some_and(|spec| numerics::is_repeatable(spec));
-        let name = self.fleet.worker_names(places.iter().map(Place::first));
+        let worker_names = self.fleet.worker_names(places.iter().map(Place::first));
 
         let sweep = self.sweep_mut(id.sweep)?;
-        let running = sweep.state == SweepState::Running;
-        let external = sweep.spec.is_external();
+        let is_sweep_running = sweep.state == SweepState::Running;
+        let is_external = sweep.spec.is_external();
         if let (Some(limit), 0) = (sweep.spec.parallel_max(), sweep.parallel_left()) {
             let what = "parallel trials";
             return Err(Refusal::LimitReached { limit, what });
         }
 
         let trial = sweep.live_mut(id.number)?;
-        if !running || external || trial.state != TrialState::Pending {
+        if !is_sweep_running || is_external || trial.state != TrialState::Pending {
             return Err(Refusal::wrong_state(trial.state.name(), "start"));
         }
 
@@ -81,13 +82,12 @@ impl Cluster {
         let from_step = trial.start_checkpoint().map_or(0, |c| c.step);
         // An attempt that continues from a checkpoint of another numerics class is not bit-exact
         // any more.
-        let writer = trial.last_checkpoint().map(|c| c.attempt);
-        if let Some(record) = writer.and_then(|w| {
-            trial
+        if let Some(writer) = trial.last_checkpoint().map(|checkpoint| checkpoint.attempt)
+            && let Some(record) = trial
                 .history
                 .iter()
-                .find(|r| r.attempt.without_member() == w)
-        }) {
+                .find(|record| record.attempt.without_member() == writer)
+        {
             trial.exact &= is_repeatable && numerics::is_same(&record.numerics, &numerics);
         }
 
@@ -97,7 +97,7 @@ impl Cluster {
         let last_member = u16::try_from(places.len() - 1).unwrap_or(u16::MAX);
         trial.set_attempt(AttemptRecord {
             attempt: attempt.of_member(last_member),
-            worker: name,
+            worker: worker_names,
             numerics,
             from_step,
             started: at,
@@ -105,20 +105,21 @@ impl Cluster {
         });
 
         sweep.set_state(id.number, TrialState::Running);
-        sweep.running_since.get_or_insert(at); // after `Command::StopClock`
-        sweep.kept.notes.remove(&id.number);
+        sweep.running_since.get_or_insert(at); // restarts the clock after `Command::StopClock`
+        sweep.large_outputs.notes.remove(&id.number);
 
         let id = AttemptId { trial: id, attempt };
         for place in places {
             self.note_gpus(id, place);
         }
 
-        let members = (0..).zip(places);
-        let start = |(member, place): (u16, &Place)| self.fleet.occupy(place, id.of_member(member));
-        Ok(members.map(start).collect())
+        Ok((0_u16..)
+            .zip(places)
+            .map(|(member, place)| self.fleet.occupy(place, id.of_member(member)))
+            .collect())
     }
 
-    /// Checks whether an attempt may start on a place. `places` are those of all its members.
+    /// Checks whether an attempt may start on `place`. `places` are the places of all members.
     pub(super) fn check_free(
         &self,
         id: TrialId,
@@ -158,6 +159,7 @@ impl Cluster {
         let rungs = sweep.scheduler.rungs();
         let has_population = sweep.scheduler.kind().population().is_some();
         let is_program = sweep.spec.program.is_some();
+        // An excused failure does not count against `retry.attempts` (see `attempt/notes.rs`).
         let is_excused = sweep.is_excused(id.number, attempt);
 
         let Ok(trial) = sweep.live_mut(id.number) else {
@@ -173,14 +175,14 @@ impl Cluster {
             record.end(at, end.clone());
         }
 
-        let mut crashed = false;
+        let mut has_crashed = false;
         let mut waits_at_rung = false;
-        let mut damaged = None;
+        let mut damaged_checkpoint = None;
         let mut next = match &end {
             AttemptEnd::Reached => {
                 // A program that ends by itself is complete, also before its target.
                 let is_complete = is_program && trial.epochs() < trial.target_epoch;
-                // A user may have chosen a target at which trials are not compared.
+                // Trials pause only where they are compared. A user may have chosen another target.
                 let can_pause = has_population || rungs.contains(&trial.target_epoch);
                 let next = if is_complete || !can_pause {
                     TrialState::Completed
@@ -197,10 +199,10 @@ impl Cluster {
             AttemptEnd::Yielded if trial.stop_request.is_none() => TrialState::Pending,
             AttemptEnd::Yielded | AttemptEnd::Stopped => state_after_stop(trial),
             AttemptEnd::Failed { failure, detail } => {
-                crashed = matches!(failure, Failure::Crashed { .. });
+                has_crashed = matches!(failure, Failure::Crashed { .. });
                 if let Failure::DamagedCheckpoint { step } = failure {
                     let step = *step;
-                    damaged = remove_checkpoint(trial, step);
+                    damaged_checkpoint = remove_checkpoint(trial, step);
                     // A fork must not start from scratch: that would be a different trial.
                     let cannot_continue = trial.parent.is_some() && trial.checkpoints.is_empty();
                     let explanation = if cannot_continue {
@@ -222,7 +224,7 @@ impl Cluster {
                     TrialState::Failed
                 } else {
                     trial.reason = Some(end.to_string().into());
-                    let is_excused = is_excused || trial.is_testing_newest();
+                    let is_excused = is_excused || trial.is_testing_newest_checkpoint();
                     let no_retry_left = if failure.fault().blame == Blame::Infra || is_excused {
                         trial.lost += 1;
                         trial.lost > retry.lost
@@ -262,18 +264,18 @@ impl Cluster {
             }
         };
 
-        // A trial that was told to end keeps its reason, even if its worker is lost first. A sweep
-        // whose limits are raised depends on that reason.
+        // A trial that was told to end keeps its reason, even if its worker is lost first. When the
+        // sweep's limits are raised later, that reason decides whether the trial continues.
         if end != AttemptEnd::Reached && next.is_terminal() && next != TrialState::Failed {
             trial.reason = earlier_reason;
         }
 
-        self.release_checkpoints(damaged.as_slice());
+        self.release_checkpoints(damaged_checkpoint.as_slice());
         let mut effects = Vec::new();
         if let Some(slot) = slot {
             let attempt = AttemptId { trial: id, attempt };
             self.fleet.free_slot(slot.worker, attempt);
-            if crashed {
+            if has_crashed {
                 effects.extend(self.fleet.record_crash(worker, id, at));
             }
         }
@@ -286,7 +288,7 @@ impl Cluster {
             next = match &sweep_state {
                 SweepState::Running => next,
                 SweepState::Stopping { cancelled, .. } if *cancelled => TrialState::Cancelled,
-                SweepState::Stopping { .. } => self.state_at_limit(id),
+                SweepState::Stopping { .. } => self.trial_state_after_sweep_limit(id),
                 _ => TrialState::Paused,
             };
         }
@@ -318,7 +320,7 @@ impl Cluster {
             return vec![];
         };
 
-        let external = sweep.spec.is_external();
+        let is_external = sweep.spec.is_external();
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
@@ -326,14 +328,14 @@ impl Cluster {
         trial.stop_request = None;
         trial.slot = None;
         let tries = trial.tries();
-        if external {
+        if is_external {
             trial.record_end(at, AttemptEnd::Stopped); // if the caller has not recorded another end
         }
         if next.is_terminal() {
             trial.ended = Some(index);
         }
 
-        if external {
+        if is_external {
             sweep.forget_client(id.number);
         }
 
@@ -345,23 +347,29 @@ impl Cluster {
                     number: id.number,
                     ending,
                 };
-                let mean = sweep.learn_mean(id.number, next);
-                let value = mean.as_ref().map(|(_, value)| *value);
-                effects.extend(mean.map(|(effect, _)| effect));
-                let last = sweep
-                    .live_trial(id.number)
-                    .and_then(|t| sweep.final_event(t));
-                effects.extend(last.map(|event| Effect::SamplerEvent {
-                    sweep: id.sweep,
-                    event,
-                }));
+
+                let mut mean = None;
+                if let Some((effect, value)) = sweep.report_mean_to_sampler(id.number, next) {
+                    effects.push(effect);
+                    mean = Some(value);
+                }
+                if let Some(trial) = sweep.live_trial(id.number)
+                    && let Some(event) = sweep.final_event(trial)
+                {
+                    effects.push(Effect::SamplerEvent {
+                        sweep: id.sweep,
+                        event,
+                    });
+                }
+
                 sweep.scheduler.observe(&event);
                 effects.push(Effect::SamplerEvent {
                     sweep: id.sweep,
                     event,
                 });
                 effects.push(Effect::TrialEnded { trial: id });
-                if let Some(value) = value
+
+                if let Some(value) = mean
                     && next == TrialState::Completed
                 {
                     effects.extend(self.stop_if_reached(id, value, at));
@@ -374,13 +382,13 @@ impl Cluster {
             None => {}
         }
 
-        self.free_overtaken(id.sweep);
+        self.free_overtaken_outputs(id.sweep);
         effects
     }
 
     /// The state of a trial that a limit of its sweep stops: pruned if the trial has a value,
     /// otherwise cancelled.
-    pub(super) fn state_at_limit(&self, id: TrialId) -> TrialState {
+    pub(super) fn trial_state_after_sweep_limit(&self, id: TrialId) -> TrialState {
         let value = self.trial(id).and_then(|t| t.value);
         if value.is_some() {
             TrialState::Pruned
@@ -399,10 +407,12 @@ impl Cluster {
 
         let failed = sweep.count(TrialState::Failed);
         let unfinished = sweep.count(TrialState::Pending) + sweep.count(TrialState::Running);
-        let finished = sweep.next.saturating_sub(unfinished);
+        let trial_count = sweep.next;
+        let finished = trial_count.saturating_sub(unfinished);
         let limit = sweep.spec.search.as_ref().map(|search| search.limit);
-        // The trials of a job array are independent, so only a failure limit that the user has set
-        // stops the array.
+        // `majority` marks the default limit on failures. The trials of a job array (a sweep
+        // without an objective) are independent, so only a limit that the user has set stops the
+        // array.
         let limit = limit.filter(|limit| !limit.majority || sweep.spec.has_objective());
 
         if sweep.state == SweepState::Running

@@ -29,6 +29,7 @@ const SUSPECT_WINDOW_MS: u64 = 600_000;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerState {
     pub info: WorkerInfo,
+    /// Whether the worker accepts new attempts.
     pub admission: Admission,
     pub joined: WallMs,
     /// The queue of attempts on each slot. The first attempt is running; the second attempt runs
@@ -45,7 +46,7 @@ pub struct WorkerState {
     /// only under the member's first slot.
     #[serde(skip)]
     pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
-    /// New fields go here.
+    /// New fields go here. Snapshots store them by name, in a separate section.
     #[serde(skip)]
     pub(crate) named: WorkerFields,
 }
@@ -151,8 +152,10 @@ impl Fleet {
             return Some(SlotId { worker, slot });
         }
 
-        let mut slots = state.slots.iter_mut();
-        let (slot, queue) = slots.find(|(_, queue)| queue.contains(&id))?;
+        let (slot, queue) = state
+            .slots
+            .iter_mut()
+            .find(|(_, queue)| queue.contains(&id))?;
         queue.retain(|other| *other != id);
         let slot = *slot;
         Some(SlotId { worker, slot })
@@ -178,20 +181,21 @@ impl Fleet {
         at: WallMs,
     ) -> Option<Effect> {
         let state = self.workers.get_mut(&worker)?;
-        state
-            .crashes
-            .retain(|(t, when)| *t != trial && at.0.saturating_sub(when.0) < SUSPECT_WINDOW_MS);
+        state.crashes.retain(|(crashed_trial, crashed_at)| {
+            *crashed_trial != trial && at.0.saturating_sub(crashed_at.0) < SUSPECT_WINDOW_MS
+        });
         state.crashes.push((trial, at));
 
-        (state.crashes.len() >= SUSPECT_TRIALS && state.admission == Admission::Open).then(|| {
-            Effect::Suspect {
-                worker,
-                reason: format!(
-                    "executors of {} different trials crashed on it within {} minutes",
-                    state.crashes.len(),
-                    SUSPECT_WINDOW_MS / 60_000
-                ),
-            }
+        if state.crashes.len() < SUSPECT_TRIALS || state.admission != Admission::Open {
+            return None;
+        }
+        Some(Effect::Suspect {
+            worker,
+            reason: format!(
+                "executors of {} different trials crashed on it within {} minutes",
+                state.crashes.len(),
+                SUSPECT_WINDOW_MS / 60_000
+            ),
         })
     }
 }
@@ -208,7 +212,7 @@ impl Cluster {
 
         // A worker that ran as a batch job never comes back, so its cordons are removed.
         if state.info.labels.contains_key(JOB_LABEL) {
-            self.fleet.cordons.retain(|one| one.worker != worker);
+            self.fleet.cordons.retain(|cordon| cordon.worker != worker);
         }
 
         let mut effects = self.lose_members(worker, members, cause, at);
@@ -254,9 +258,13 @@ impl Cluster {
     pub(super) fn evict(&mut self, worker: WorkerId, leaving: &[(Slot, AttemptId)]) -> Vec<Effect> {
         let mut effects = Vec::new();
         for &(slot, id) in leaving {
-            let members = self.fleet.members(id).into_iter();
-            let others = members.filter(|(id, _)| leaving.iter().all(|(_, other)| other != id));
-            if self.can_continue_with(others.count(), id.trial, &AttemptEnd::Yielded) {
+            let remaining_members = self
+                .fleet
+                .members(id)
+                .into_iter()
+                .filter(|(member, _)| leaving.iter().all(|(_, evicted)| evicted != member))
+                .count();
+            if self.can_continue_with(remaining_members, id.trial, &AttemptEnd::Yielded) {
                 // The attempt continues without this member.
                 effects.push(Effect::Order {
                     worker,
@@ -272,8 +280,12 @@ impl Cluster {
 
 /// The slots of a worker whose device name satisfies `is_chosen`.
 pub(crate) fn slots_of(worker: &WorkerState, is_chosen: impl Fn(&str) -> bool) -> Vec<SlotId> {
-    let slots = worker.slots.keys().zip(&worker.info.slots);
-    let chosen = slots.filter(|(_, info)| is_chosen(&info.device));
-    let worker = worker.id();
-    chosen.map(|(&slot, _)| SlotId { worker, slot }).collect()
+    let id = worker.id();
+    worker
+        .slots
+        .keys()
+        .zip(&worker.info.slots)
+        .filter(|(_, info)| is_chosen(&info.device))
+        .map(|(&slot, _)| SlotId { worker: id, slot })
+        .collect()
 }

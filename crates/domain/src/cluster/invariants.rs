@@ -55,7 +55,7 @@ pub fn check_touched(cluster: &Cluster, effects: &[Effect]) -> Result<(), Broken
 /// Checks the whole state.
 pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
     let mut occupied: BTreeMap<TrialId, SlotId> = BTreeMap::new();
-    let mut seen = BTreeSet::new();
+    let mut placed_attempts = BTreeSet::new();
     for worker in cluster.workers() {
         for (slot, queue) in &worker.slots {
             if queue.len() > QUEUE_PER_SLOT {
@@ -77,7 +77,7 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
                 continue; // a member holds its slot until its worker says that it has ended
             }
 
-            if !seen.insert(attempt)
+            if !placed_attempts.insert(attempt)
                 || (occupied.insert(attempt.trial, slot).is_some() && !is_group)
             {
                 return broken("I3", format!("{:?} has two slots", attempt.trial));
@@ -95,8 +95,8 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
     check_references(cluster)
 }
 
-/// Checks that attempts share a slot only if each attempt has a single slot, and that no slots are
-/// stored for a member that has ended.
+/// Checks that attempts share a slot only if each attempt has a single slot. Also checks that no
+/// slots are stored for a member that has ended.
 fn check_places(cluster: &Cluster, worker: &WorkerState) -> Result<(), Broken> {
     let mut is_single = BTreeMap::new();
     for (id, _, place) in cluster.places_on(worker) {
@@ -159,8 +159,8 @@ fn check_sweep(
     }
 
     if sweep.state.is_terminal() {
-        let open = trials.iter().any(|t| !t.state.is_terminal());
-        if open {
+        let is_open = trials.iter().any(|t| !t.state.is_terminal());
+        if is_open {
             return broken("I5", format!("{} ended with open trials", sweep.name));
         }
     }
@@ -200,11 +200,14 @@ fn check_trial(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Result<(), Br
     let id = sweep.id_of(trial.number);
     let running = trial.state == TrialState::Running;
     if sweep.spec.is_external() {
-        let open = trial.history.last().is_some_and(|r| r.ended.is_none());
-        if open != running || trial.slot.is_some() {
+        let is_open = trial.history.last().is_some_and(|r| r.ended.is_none());
+        if is_open != running || trial.slot.is_some() {
             return broken(
                 "I3",
-                format!("{id:?} is {:?}, but a client has it: {open}", trial.state),
+                format!(
+                    "{id:?} is {:?}, but a client has it: {is_open}",
+                    trial.state
+                ),
             );
         }
     } else if running != trial.slot.is_some() {
@@ -224,12 +227,8 @@ fn check_trial(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Result<(), Br
 
     for checkpoint in &trial.checkpoints {
         for blob in checkpoint.blobs() {
-            let safe = cluster.library().blobs().is_referenced(&blob.digest)
-                && !cluster
-                    .library()
-                    .blobs()
-                    .is_marked_for_deletion(&blob.digest);
-            if !safe {
+            let blobs = cluster.library().blobs();
+            if !blobs.is_referenced(&blob.digest) || blobs.is_marked_for_deletion(&blob.digest) {
                 return broken(
                     "I9",
                     format!("{id:?} uses a blob that has no reference or is being deleted"),
@@ -251,7 +250,7 @@ fn check_references(cluster: &Cluster) -> Result<(), Broken> {
         .library()
         .blobs()
         .referenced()
-        .map(|(d, n)| (*d, n))
+        .map(|(digest, count)| (*digest, count))
         .collect();
     if references == uses {
         Ok(())

@@ -47,8 +47,8 @@ pub use sweep::audit_log::{AuditEntry, audit_entry_of};
 pub use sweep::collection::Revision;
 #[cfg(test)]
 pub(crate) use sweep::collection::SWEEPS_READ;
+pub use sweep::diagnostics::{UNTRAINED_EPOCH, Warning};
 pub use sweep::edit::{PlannedEdit, plan_edit};
-pub use sweep::findings::{UNTRAINED_EPOCH, Warning};
 pub use sweep::packages::PACKAGES_MAX;
 pub use sweep::{Sweep, SweepState};
 pub use trial::external::INTERMEDIATE_VALUES_MAX;
@@ -73,6 +73,7 @@ pub struct Cluster {
     sweeps: Sweeps,
     fleet: Fleet,
     library: Library,
+    /// New fields go here. Snapshots store them by name, in a separate section.
     #[serde(skip)]
     named: snapshot::named_fields::ClusterFields,
 }
@@ -97,8 +98,8 @@ impl Cluster {
         debug_assert!(index >= self.applied, "log applied out of order");
         self.applied = index;
 
-        let metered = fleet::gpu_use::workers_of(&command);
-        let delivered = match &command {
+        let affected_workers = fleet::gpu_use::affected_workers(&command);
+        let delivered_sweep = match &command {
             Command::Deliver { delivery, .. } => Some(delivery.writer.id.trial.sweep),
             _ => None,
         };
@@ -142,10 +143,10 @@ impl Cluster {
                 spec,
                 dataset,
             } => self.set_step_rows(sweep, before, &spec, dataset),
-            Command::Close(cordon) => Ok(self.close(cordon)),
-            Command::Reopen { worker, device } => self.reopen_worker(worker, device),
-            Command::KeepClosed { from, to, name } => {
-                self.keep_closed(from, to, &name);
+            Command::Close(cordon) => Ok(self.add_cordon(cordon)),
+            Command::Reopen { worker, device } => self.uncordon(worker, device),
+            Command::InheritCordons { from, to, name } => {
+                self.move_cordons(from, to, &name);
                 Ok(vec![])
             }
             Command::Excuse { id, reason } => {
@@ -213,7 +214,7 @@ impl Cluster {
             } => self.start_server(trial, &name, &spec, at),
             Command::StopServer { trial, at } => self.stop_server(trial, at),
             Command::Promote { trial, .. } => self.promote(trial),
-            Command::PromoteEarly { trial, .. } => self.promote_early(trial),
+            Command::PromoteEarly { trial, .. } => self.start_speculation(trial),
             Command::Recall { sweep, at } => self.recall(sweep, at),
             Command::ShiftTimes { by_ms } => {
                 self.fleet.gpu_use.shift(by_ms);
@@ -277,19 +278,19 @@ impl Cluster {
                 self.delete_prepared(&keys, newest);
                 Ok(vec![])
             }
-            Command::Give { request, id, at } => self.give(request, id, at),
-            Command::Tell { id, report, at } => self.tell(id, report, Metrics::new(), at),
+            Command::Give { request, id, at } => self.assign_to_client(request, id, at),
+            Command::Tell { id, report, at } => {
+                self.record_client_report(id, report, Metrics::new(), at)
+            }
             Command::TellMeasured {
                 id,
                 report,
                 metrics,
                 at,
-            } => self.tell(id, report, metrics, at),
-            Command::ReleaseSlot { worker, id, .. } => Ok(self
-                .fleet
-                .release_slot(worker, id)
-                .into_iter()
-                .collect::<Vec<_>>()),
+            } => self.record_client_report(id, report, metrics, at),
+            Command::ReleaseSlot { worker, id, .. } => {
+                Ok(Vec::from_iter(self.fleet.release_slot(worker, id)))
+            }
             Command::Deliver { delivery, at } => self.deliver(*delivery, at),
             Command::AddArtifact {
                 trial,
@@ -311,14 +312,14 @@ impl Cluster {
         };
         let effects = outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)]);
 
-        if let Some((workers, at)) = metered {
+        if let Some((workers, at)) = affected_workers {
             for worker in workers {
-                self.meter(worker, at);
+                self.read_gpu_meter(worker, at);
             }
         }
 
         let mut effects = self.stop_each_member(effects);
-        self.start_ready_steps(&mut effects, delivered);
+        self.start_ready_steps(&mut effects, delivered_sweep);
         self.pause_unsafe_restarts(&effects);
         self.record_last_events(&effects);
         self.drop_outranked_checkpoints(&effects);
@@ -330,6 +331,7 @@ impl Cluster {
         effects
     }
 
+    /// Sets `last_event` of each sweep whose sampler gets an event from these effects.
     fn record_last_events(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::SamplerEvent { sweep, .. } = effect
@@ -349,7 +351,8 @@ impl Cluster {
         self.library.origins.get(&sweep)
     }
 
-    /// Looks up a trial, even if the trial is packed (see `history.rs`).
+    /// Looks up a trial, even a finished trial that was packed to save memory (see
+    /// `trial/history.rs`).
     pub fn trial(&self, trial: TrialId) -> Option<std::borrow::Cow<'_, Trial>> {
         self.sweeps.all.get(&trial.sweep)?.trial(trial.number)
     }

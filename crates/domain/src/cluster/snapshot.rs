@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::fleet::gpu_use::GpuUse;
-use super::storage::large_outputs::Kept;
-use super::sweep::edit_history::Steering;
-use super::sweep::findings::Findings;
+use super::storage::large_outputs::LargeOutputs;
+use super::sweep::diagnostics::ProgramDiagnostics;
+use super::sweep::edit_history::EditHistory;
 use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
 use crate::id::{SweepId, TrialId, WallMs};
 
@@ -27,12 +27,12 @@ const WITH_SECTIONS: u16 = 9;
 /// of the snapshot, unless all are 0.
 const SHIFTS: u16 = 1;
 /// Tag of the section with the large files of trials, and the notes on files that were not kept.
-const KEPT: u16 = 2;
+const LARGE_OUTPUTS: u16 = 2;
 /// Tag of the section with each sweep's warnings, and how the sweep's program counts epochs.
-const FINDINGS: u16 = 6;
+const DIAGNOSTICS: u16 = 6;
 /// Tag of the section with the postponed events of workers.
 const POSTPONED: u16 = 9;
-/// Tag of the section with the mark of the last restore.
+/// Tag of the section with the `RestoreMark`, which identifies the last restore from a backup.
 const RESTORE: u16 = 7;
 /// Tag of the section with the trials whose checkpoints `checkpoint.keep.trials` has deleted.
 const OUTRANKED: u16 = 4;
@@ -53,15 +53,15 @@ const ATTEMPT_NOTES: u16 = 22;
 /// Tag of the section with the fields of `snapshot/named_fields.rs`.
 const NAMED: u16 = 23;
 /// The last format without sections.
-const WITH_STEERING: u16 = 8;
-/// The format without edits, interruptions and repeats. This format is written while no sweep has
+const WITH_EDIT_HISTORY: u16 = 8;
+/// The format without edits, preemptions and repeats. This format is written while no sweep has
 /// any of these, so that the previous release can read the snapshot.
-const WITHOUT_STEERING: u16 = 7;
+const WITHOUT_EDIT_HISTORY: u16 = 7;
 /// The format of the first release, which has no audit log.
-const WITHOUT_ACTS: u16 = 6;
+const WITHOUT_AUDIT_LOG: u16 = 6;
 
 /// Fields of a sweep that snapshots store after the state, because they were added later:
-/// `metrics`, `sources`, `promoted_early` and `report_times`.
+/// `metrics`, `sources`, `speculative_trials` and `report_times`.
 type LaterFields = (
     SweepId,
     BTreeMap<u32, TrialMetrics>,
@@ -92,71 +92,59 @@ pub enum SnapshotError {
 
 impl Cluster {
     pub fn encode(&self) -> Vec<u8> {
-        let has_any = |s: &&Sweep| {
-            !s.metrics.is_empty()
-                || !s.promoted_early.is_empty()
-                || !s.report_times.is_empty()
-                || !s.sources.is_empty()
+        let has_later_fields = |sweep: &&Sweep| {
+            !sweep.metrics.is_empty()
+                || !sweep.speculative_trials.is_empty()
+                || !sweep.report_times.is_empty()
+                || !sweep.sources.is_empty()
         };
 
-        let later: Vec<_> = self
+        let later_fields: Vec<_> = self
             .sweeps()
-            .filter(has_any)
-            .map(|s| {
-                let early = &s.promoted_early;
-                (s.id, &s.metrics, &s.sources[..], early, &s.report_times)
+            .filter(has_later_fields)
+            .map(|sweep| {
+                (
+                    sweep.id,
+                    &sweep.metrics,
+                    &sweep.sources[..],
+                    &sweep.speculative_trials,
+                    &sweep.report_times,
+                )
             })
             .collect();
-        let all = (self, later, &self.library.newest, &self.sweeps.acts);
-        let steered = self.sweeps().filter(|s| s.steering != Steering::default());
-        let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
+        let state = (
+            self,
+            later_fields,
+            &self.library.newest,
+            &self.sweeps.audit_log,
+        );
 
-        let kept: Vec<(SweepId, &Kept)> = self
+        let edit_history: Vec<(SweepId, &EditHistory)> = self
             .sweeps()
-            .filter(|s| s.kept != Kept::default())
-            .map(|s| (s.id, &s.kept))
+            .filter(|sweep| sweep.edit_history != EditHistory::default())
+            .map(|sweep| (sweep.id, &sweep.edit_history))
             .collect();
+        let large_outputs: Vec<(SweepId, &LargeOutputs)> = self
+            .sweeps()
+            .filter(|sweep| sweep.large_outputs != LargeOutputs::default())
+            .map(|sweep| (sweep.id, &sweep.large_outputs))
+            .collect();
+        let optional_sections = self.optional_sections();
 
-        let found = self.sweeps().filter(|s| s.findings != Findings::default());
-        let findings: Vec<(SweepId, &Findings)> = found.map(|s| (s.id, &s.findings)).collect();
-
-        // Version 0.2.0 does not know these sections, so each section is written only if it has
-        // data.
-        let mut newer = Vec::new();
-        newer.extend(section(FINDINGS, &findings));
-        newer.extend(section(POSTPONED, &self.postponed()));
-        newer.extend(section(SCATTERED, &self.scattered()));
-        let mark = Some(self.sweeps.restore_mark).filter(|mark| mark.0 != 0);
-        newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
-        newer.extend(section(OUTRANKED, &self.outranked()));
-        newer.extend(section(OWNERS, &self.underivable_owners()));
-        newer.extend(section(
-            DATASET_OWNERS,
-            &self.library.owners.iter().collect::<Vec<_>>(),
-        ));
-
-        let updated: Vec<_> = self.library.updated.iter().collect();
-        newer.extend(section(DATASET_TIMES, &updated));
-        newer.extend(section(CORDONS, self.cordons()));
-        newer.extend(section(ATTEMPT_NOTES, &self.attempt_notes()));
-        let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
-        newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
-        newer.extend(self.encode_named().map(|bytes| (NAMED, bytes)));
-
-        let format = if !kept.is_empty() || !newer.is_empty() {
+        let format = if !large_outputs.is_empty() || !optional_sections.is_empty() {
             WITH_SECTIONS
-        } else if steering.is_empty() {
-            WITHOUT_STEERING
+        } else if edit_history.is_empty() {
+            WITHOUT_EDIT_HISTORY
         } else {
-            WITH_STEERING
+            WITH_EDIT_HISTORY
         };
 
         let mut bytes = format.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
-        bytes.extend(postcard::to_stdvec(&all).unwrap_or_default());
+        bytes.extend(postcard::to_stdvec(&state).unwrap_or_default());
 
-        if format >= WITH_STEERING {
-            bytes.extend(postcard::to_stdvec(&steering).unwrap_or_default());
+        if format >= WITH_EDIT_HISTORY {
+            bytes.extend(postcard::to_stdvec(&edit_history).unwrap_or_default());
         }
 
         let shifts: Vec<(TrialId, i64)> = self
@@ -170,15 +158,56 @@ impl Cluster {
         if format == WITH_SECTIONS {
             let mut sections = vec![
                 (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
-                (KEPT, postcard::to_stdvec(&kept).unwrap_or_default()),
+                (
+                    LARGE_OUTPUTS,
+                    postcard::to_stdvec(&large_outputs).unwrap_or_default(),
+                ),
             ];
-            sections.extend(newer);
+            sections.extend(optional_sections);
             bytes.extend(postcard::to_stdvec(&sections[..]).unwrap_or_default());
         } else if !shifts.is_empty() {
             bytes.extend(postcard::to_stdvec(&shifts).unwrap_or_default());
         }
 
         bytes
+    }
+
+    /// The sections that version 0.2.0 does not know, each as a tag and its bytes. Each section is
+    /// written only if it has data.
+    fn optional_sections(&self) -> Vec<(u16, Vec<u8>)> {
+        let diagnostics: Vec<(SweepId, &ProgramDiagnostics)> = self
+            .sweeps()
+            .filter(|sweep| sweep.diagnostics != ProgramDiagnostics::default())
+            .map(|sweep| (sweep.id, &sweep.diagnostics))
+            .collect();
+        let dataset_owners: Vec<_> = self.library.owners.iter().collect();
+        let dataset_times: Vec<_> = self.library.updated.iter().collect();
+
+        let mut sections = Vec::new();
+        push_section(&mut sections, DIAGNOSTICS, &diagnostics);
+        push_section(&mut sections, POSTPONED, &self.postponed());
+        push_section(&mut sections, SCATTERED, &self.scattered());
+
+        let mark = self.sweeps.restore_mark;
+        if mark.0 != 0 {
+            sections.push((RESTORE, postcard::to_stdvec(&mark).unwrap_or_default()));
+        }
+
+        push_section(&mut sections, OUTRANKED, &self.outranked());
+        push_section(&mut sections, OWNERS, &self.underivable_owners());
+        push_section(&mut sections, DATASET_OWNERS, &dataset_owners);
+        push_section(&mut sections, DATASET_TIMES, &dataset_times);
+        push_section(&mut sections, CORDONS, self.cordons());
+        push_section(&mut sections, ATTEMPT_NOTES, &self.attempt_notes());
+
+        let gpu_use = &self.fleet.gpu_use;
+        if *gpu_use != GpuUse::default() {
+            sections.push((GPU_USE, postcard::to_stdvec(gpu_use).unwrap_or_default()));
+        }
+        if let Some(bytes) = self.encode_named() {
+            sections.push((NAMED, bytes));
+        }
+        sections
     }
 
     /// Decodes what [`Cluster::encode`] has written.
@@ -191,28 +220,29 @@ impl Cluster {
         };
 
         let format = u16::from_le_bytes(*format);
-        if !(WITHOUT_ACTS..=WITH_SECTIONS).contains(&format) {
+        if !(WITHOUT_AUDIT_LOG..=WITH_SECTIONS).contains(&format) {
             return Err(SnapshotError::Format { found: format });
         }
 
         let damaged = |e: postcard::Error| SnapshotError::Damaged(e.to_string());
         let (state, rest) = postcard::take_from_bytes(body).map_err(damaged)?;
-        let (mut cluster, later, newest): (Cluster, Vec<LaterFields>, Option<String>) = state;
+        let (mut cluster, later_fields, newest): (Cluster, Vec<LaterFields>, Option<String>) =
+            state;
         cluster.library.newest = newest;
         cluster.sweeps.rebuild_indexes(cluster.applied);
 
-        if format != WITHOUT_ACTS {
-            let (acts, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
-            cluster.sweeps.acts = acts;
+        if format != WITHOUT_AUDIT_LOG {
+            let (audit_log, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
+            cluster.sweeps.audit_log = audit_log;
             cluster.derive_owners();
-            let (steering, rest): (Vec<(SweepId, Steering)>, _) = match format {
-                WITH_STEERING.. => postcard::take_from_bytes(rest).map_err(damaged)?,
+            let (edit_history, rest): (Vec<(SweepId, EditHistory)>, _) = match format {
+                WITH_EDIT_HISTORY.. => postcard::take_from_bytes(rest).map_err(damaged)?,
                 _ => (Vec::new(), rest),
             };
 
-            for (id, steering) in steering {
+            for (id, edit_history) in edit_history {
                 if let Some(sweep) = cluster.sweeps.all.get_mut(&id) {
-                    sweep.steering = steering;
+                    sweep.edit_history = edit_history;
                 }
             }
 
@@ -225,8 +255,8 @@ impl Cluster {
             for (tag, bytes) in sections {
                 match tag {
                     SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
-                    KEPT => cluster.set_kept(decode_whole(bytes)?),
-                    FINDINGS => cluster.set_findings(decode_whole(bytes)?),
+                    LARGE_OUTPUTS => cluster.set_large_outputs(decode_whole(bytes)?),
+                    DIAGNOSTICS => cluster.set_diagnostics(decode_whole(bytes)?),
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
                     SCATTERED => cluster.set_scattered(decode_whole(bytes)?),
                     RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
@@ -243,16 +273,16 @@ impl Cluster {
             }
         }
 
-        for (id, metrics, sources, promoted_early, report_times) in later {
+        for (id, metrics, sources, speculative_trials, report_times) in later_fields {
             if let Some(sweep) = cluster.sweeps.all.get_mut(&id) {
                 sweep.metrics = metrics;
                 sweep.sources = sources.into();
                 sweep.report_times = report_times;
                 // A speculative trial that the scheduler has promoted meanwhile is a regular trial.
-                sweep.promoted_early = promoted_early;
+                sweep.speculative_trials = speculative_trials;
                 let scheduler = &sweep.scheduler;
                 sweep
-                    .promoted_early
+                    .speculative_trials
                     .retain(|number| scheduler.is_at_rung(*number));
             }
         }
@@ -264,18 +294,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn set_kept(&mut self, kept: Vec<(SweepId, Kept)>) {
-        for (id, kept) in kept {
+    fn set_large_outputs(&mut self, large_outputs: Vec<(SweepId, LargeOutputs)>) {
+        for (id, large_outputs) in large_outputs {
             if let Some(sweep) = self.sweeps.all.get_mut(&id) {
-                sweep.kept = kept;
+                sweep.large_outputs = large_outputs;
             }
         }
     }
 
-    fn set_findings(&mut self, findings: Vec<(SweepId, Findings)>) {
-        for (id, findings) in findings {
+    fn set_diagnostics(&mut self, diagnostics: Vec<(SweepId, ProgramDiagnostics)>) {
+        for (id, diagnostics) in diagnostics {
             if let Some(sweep) = self.sweeps.all.get_mut(&id) {
-                sweep.findings = findings;
+                sweep.diagnostics = diagnostics;
             }
         }
     }
@@ -291,9 +321,11 @@ impl Cluster {
     }
 }
 
-/// Encodes these entries as a section. `None` if there are no entries.
-fn section<T: serde::Serialize>(tag: u16, entries: &[T]) -> Option<(u16, Vec<u8>)> {
-    (!entries.is_empty()).then(|| (tag, postcard::to_stdvec(entries).unwrap_or_default()))
+/// Encodes these entries as a section, unless there are no entries.
+fn push_section<T: serde::Serialize>(sections: &mut Vec<(u16, Vec<u8>)>, tag: u16, entries: &[T]) {
+    if !entries.is_empty() {
+        sections.push((tag, postcard::to_stdvec(entries).unwrap_or_default()));
+    }
 }
 
 /// Decodes a value, and refuses leftover bytes.
@@ -399,9 +431,9 @@ mod tests {
 
         let sweep = &sweeps.all[&SweepId(0)];
         let metrics = &sweep.metrics;
-        let early = &sweep.promoted_early;
+        let early = &sweep.speculative_trials;
         let times = &sweep.report_times;
-        let later = vec![(sweep.id, metrics, &sweep.sources[..], early, times)];
+        let later_fields = vec![(sweep.id, metrics, &sweep.sources[..], early, times)];
         let shifts = vec![(sweep.id_of(0), 8_000_i64)];
         let parts = [
             7u16.to_le_bytes().to_vec(),
@@ -418,9 +450,9 @@ mod tests {
             bytes(&library.origins),
             bytes(&library.artifacts),
             bytes(&library.sources),
-            bytes(&later),
+            bytes(&later_fields),
             bytes(&library.newest),
-            bytes(&sweeps.acts),
+            bytes(&sweeps.audit_log),
             bytes(&shifts),
         ];
         assert!(parts.iter().all(|part| *part != [0]), "a field is empty");
@@ -436,9 +468,9 @@ mod tests {
 
         // Format 8 has one more part before the last one.
         let mut steered = cluster.clone();
-        let steering = &mut steered.sweep_mut(SweepId(0)).unwrap().steering;
-        steering.edited = Some(LogIndex(4));
-        steering.candidates = vec![0];
+        let edit_history = &mut steered.sweep_mut(SweepId(0)).unwrap().edit_history;
+        edit_history.edited = Some(LogIndex(4));
+        edit_history.candidates = vec![0];
         let mut parts = parts.to_vec();
         parts[0] = 8u16.to_le_bytes().to_vec();
         parts.insert(parts.len() - 1, vec![1, 0, 1, 4, 0, 1, 0, 0]);

@@ -1,13 +1,17 @@
 //! A sweep: its spec, its trials and its results.
+//!
+//! To save memory, finished trials are *packed*: encoded in immutable blocks. A trial that is not
+//! packed is *live*, whatever its state. A *repeat* is a trial that runs the parameters of another
+//! trial again with a different seed. An *external* trial is run by a client, not by a worker.
 
 pub(super) mod audit_log;
 pub(super) mod collection;
 pub(super) mod control;
 pub(super) mod creation;
+pub(super) mod diagnostics;
 pub(super) mod edit;
 pub(super) mod edit_history;
 pub(super) mod extension;
-pub(super) mod findings;
 pub(super) mod owners;
 pub(super) mod packages;
 pub(super) mod program;
@@ -26,9 +30,9 @@ use serde::{Deserialize, Serialize};
 use super::attempt::notes::AttemptNotes;
 use super::search::imported_trials::EarlierSweep;
 use super::snapshot::named_fields::SweepFields;
-use super::storage::large_outputs::Kept;
-use super::sweep::edit_history::Steering;
-use super::sweep::findings::Findings;
+use super::storage::large_outputs::LargeOutputs;
+use super::sweep::diagnostics::ProgramDiagnostics;
+use super::sweep::edit_history::EditHistory;
 use super::trial::history::{History, PACKED_TRIALS, PackedTrials};
 use super::trial::metrics::TrialMetrics;
 use super::trial::{Trial, TrialState};
@@ -77,6 +81,7 @@ impl SweepState {
 pub struct Sweep {
     pub id: SweepId,
     pub name: String,
+    /// The ID of the request that submitted the sweep. A repeated request gets the same sweep.
     pub request: u64,
     /// Snapshots store the spec as its canonical text.
     #[serde(with = "super::snapshot::canonical_spec")]
@@ -91,7 +96,7 @@ pub struct Sweep {
     pub running_since: Option<WallMs>,
     /// How long the sweep ran before `running_since`. `limit.time` counts only running time.
     pub ran_ms: u64,
-    /// The next trial's number.
+    /// The next trial's number, which is also the number of trials so far.
     pub next: u32,
     /// The number of trials that the search has created: sampled trials, and forks within a
     /// population. Forks by users do not count towards `limit.trials`.
@@ -129,21 +134,21 @@ pub struct Sweep {
     /// Trials that train speculatively, before their promotion. Snapshots store this field
     /// separately.
     #[serde(skip)]
-    pub(crate) promoted_early: BTreeSet<u32>,
+    pub(crate) speculative_trials: BTreeSet<u32>,
     /// For external trials, the units and times of intermediate values. Clones of the state share
     /// the lists. Snapshots store this field separately.
     #[serde(skip)]
     pub(crate) report_times: BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
     /// What workers have found out about the program. Snapshots store this field separately.
     #[serde(skip)]
-    pub(crate) findings: Findings,
+    pub(crate) diagnostics: ProgramDiagnostics,
     /// The record of edits, preemptions and repeats. Snapshots store this field separately.
     #[serde(skip)]
-    pub(crate) steering: Steering,
+    pub(crate) edit_history: EditHistory,
     /// Artifacts above the usual size limit, and notes on files that were not kept. Snapshots store
     /// this field separately.
     #[serde(skip)]
-    pub(crate) kept: Kept,
+    pub(crate) large_outputs: LargeOutputs,
     /// Trials whose checkpoints were deleted because of `checkpoint.keep.trials`. Snapshots store
     /// this field separately.
     #[serde(skip)]
@@ -188,8 +193,8 @@ impl Sweep {
 
     /// Numbers of the trials that train speculatively, before their promotion, because a slot was
     /// idle. The sweep's scheduler treats these trials as waiting at their last rung.
-    pub fn promoted_early(&self) -> &BTreeSet<u32> {
-        &self.promoted_early
+    pub fn speculative_trials(&self) -> &BTreeSet<u32> {
+        &self.speculative_trials
     }
 
     /// Numbers of the trials that have a slot or an external client, ascending.
@@ -238,19 +243,27 @@ impl Sweep {
         let epochs = u32::try_from(trial.target_epoch).unwrap_or(u32::MAX);
         let repeat = self.repeat(trial.number);
 
-        // If the sweep has neither planned epochs nor a population, only a user can set a target. A
-        // Rust program trains to that target only if the spec has the target as its planned epochs.
-        let is_open = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
-        let is_chosen = is_open && self.scheduler.kind().population().is_none();
-        let planned = if is_chosen { 0 } else { self.spec.train.epochs };
+        // If the sweep has neither planned epochs nor a population, only a user can set a target
+        // epoch. A Rust program reads the number of epochs from the spec, so the target must
+        // replace that number.
+        let is_open_ended = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
+        let is_target_from_user = is_open_ended && self.scheduler.kind().population().is_none();
+        let planned_epochs = if is_target_from_user {
+            0
+        } else {
+            self.spec.train.epochs
+        };
+        let epochs = epochs.max(planned_epochs);
 
-        if epochs.max(planned) == self.spec.train.epochs && repeat.is_none() {
+        if epochs == self.spec.train.epochs && repeat.is_none() {
             return Cow::Borrowed(&self.spec);
         }
 
         let mut spec = Spec::clone(&self.spec);
-        spec.train.epochs = epochs.max(planned);
-        spec.train.seed = repeat.map_or(spec.train.seed, |repeat| repeat.seed);
+        spec.train.epochs = epochs;
+        if let Some(repeat) = repeat {
+            spec.train.seed = repeat.seed;
+        }
         Cow::Owned(spec)
     }
 
@@ -343,8 +356,8 @@ impl Sweep {
         }
 
         if next.is_terminal() {
-            self.promoted_early.remove(&number);
-            self.steering.preempted.remove(&number);
+            self.speculative_trials.remove(&number);
+            self.edit_history.preempted.remove(&number);
         }
 
         let count = self.counts.entry(from).or_insert(0);
@@ -379,8 +392,9 @@ impl Sweep {
     /// to pack.
     pub(crate) fn pack_finished_trials(&mut self) -> bool {
         let finished = self.finished_live as usize;
-        let is_due = finished >= 2 * PACKED_TRIALS || (self.state.is_terminal() && finished > 0);
-        if !is_due {
+        let should_pack =
+            finished >= 2 * PACKED_TRIALS || (self.state.is_terminal() && finished > 0);
+        if !should_pack {
             return false;
         }
 

@@ -1,4 +1,7 @@
 //! A trial: its parameters, its history and the transitions between its states.
+//!
+//! Some sweeps evaluate each trial on several *instances*, such as folds or seeds. Each reported
+//! value is then the result on one instance, and the trial's value is the mean.
 
 pub(super) mod external;
 pub(super) mod fork;
@@ -35,7 +38,7 @@ use TrialState::{Cancelled, Completed, Failed, Paused, Pending, Pruned, Running}
 
 /// All allowed transitions. A trial leaves a final state when a user resumes the trial or its ended
 /// sweep.
-const EDGES: &[(TrialState, &[TrialState])] = &[
+const TRANSITIONS: &[(TrialState, &[TrialState])] = &[
     (Pending, &[Running, Paused, Pruned, Failed, Cancelled]),
     (
         Running,
@@ -83,7 +86,7 @@ impl TrialState {
 
     /// Whether the transition is allowed.
     pub fn may_become(self, next: TrialState) -> bool {
-        EDGES
+        TRANSITIONS
             .iter()
             .any(|(from, to)| *from == self && to.contains(&next))
     }
@@ -187,7 +190,7 @@ pub struct Trial {
     pub observations: Vec<Observation>,
     pub ended: Option<LogIndex>,
     /// The best objective so far. If the reported values are results on instances, this field holds
-    /// their mean, and at the end the last reported value.
+    /// their mean. An external client's final report may replace the value.
     pub value: Option<f64>,
     pub checkpoints: Vec<Checkpoint>,
     pub history: Vec<AttemptRecord>,
@@ -203,8 +206,8 @@ pub struct Trial {
     pub exact: bool,
     /// Why the trial is in its state, if the state needs an explanation.
     pub reason: Option<Reason>,
-    /// The total shift of the clock during the latest attempt, in milliseconds. Snapshots store
-    /// this field at their end.
+    /// The sum of the clock corrections (`Command::ShiftTimes`) during the latest attempt, in
+    /// milliseconds. Snapshots store this field separately, after the main state.
     #[serde(skip)]
     pub(crate) shifted_ms: i64,
     #[serde(skip)]
@@ -249,12 +252,12 @@ impl Trial {
     }
 
     /// Whether the trial already has an observation at `step`. Call this method before adding each
-    /// observation. While steps rise, the check needs no search.
-    pub(super) fn repeats_step(&mut self, step: u64) -> bool {
+    /// observation, because it also updates `step_bound`. A step above that bound needs no search.
+    pub(super) fn has_observed_step(&mut self, step: u64) -> bool {
         let steps = || self.observations.iter().map(|o| o.step);
         let bound = self.step_bound.0.or_else(|| steps().max());
         self.step_bound.0 = bound.max(Some(step));
-        Some(step) <= bound && steps().rev().any(|known| known == step)
+        Some(step) <= bound && steps().rev().any(|earlier| earlier == step)
     }
 
     /// The number of epochs that the trial had trained at its last evaluation.
@@ -323,11 +326,11 @@ impl Trial {
         self.checkpoints.last()
     }
 
-    /// Records the objective of an evaluation. If `averages` is set, the values are results on
+    /// Records the objective of an evaluation. If `is_mean` is set, the values are results on
     /// instances, and the trial's value is their mean.
-    pub(super) fn add_observation(&mut self, goal: Goal, averages: bool, observation: Observation) {
+    pub(super) fn add_observation(&mut self, goal: Goal, is_mean: bool, observation: Observation) {
         self.observations.push(observation);
-        if averages {
+        if is_mean {
             let values = || self.observations.iter().map(|o| o.value);
             let count = values().filter(|v| v.is_finite()).count();
             let sum: f64 = values().filter(|v| v.is_finite()).sum();
@@ -380,7 +383,9 @@ impl Trial {
 
     /// Records how the latest attempt ended, unless an end is already recorded.
     pub(super) fn record_end(&mut self, at: WallMs, end: AttemptEnd) {
-        if let Some(record) = self.history.last_mut().filter(|r| r.ended.is_none()) {
+        if let Some(record) = self.history.last_mut()
+            && record.ended.is_none()
+        {
             record.end(at, end);
         }
     }
@@ -393,8 +398,12 @@ impl Trial {
     /// The number of consecutive failed or lost attempts, up to the latest attempt. This number
     /// determines the backoff before the next attempt.
     pub fn tries(&self) -> u32 {
-        let latest = self.history.iter().rev();
-        let failures = latest.take_while(|a| a.failed_or_lost()).count();
+        let failures = self
+            .history
+            .iter()
+            .rev()
+            .take_while(|record| record.failed_or_lost())
+            .count();
         // Failures before a user resumed the trial do not count.
         let counted = self.faults.saturating_add(self.lost);
         counted.min(u32::try_from(failures).unwrap_or(u32::MAX))
@@ -408,7 +417,7 @@ mod tests {
     #[test]
     fn ended_trials_can_only_become_pending_or_paused() {
         for from in TrialState::ALL {
-            assert!(EDGES.iter().any(|(s, _)| *s == from), "{from:?}");
+            assert!(TRANSITIONS.iter().any(|(s, _)| *s == from), "{from:?}");
             assert!(!from.may_become(from));
             for next in TrialState::ALL
                 .into_iter()

@@ -1,4 +1,5 @@
-//! Tracks the external clients that wait for trials, and decides which trial each client gets.
+//! Tracks the external clients that wait for trials, and decides which trial each client gets. Such
+//! a client runs its trial outside bonfire. An "ask" is a client's request for a trial.
 //!
 //! The waiting requests are not replicated: after a leader change, clients repeat their requests.
 
@@ -18,11 +19,11 @@ impl Leader {
     /// The time by which the client of a trial has to report. `None` if there is no limit, or no
     /// client has the trial.
     pub fn deadline(&self, sweep: &Sweep, trial: &Trial) -> Option<WallMs> {
-        let limit = sweep
-            .spec
-            .limits
-            .time
-            .filter(|_| sweep.spec.is_external())?;
+        if !sweep.spec.is_external() {
+            return None;
+        }
+
+        let limit = sweep.spec.limits.time?;
         let record = trial.history.last().filter(|r| r.ended.is_none())?;
         let start = if self.config.outages_move_deadlines {
             trial.limit_start()?
@@ -49,16 +50,16 @@ impl Leader {
             }]
         };
 
-        let Some(found) = cluster.sweep(sweep) else {
+        let Some(stored_sweep) = cluster.sweep(sweep) else {
             return answer(Answer::Refused(Refusal::NoSuchSweep));
         };
-        if !found.spec.is_external() {
+        if !stored_sweep.spec.is_external() {
             return answer(Answer::Refused(Refusal::NotExternal));
         }
 
-        if let Some(trial) = found.trial_of_request(request) {
+        if let Some(trial) = stored_sweep.trial_of_request(request) {
             return answer(Answer::Given {
-                trial: found.id_of(trial.number),
+                trial: stored_sweep.id_of(trial.number),
                 attempt: trial.attempt,
             });
         }
@@ -108,7 +109,7 @@ impl Leader {
                     let reason = sweep.reason.clone().unwrap_or_default();
                     no_trial(sweep, reason)
                 }
-                Some(_) => return true,
+                Some(_) => return true, // the client keeps waiting
             };
             actions.push(Action::Answer {
                 sweep: id,
@@ -132,14 +133,16 @@ impl Leader {
             return asks;
         }
 
-        let gives = self
+        let assigned: BTreeSet<u64> = self
             .pending
             .values()
-            .flat_map(|p| &p.gives)
-            .filter(|(trial, _)| trial.sweep == sweep);
-        let assigned: BTreeSet<u64> = gives.map(|(_, request)| *request).collect();
-        let is_unassigned = |request: &u64| !assigned.contains(request);
-        asks.into_iter().filter(is_unassigned).collect()
+            .flat_map(|p| &p.assignments)
+            .filter(|(trial, _)| trial.sweep == sweep)
+            .map(|(_, request)| *request)
+            .collect();
+        asks.into_iter()
+            .filter(|request| !assigned.contains(request))
+            .collect()
     }
 
     /// Assigns trials to waiting clients, in this order: waiting trials, trials whose client did
@@ -157,19 +160,24 @@ impl Leader {
             let Some(request) = waiting.next() else {
                 break;
             };
-            commands.push(give(
+            commands.push(assign_command(
                 time,
                 sweep,
                 trial.number,
                 trial.attempt.next(),
                 request,
             ));
-            pending.gives.push((sweep.id_of(trial.number), request));
+            pending
+                .assignments
+                .push((sweep.id_of(trial.number), request));
         }
 
         // Promote one trial at a time, because each promotion depends on the previous promotion.
-        let is_here = |t: &TrialId| t.sweep == sweep.id;
-        let is_promoting = self.pending.values().flat_map(|p| &p.promotes).any(is_here);
+        let is_promoting = self
+            .pending
+            .values()
+            .flat_map(|p| &p.promotes)
+            .any(|trial| trial.sweep == sweep.id);
         if !is_promoting
             && let Some(next) = sweep.scheduler().promotable()
             && let Some(trial) = sweep.live_trial(next.number)
@@ -180,7 +188,7 @@ impl Leader {
                 trial: id,
                 at: time.wall,
             });
-            commands.push(give(
+            commands.push(assign_command(
                 time,
                 sweep,
                 next.number,
@@ -188,7 +196,7 @@ impl Leader {
                 request,
             ));
             pending.promotes.push(id);
-            pending.gives.push((id, request));
+            pending.assignments.push((id, request));
         }
 
         let mut actions = Vec::new();
@@ -197,13 +205,13 @@ impl Leader {
             actions.push(self.propose(commands, pending));
         }
 
-        let rest: Vec<u64> = waiting.collect();
-        if rest.is_empty() {
+        let unserved: Vec<u64> = waiting.collect();
+        if unserved.is_empty() {
             return actions;
         }
 
         if sweep.trials_left() > 0 {
-            actions.extend(self.request_trials(sweep, rest.len() as u32));
+            actions.extend(self.request_trials(sweep, unserved.len() as u32));
         } else if !has_commands && !is_promoting && !self.will_change(sweep) {
             let unreported = sweep.count(TrialState::Running);
             let exhausted = sweep.exhausted.as_deref().map(str::to_owned);
@@ -213,7 +221,7 @@ impl Leader {
                     sweep.next
                 )
             });
-            for request in rest {
+            for request in unserved {
                 self.withdraw_ask(sweep.id, request);
                 let answer = no_trial(sweep, reason.clone());
                 actions.push(Action::Answer {
@@ -233,7 +241,7 @@ impl Leader {
         let assigned: BTreeSet<TrialId> = self
             .pending
             .values()
-            .flat_map(|p| &p.gives)
+            .flat_map(|p| &p.assignments)
             .map(|(trial, _)| *trial)
             .collect();
         let overdue = |number: &&u32| {
@@ -255,17 +263,17 @@ impl Leader {
     /// Whether a client's answer may be about to change, because the sweep is ending or new trials
     /// have been proposed.
     fn will_change(&self, sweep: &Sweep) -> bool {
-        let ends = |p: &Pending| p.closes == Some(sweep.id) || p.creates == Some(sweep.id);
-        self.pending.values().any(ends) || decide_ending(sweep).is_some()
+        let changes_sweep = |p: &Pending| p.closes == Some(sweep.id) || p.creates == Some(sweep.id);
+        self.pending.values().any(changes_sweep) || decide_ending(sweep).is_some()
     }
 
     /// Asks the sampler whether it has more points, so that a sweep with a finite search space can
     /// end. Asks only when no trial runs or waits, and only once for each trial count.
     fn check_exhausted(&mut self, sweep: &Sweep) -> Vec<Action> {
-        if !may_be_exhausted(sweep) || self.probed.get(&sweep.id) == Some(&sweep.next) {
+        if !may_be_exhausted(sweep) || self.probed_samplers.get(&sweep.id) == Some(&sweep.next) {
             return vec![];
         }
-        self.probed.insert(sweep.id, sweep.next);
+        self.probed_samplers.insert(sweep.id, sweep.next);
         self.request_trials(sweep, 1)
     }
 
@@ -283,7 +291,7 @@ impl Leader {
         let waiting = self.unassigned_asks(sweep.id);
         let uses_all = parameters.len() <= waiting.len();
         parameters.truncate(waiting.len());
-        let exhausted = exhausted.filter(|_| uses_all);
+        let exhausted = if uses_all { exhausted } else { None };
         if parameters.is_empty() && exhausted.is_none() {
             self.suggesting.remove(&sweep.id);
             return vec![];
@@ -304,8 +312,14 @@ impl Leader {
         }];
 
         for (number, request) in numbers.zip(waiting) {
-            commands.push(give(time, sweep, number, Attempt::NONE.next(), request));
-            pending.gives.push((sweep.id_of(number), request));
+            commands.push(assign_command(
+                time,
+                sweep,
+                number,
+                Attempt::NONE.next(),
+                request,
+            ));
+            pending.assignments.push((sweep.id_of(number), request));
         }
         vec![self.propose(commands, pending)]
     }
@@ -343,13 +357,20 @@ pub(super) fn may_be_exhausted(sweep: &Sweep) -> bool {
     // If requirements exclude points, only the sampler knows how many are left.
     let search = sweep.spec.search.as_ref();
     let has_all_points = |search: &&SearchSpec| !search.require.constrain_parameters();
-    let points = search
-        .filter(has_all_points)
-        .map(|search| search.space.size());
-    points.is_none_or(|points| points.is_some_and(|n| u128::from(sweep.sampled) >= n))
+    let Some(search) = search.filter(has_all_points) else {
+        return true;
+    };
+    let points = search.space.size();
+    points.is_some_and(|points| u128::from(sweep.sampled) >= points)
 }
 
-fn give(time: Time, sweep: &Sweep, number: u32, attempt: Attempt, request: u64) -> Command {
+fn assign_command(
+    time: Time,
+    sweep: &Sweep,
+    number: u32,
+    attempt: Attempt,
+    request: u64,
+) -> Command {
     let trial = sweep.id_of(number);
     let at = time.wall;
     let id = AttemptId { trial, attempt };

@@ -74,7 +74,7 @@ pub struct Server {
     /// The server has the desired settings, and is not stopping.
     pub is_new: bool,
     /// A new server finds no free slot, and would get this server's slots.
-    pub is_in_the_way: bool,
+    pub blocks_new_server: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,8 @@ pub enum DeploymentStep {
 /// Decides what to do next; `None` if there is nothing to do now.
 ///
 /// A start never leads to more than `replicas + 1` servers. A ready server is only stopped if
-/// `replicas` other servers are ready, or `replicas - 1` if the server blocks a new server.
+/// `replicas` other servers are ready. If the server blocks a new server, one less is enough.
+///
 /// `may_stop` is false while the servers' phases are uncertain.
 pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<DeploymentStep> {
     let in_use = servers.iter().filter(|s| s.phase != ServerPhase::Stopping);
@@ -100,10 +101,14 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Dep
 
     let usefulness = |s: &&Server| {
         let worker = |server: &Server| server.slot.map(|slot| slot.worker);
-        let beside = new.iter().filter(|n| worker(n) == worker(s)).count() as i64;
+        let new_on_same_worker = new.iter().filter(|n| worker(n) == worker(s)).count() as i64;
         // Keep the new servers spread out: stop a surplus new server on the worker with the most
         // new servers, and stop an old server on the worker with the fewest new servers.
-        let spread = if s.is_new { -beside } else { beside };
+        let spread = if s.is_new {
+            -new_on_same_worker
+        } else {
+            new_on_same_worker
+        };
         // Stopping servers in slot order frees adjacent slots, which a larger server needs.
         (s.phase, spread, Reverse(s.slot), Reverse(s.trial))
     };
@@ -116,8 +121,8 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Dep
     } else if usable > replicas {
         old.iter().min_by_key(usefulness)
     } else if new.len() + old.len() == servers.len() {
-        let in_the_way = old.iter().filter(|s| s.is_in_the_way);
-        in_the_way.min_by_key(usefulness).filter(|s| match s.phase {
+        let blocking = old.iter().filter(|s| s.blocks_new_server);
+        blocking.min_by_key(usefulness).filter(|s| match s.phase {
             ServerPhase::Ready => ready(&old) + ready(&new) >= replicas,
             _ => usable >= replicas,
         })
@@ -125,10 +130,10 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Dep
         None // the slots of a server are about to become free
     };
 
-    let stop = victim
-        .filter(|_| may_stop)
-        .map(|s| DeploymentStep::Stop(s.trial));
-    stop.or((new.len() < replicas && servers.len() <= replicas).then_some(DeploymentStep::Start))
+    if may_stop && let Some(victim) = victim {
+        return Some(DeploymentStep::Stop(victim.trial));
+    }
+    (new.len() < replicas && servers.len() <= replicas).then_some(DeploymentStep::Start)
 }
 
 /// How far a deployment is from its desired state. This status is part of the deployment's
@@ -175,7 +180,7 @@ mod tests {
                 _ => ServerPhase::Stopping,
             },
             is_new: word.starts_with('n'),
-            is_in_the_way: word.starts_with('b'),
+            blocks_new_server: word.starts_with('b'),
         };
         let servers: Vec<Server> = servers.split_whitespace().zip(0..).map(server).collect();
         let found = match decide(replicas, &servers, true) {

@@ -1,4 +1,5 @@
-//! The parts of documents that only the leader can fill: holds, and the progress of downloads.
+//! The parts of the JSON documents that only the leader can fill: holds on workers and GPUs, and
+//! the progress of downloads.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,9 @@
 //! Deletes blobs that nothing refers to, unless an upload has claimed them.
 //!
-//! The workers that write a shared checkpoint keep no copies of their parts, so they could not send
-//! a deleted blob again. These workers claim each blob instead. A claim lasts until a checkpoint of
-//! the attempt refers to the blob, or the attempt ends. A new leader starts without claims.
+//! When several workers each write a part of one checkpoint, they keep no copies of their parts, so
+//! they could not send a deleted blob again. These workers claim each blob instead. A claim lasts
+//! until a checkpoint of the attempt refers to the blob, or the attempt ends. A new leader starts
+//! without claims.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ const CLAIMS_MAX: usize = 1 << 20;
 /// of the claim.
 pub(super) type BlobClaims = BTreeMap<Digest, Option<u64>>;
 
+/// The blobs that a reported checkpoint refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct PublishedBlobs {
     id: AttemptId,
@@ -46,7 +48,8 @@ impl Leader {
             return;
         };
 
-        // The command that marks this garbage for deletion may already have been proposed.
+        // It is too late to claim garbage: the command that marks it for deletion may already have
+        // been proposed.
         let blobs = cluster.library().blobs();
         if blobs.garbage().contains(&digest) && !self.is_claimed(&digest) {
             return;
@@ -73,7 +76,7 @@ impl Leader {
                     // A repeated event must not end a later claim of the same blob.
                     if claims
                         .get(digest)
-                        .is_some_and(|after| *after < Some(checkpoint.step))
+                        .is_some_and(|claimed_at_step| *claimed_at_step < Some(checkpoint.step))
                     {
                         claims.remove(digest);
                     }
@@ -97,7 +100,7 @@ impl Leader {
 
     pub(super) fn mark_garbage(&mut self, cluster: &Cluster) -> Vec<Action> {
         self.claims.retain(|id, _| cluster.current(*id).is_some());
-        let is_busy = self.deleting || self.pending.values().any(|p| p.condemns);
+        let is_busy = self.deleting || self.pending.values().any(|p| p.marks_garbage);
         let garbage = cluster.library().blobs().garbage();
         let chunks: Vec<Digest> = garbage
             .iter()
@@ -110,7 +113,7 @@ impl Leader {
         }
 
         let pending = Pending {
-            condemns: true,
+            marks_garbage: true,
             ..Pending::default()
         };
         vec![self.propose(vec![Command::MarkForDeletion { chunks }], pending)]

@@ -16,15 +16,15 @@ use crate::messages::order::{Listening, Order, Peer, WorkerStatus};
 use crate::placement::Load;
 
 impl Leader {
-    /// Connects the members of all attempts for which this worker is ready.
+    /// Connects the members of each attempt that has a listening member on this worker.
     pub(super) fn connect_ready(&self, cluster: &Cluster, status: &WorkerStatus) -> Vec<Action> {
-        let ready = status
+        let attempts: BTreeSet<AttemptId> = status
             .listening
             .iter()
-            .map(|member| member.id.without_member());
-        let attempts: BTreeSet<AttemptId> = ready.collect();
-        let actions = attempts.into_iter();
-        actions
+            .map(|member| member.id.without_member())
+            .collect();
+        attempts
+            .into_iter()
             .flat_map(|id| self.connect_members(cluster, id))
             .collect()
     }
@@ -32,16 +32,23 @@ impl Leader {
     /// Sends each member of an attempt the addresses of all members. This happens once all members
     /// are ready, and again whenever the members change.
     pub(super) fn connect_members(&self, cluster: &Cluster, id: AttemptId) -> Vec<Action> {
-        let is_current = cluster.current(id).is_some();
+        if cluster.current(id).is_none() {
+            return vec![];
+        }
+
         let members = cluster.fleet().members(id);
         let find_listening = |(id, slot): &(AttemptId, SlotId)| {
             let contact = self.contacts.get(&slot.worker)?;
-            let mut listening = contact.status.listening.iter();
-            let member = listening.find(|member| member.id == *id)?;
+            let member = contact
+                .status
+                .listening
+                .iter()
+                .find(|member| member.id == *id)?;
             Some((slot.worker, member))
         };
-        let all: Option<Vec<(WorkerId, &Listening)>> = members.iter().map(find_listening).collect();
-        let Some(all) = all.filter(|_| is_current) else {
+        let ready: Option<Vec<(WorkerId, &Listening)>> =
+            members.iter().map(find_listening).collect();
+        let Some(ready) = ready else {
             return vec![]; // a member is not ready
         };
 
@@ -50,12 +57,12 @@ impl Leader {
             address: member.address.clone(),
             capabilities: self.capabilities()(*worker),
         };
-        let peers: Vec<Peer> = all.iter().map(peer).collect();
+        let peers: Vec<Peer> = ready.iter().map(peer).collect();
         let knows_all = |member: &Listening| {
             let numbers = peers.iter().map(|peer| peer.number);
             member.known_members.iter().copied().eq(numbers)
         };
-        let outdated = all.iter().filter(|(_, member)| !knows_all(member));
+        let outdated = ready.iter().filter(|(_, member)| !knows_all(member));
 
         let order = |(worker, member): &(WorkerId, &Listening)| Action::Order {
             worker: *worker,
@@ -82,13 +89,13 @@ impl Leader {
     /// Adds a member to an attempt that can use one more worker, on an idle slot that no other
     /// trial waits for.
     ///
-    /// - `open`: the sweeps that the scheduling pass has considered, including the first sweep of
+    /// - `sweeps`: the sweeps that the scheduling pass has considered, including the first sweep of
     ///   each queue.
     pub(super) fn add_member(
         &mut self,
         time: Time,
         cluster: &Cluster,
-        open: &[&Sweep],
+        sweeps: &[&Sweep],
         load: &Load,
     ) -> Option<Action> {
         if !self.pending.is_empty() {
@@ -103,7 +110,7 @@ impl Leader {
         };
 
         let is_needed = |slot: &SlotId| {
-            let mut waiting = open.iter().filter(|sweep| needs_slots(sweep));
+            let mut waiting = sweeps.iter().filter(|sweep| needs_slots(sweep));
             waiting.any(|sweep| {
                 can_use(cluster, self.capabilities(), &sweep.spec, *slot) && can_start(sweep)
             })
@@ -115,21 +122,26 @@ impl Leader {
                 && resources.min_workers() < resources.workers
                 && self.members_allowed(cluster, sweep, 0) > 0
         };
-        let growing: Vec<&Sweep> = open.iter().copied().filter(can_grow).collect();
-        for sweep in growing {
+        let growable: Vec<&Sweep> = sweeps.iter().copied().filter(can_grow).collect();
+        for sweep in growable {
             let members_max = usize::from(sweep.spec.resources.workers);
             for number in sweep.running() {
                 let trial = sweep.live_trial(*number)?;
                 let id = sweep.attempt_of(trial);
                 let members = cluster.fleet().members(id);
-                let Some((_, first)) = members.first().filter(|_| members.len() < members_max)
-                else {
+                if members.len() >= members_max {
+                    continue;
+                }
+
+                let Some((_, first)) = members.first() else {
                     continue;
                 };
 
-                let start = self.not_before.get(&id.trial);
-                let last = trial.history.last()?.attempt.member();
-                if start.is_some_and(|start| *start > time.now) || last + 1 >= MEMBERS_MAX {
+                let not_before = self.not_before.get(&id.trial);
+                let last_member = trial.history.last()?.attempt.member();
+                if not_before.is_some_and(|start| *start > time.now)
+                    || last_member + 1 >= MEMBERS_MAX
+                {
                     continue;
                 }
 
@@ -189,44 +201,50 @@ impl Leader {
         sweep: &Sweep,
     ) -> Option<Action> {
         let priority = sweep.spec.resources.priority;
-        let can_shrink = |other: &&Sweep| {
-            let resources = &other.spec.resources;
+        let can_shrink = |donor: &&Sweep| {
+            let resources = &donor.spec.resources;
             resources.priority < priority && resources.min_workers() < resources.workers
         };
         let active = self
             .sweep_queues
             .active()
             .filter_map(|rank| cluster.sweep(rank.sweep));
-        let mut others: Vec<&Sweep> = active.filter(can_shrink).collect();
-        if others.is_empty() || !self.can_ever_start(cluster, sweep) {
+        let mut donors: Vec<&Sweep> = active.filter(can_shrink).collect();
+        if donors.is_empty() || !self.can_ever_start(cluster, sweep) {
             return None;
         }
 
-        others.sort_by_key(|other| other.id);
+        donors.sort_by_key(|donor| donor.id);
         let barred = self.barred_slots(cluster, sweep);
-        for other in others {
-            let members_min = usize::from(other.spec.resources.min_workers());
-            for number in other.running() {
-                let trial = other.live_trial(*number)?;
-                let id = other.attempt_of(trial);
+        for donor in donors {
+            let members_min = usize::from(donor.spec.resources.min_workers());
+            for number in donor.running() {
+                let trial = donor.live_trial(*number)?;
+                let id = donor.attempt_of(trial);
                 let members = cluster.fleet().members(id);
+                if members.len() <= members_min {
+                    continue;
+                }
+
                 let last = members
                     .iter()
                     .filter(|(_, slot)| !barred.contains(slot))
                     .rfind(|(_, slot)| can_use(cluster, self.capabilities(), &sweep.spec, *slot));
-                let Some((last, slot)) = last.filter(|_| members.len() > members_min) else {
+                let Some((last, slot)) = last else {
                     continue;
                 };
 
-                let is_program = other.spec.program.is_some();
-                if self.is_taken_back(time, *last) || (is_program && trial.stop_request.is_some()) {
+                let is_program = donor.spec.program.is_some();
+                if self.is_slot_recalled(time, *last)
+                    || (is_program && trial.stop_request.is_some())
+                {
                     return None; // a slot will soon be free
                 }
-                if !can_resize(other, trial, members.len()) {
+                if !can_resize(donor, trial, members.len()) {
                     continue;
                 }
 
-                self.taken_back.insert(*last, time.now);
+                self.slot_recalls.insert(*last, time.now);
                 if is_program {
                     return Some(self.propose(vec![Command::Resize { id }], Pending::default()));
                 }
@@ -244,11 +262,12 @@ impl Leader {
     }
 }
 
-/// Whether the number of members may change now. A resize restarts a program, so the program must
-/// have saved a checkpoint since its start. That way a program makes progress between two restarts,
-/// and a program that never saves is not restarted. A program that is finishing is not restarted
-/// either. A program may end before its target, so the only sign of finishing is that a member has
-/// ended.
+/// Whether the number of members may change now. A resize restarts a program, so two rules apply:
+///
+/// 1. The program must have saved a checkpoint since its start. That way a program makes progress
+///    between two restarts, and a program that never saves is not restarted.
+/// 2. The program must not be finishing. A program may end before its target, so the only sign of
+///    finishing is that a member has ended.
 ///
 /// - `members`: the number of members that still run.
 fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {

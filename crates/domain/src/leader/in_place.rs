@@ -1,4 +1,5 @@
-//! Records in the log what the leader knows about interrupted in-place trials.
+//! Records in the log what the leader knows about interrupted in-place trials. Such a trial writes
+//! into a folder of its user, so it must never run twice at once, or start over on its own files.
 //! `cluster/attempt/in_place_restart.rs` uses these records to decide whether such a trial may
 //! start again.
 //!
@@ -16,7 +17,11 @@ use crate::model::fault::{AttemptEnd, Blame};
 
 impl Leader {
     /// The command that must come before the removal of a worker that runs in-place trials.
-    pub(super) fn guard_loss(&mut self, cluster: &Cluster, worker: WorkerId) -> Option<Command> {
+    pub(super) fn guard_in_place_loss(
+        &mut self,
+        cluster: &Cluster,
+        worker: WorkerId,
+    ) -> Option<Command> {
         let started = cluster
             .worker(worker)
             .into_iter()
@@ -42,14 +47,14 @@ impl Leader {
     /// The command that must come before the reported end of a member, if the member's trial would
     /// otherwise restart without a user asking for that.
     ///
-    /// - `before`: the earlier commands of the log entry.
-    pub(super) fn guard_end(
+    /// - `earlier_commands`: the earlier commands of the log entry.
+    pub(super) fn guard_in_place_end(
         &self,
         cluster: &Cluster,
         worker: WorkerId,
         member: AttemptId,
         end: &AttemptEnd,
-        before: &[Command],
+        earlier_commands: &[Command],
     ) -> Option<Command> {
         let sweep = cluster
             .sweep(member.trial.sweep)
@@ -72,7 +77,7 @@ impl Leader {
             // excused failures count here: other failures are retried only as often as
             // `retry.attempts` asks.
             AttemptEnd::Failed { failure, .. } => {
-                failure.fault().blame == Blame::Infra || before.iter().any(is_excuse)
+                failure.fault().blame == Blame::Infra || earlier_commands.iter().any(is_excuse)
             }
         };
 
@@ -82,9 +87,10 @@ impl Leader {
         (is_interrupted && !is_unstarted).then_some(Command::InterruptInPlace { id })
     }
 
-    /// Confirms the end of the attempts that a heartbeat proves to have ended. These are the
-    /// attempts that a lost worker no longer has, and all attempts of the worker's predecessor,
-    /// whose leftover processes the worker has killed.
+    /// Confirms the end of the attempts that a heartbeat proves to have ended:
+    ///
+    /// - the attempts that the sender no longer has, if the sender was declared lost;
+    /// - all attempts of the sender's predecessor, because the sender has killed their processes.
     pub(super) fn confirm_ends(
         &mut self,
         time: Time,
@@ -99,11 +105,10 @@ impl Leader {
         let mut commands = Vec::new();
 
         for worker in predecessor.into_iter().chain([sender]) {
-            let Some(sweeps) = self
-                .unconfirmed
-                .get(&worker)
-                .filter(|_| !self.is_changing(worker))
-            else {
+            if self.has_pending_worker_change(worker) {
+                continue;
+            }
+            let Some(sweeps) = self.unconfirmed.get(&worker) else {
                 continue;
             };
 
@@ -111,7 +116,7 @@ impl Leader {
                 .iter()
                 .filter_map(|id| cluster.sweep(*id))
                 .flat_map(Sweep::stranded_in_place)
-                .filter_map(|(on, id)| (on == worker).then_some(id))
+                .filter_map(|(host, id)| (host == worker).then_some(id))
                 .collect();
             if stranded.is_empty() {
                 self.unconfirmed.remove(&worker);
@@ -133,10 +138,13 @@ impl Leader {
             );
         }
 
-        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+        if commands.is_empty() {
+            return None;
+        }
+        Some(self.propose(commands, Pending::default()))
     }
 
-    /// See [`Input::WorkerEnded`](super::Input::WorkerEnded).
+    /// Confirms the end of all attempts of a worker that has exited and left no process behind.
     pub(super) fn confirm_all_ends(
         &mut self,
         time: Time,
@@ -169,6 +177,7 @@ impl Leader {
     }
 }
 
+/// For each lost worker, the in-place sweeps of which it may still be running a trial.
 pub(super) fn unconfirmed_sweeps(cluster: &Cluster) -> BTreeMap<WorkerId, BTreeSet<SweepId>> {
     let mut sweeps = BTreeMap::<WorkerId, BTreeSet<SweepId>>::new();
     for (worker, id) in cluster.sweeps().flat_map(Sweep::stranded_in_place) {

@@ -40,8 +40,9 @@ pub enum Input {
         worker: WorkerId,
         events: Vec<(u64, WorkerEvent)>,
     },
-    /// Sent instead of an event whose blobs cannot be confirmed now.
-    EventWaits {
+    /// A worker has sent an event that refers to blobs, and these blobs cannot be confirmed as
+    /// stored now. The leader postpones the event.
+    EventWithUnconfirmedBlobs {
         worker: WorkerId,
         sequence: u64,
         event: WorkerEvent,
@@ -59,7 +60,7 @@ pub enum Input {
     Disconnected { worker: WorkerId },
     /// An operator tells the leader to stop waiting for a worker. This only affects a silent
     /// worker.
-    GiveUp { worker: WorkerId },
+    StopWaitingForWorker { worker: WorkerId },
     /// A log entry was applied to the cluster. `tag` is set if this leader proposed the entry.
     Applied {
         tag: Option<u64>,
@@ -67,12 +68,13 @@ pub enum Input {
     },
     /// An entry that the leader has proposed will not be applied.
     Dropped { tag: u64 },
-    /// The sampler answered [`Action::Suggest`]. `exhausted` says why there will be no more points.
+    /// The sampler answered [`Action::Suggest`]. `first` and `seen` are those of the request.
     Suggested {
         sweep: SweepId,
         first: u32,
         seen: LogIndex,
         parameters: Vec<Assignment>,
+        /// Why there will be no more points, if the sampler has run out.
         exhausted: Option<String>,
     },
     /// A client asks for a trial of an external sweep. Asking again with the same `request` returns
@@ -112,12 +114,13 @@ pub enum Action {
     /// Send an order to a worker. The order is lost if the worker is not connected; the worker's
     /// next heartbeat shows which orders it has missed.
     Order { worker: WorkerId, order: Order },
-    /// Ask the sampler of the sweep for `count` points, the first of which becomes trial `first`.
-    /// `seen` is the last log index that the sampler must know.
+    /// Ask the sampler of the sweep for `count` points.
     Suggest {
         sweep: SweepId,
+        /// The number of the trial that gets the first point.
         first: u32,
         count: u32,
+        /// The sampler must have seen the sweep's events up to this log index.
         seen: LogIndex,
     },
     /// Delete these blobs on all nodes. The answer is `BlobsDeleted`.

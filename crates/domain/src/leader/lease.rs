@@ -3,9 +3,10 @@
 //! Leases exist only in the leader's memory. A result does not depend on which worker computes it,
 //! so losing a lease or the leader only causes repeated work.
 //!
-//! The work has steps, and each step has parts. Step [`WHOLE`] has one part, whose lease holder
-//! reports the manifest. Workers that share the work first go through the other steps. In each of
-//! these steps, a worker needs the results of all earlier parts.
+//! The work has steps, and each step has parts. A lease is on one part. Step [`WHOLE`] stands for
+//! the entire work: it has one part, whose lease holder reports the manifest of the prepared data.
+//! If workers share the work, they first go through the other steps. In each of these steps, a
+//! worker needs the results of all earlier parts.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +20,11 @@ pub const PARTS_MAX: usize = 1_024;
 pub const RESULT_BYTES_MAX: usize = 16 << 10;
 /// A part is given to another worker if its lease is not renewed for this time.
 const LEASE_MS: u64 = 10_000;
-/// The leader forgets a preparation that gets no request for this time. The files of the
-/// preparation's parts are deleted later, as orphans.
+/// The leader forgets a preparation that gets no request for this time. The files of its parts are
+/// deleted later, because nothing refers to them.
 const IDLE_MS_MAX: u64 = 600_000;
-/// Maximum number of preparations, and the maximum size of all their results.
 const PREPARATIONS_MAX: usize = 1_024;
+/// Maximum size of the results of all preparations together.
 const RESULTS_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +64,8 @@ pub struct LeaseReply {
     pub answer: LeaseAnswer,
     /// Whether several workers need the data. Otherwise it is not worth dividing the work.
     pub is_shared: bool,
-    /// The progress: the lease holder's finished rows in step [`WHOLE`], or the finished parts in
-    /// any other step.
+    /// In step [`WHOLE`], the rows that the lease holder has finished. In any other step, the
+    /// finished parts.
     pub done: u64,
     pub total: u64,
 }
@@ -117,10 +118,10 @@ pub enum LeaseError {
 
 /// The preparations that are under way, by their keys.
 #[derive(Debug, Default)]
-pub struct Leases(BTreeMap<Digest, Work>);
+pub struct Leases(BTreeMap<Digest, Preparation>);
 
 #[derive(Debug, Default)]
-struct Work {
+struct Preparation {
     steps: BTreeMap<u32, Vec<Part>>,
     is_shared: bool,
     /// The progress of the holder of [`WHOLE`].
@@ -145,8 +146,8 @@ impl Part {
         }
     }
 
-    fn is_held_by(&self, asking: u64) -> bool {
-        matches!(self, Part::Leased { holder, .. } if *holder == asking)
+    fn is_held_by(&self, requester: u64) -> bool {
+        matches!(self, Part::Leased { holder, .. } if *holder == requester)
     }
 
     fn result(&self) -> Option<&String> {
@@ -169,7 +170,7 @@ impl Leases {
         request: LeaseRequest,
     ) -> Result<LeaseReply, LeaseError> {
         self.0
-            .retain(|_, work| now.since(work.last_request) < IDLE_MS_MAX);
+            .retain(|_, preparation| now.since(preparation.last_request) < IDLE_MS_MAX);
 
         if demand.is_prepared {
             self.0.remove(&request.key);
@@ -184,7 +185,7 @@ impl Leases {
         let is_full = match request.action {
             _ if !self.0.contains_key(&request.key) => self.0.len() >= PREPARATIONS_MAX,
             LeaseAction::Finish { .. } => {
-                let bytes = self.0.values().map(|work| work.result_bytes);
+                let bytes = self.0.values().map(|preparation| preparation.result_bytes);
                 bytes.sum::<usize>() >= RESULTS_BYTES_MAX
             }
             _ => false,
@@ -193,13 +194,13 @@ impl Leases {
             return Err(LeaseError::TooMany);
         }
 
-        let work = self.0.entry(request.key).or_default();
-        work.last_request = now;
-        work.handle(now, demand, request)
+        let preparation = self.0.entry(request.key).or_default();
+        preparation.last_request = now;
+        preparation.handle(now, demand, request)
     }
 }
 
-impl Work {
+impl Preparation {
     fn handle(
         &mut self,
         now: Now,
@@ -224,10 +225,12 @@ impl Work {
         match request.action {
             LeaseAction::Take => {
                 // The worker may already hold a part, if the reply to its earlier request was lost.
-                let own = parts.iter().position(|part| part.is_held_by(holder));
-                if let Some(at) = own.or_else(|| parts.iter().position(|part| part.is_free(now))) {
-                    parts[at] = leased;
-                    answer = LeaseAnswer::Granted { part: at as u32 };
+                let held = parts.iter().position(|part| part.is_held_by(holder));
+                if let Some(index) =
+                    held.or_else(|| parts.iter().position(|part| part.is_free(now)))
+                {
+                    parts[index] = leased;
+                    answer = LeaseAnswer::Granted { part: index as u32 };
                     // Update `is_shared` only when granting a lease: while one worker prepares
                     // everything, workers that come later must wait for that worker.
                     self.is_shared |= demand.has_several;

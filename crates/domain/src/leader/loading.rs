@@ -12,15 +12,15 @@ impl Leader {
     /// The attempts and members that are loading data according to the last heartbeats, each with
     /// the name of its worker. Attempts and members that only wait for rows come last.
     pub(super) fn loading<'a>(&self, cluster: &'a Cluster) -> Vec<(Loading, &'a str)> {
-        let mut found = Vec::new();
+        let mut members = Vec::new();
         for worker in cluster.workers() {
             let contact = self.contact(worker.id()).filter(|c| c.connected);
-            let all = contact.into_iter().flat_map(|c| &c.status.loading);
-            let current = all.filter(|loading| cluster.current(loading.id).is_some());
-            found.extend(current.map(|loading| (*loading, worker.info.name.as_str())));
+            let reported = contact.into_iter().flat_map(|c| &c.status.loading);
+            let current = reported.filter(|loading| cluster.current(loading.id).is_some());
+            members.extend(current.map(|loading| (*loading, worker.info.name.as_str())));
         }
-        found.sort_by_key(|(loading, _)| loading.activity == Activity::WaitingForRows);
-        found
+        members.sort_by_key(|(loading, _)| loading.activity == Activity::WaitingForRows);
+        members
     }
 
     /// One line of text for each member of a trial that is loading data, up to [`RUNNING_MAX`]
@@ -35,15 +35,19 @@ impl Leader {
                 loading.to_string()
             }
         };
-        let all = self.loading(cluster).into_iter();
-        let members = all.filter(|(loading, _)| loading.id.trial == id);
-        members.take(RUNNING_MAX).map(describe).collect()
+        self.loading(cluster)
+            .into_iter()
+            .filter(|(loading, _)| loading.id.trial == id)
+            .take(RUNNING_MAX)
+            .map(describe)
+            .collect()
     }
 
     /// All members of a trial that are loading data.
     pub fn loading_of_trial(&self, cluster: &Cluster, id: TrialId) -> Vec<LoadingDocument> {
-        let all = self.loading(cluster).into_iter();
-        all.filter(|(loading, _)| loading.id.trial == id)
+        self.loading(cluster)
+            .into_iter()
+            .filter(|(loading, _)| loading.id.trial == id)
             .filter_map(|(loading, worker)| LoadingDocument::of(cluster, loading, worker))
             .collect()
     }

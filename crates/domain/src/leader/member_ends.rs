@@ -15,7 +15,7 @@ pub(super) fn judge_member_end(
 ) -> Option<Command> {
     let trial = cluster.current(member)?;
     let sweep = cluster.sweep(member.trial.sweep)?;
-    sweep.spec.program.as_ref()?;
+    sweep.spec.program.as_ref()?; // the rules below only apply to programs
 
     let id = member.without_member();
     let is_first = member.attempt.member() == 0;
@@ -23,9 +23,10 @@ pub(super) fn judge_member_end(
         trial.epochs() >= trial.target_epoch && trial.target_epoch < sweep.last_target();
 
     match end {
-        // Only the first member knows about the rung. When the first member stops its program, the
-        // other members fail in their next exchange, perhaps long before the checkpoint is
-        // uploaded. So the first member's end decides the outcome.
+        // A rung is an epoch at which the scheduler pauses the trial, and only the first member
+        // knows about it. When the first member stops its program there, the other members fail in
+        // their next exchange, perhaps long before the checkpoint is uploaded. So the first
+        // member's end decides the outcome.
         AttemptEnd::Failed { .. } if !is_first && is_at_rung => {
             *end = AttemptEnd::Reached;
             None

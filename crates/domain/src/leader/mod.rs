@@ -17,11 +17,11 @@ mod input;
 pub mod lease;
 mod legacy_files;
 mod loading;
+mod measurements;
 mod member_ends;
 mod orders;
 pub mod placement;
 pub mod pool;
-mod readings;
 mod replicas;
 pub mod retraining;
 mod scheduler;
@@ -44,7 +44,6 @@ use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
 use crate::messages::command::Command;
 use crate::messages::effect::Effect;
 use crate::model::place::Place;
-use crate::model::worker::WorkerInfo;
 use crate::model::worker_timeouts::WorkerTimeouts;
 use scheduler::queues::SweepQueues;
 
@@ -66,13 +65,12 @@ pub struct LeaderConfig {
     pub suggest_max: u32,
     /// Maximum number of external clients that wait at a time.
     pub asks_max: usize,
-    /// True if coordinator downtime does not count towards the deadlines of external trials. False
-    /// if clients need no running coordinator, because their commands open the data directory
-    /// themselves.
+    /// Whether the deadlines of external trials are extended by the coordinator's downtime. Turn
+    /// this off if clients can report without a coordinator, by opening the data directory.
     pub outages_move_deadlines: bool,
-    /// Whether a trial that has just saved a checkpoint is preempted for a trial that is ahead of
-    /// it in the queue.
-    pub interrupts: bool,
+    /// Whether a running trial is preempted for a waiting trial that is ahead of it in the
+    /// fair-share order. This only happens right after the running trial has saved a checkpoint.
+    pub allows_fair_share_preemption: bool,
     /// A job counts as short if it runs for less than this time. Must not be 0. The other durations
     /// for queue order and reservations are multiples of this time.
     pub short_ms: u64,
@@ -93,7 +91,7 @@ impl Default for LeaderConfig {
             suggest_max: 256,
             asks_max: 4_096,
             outages_move_deadlines: true,
-            interrupts: false,
+            allows_fair_share_preemption: false,
             short_ms: 1_800_000,
             blames_machines: true,
         }
@@ -101,15 +99,15 @@ impl Default for LeaderConfig {
 }
 
 impl LeaderConfig {
-    /// How long other sweeps may overtake a reservation, or a long sweep of the same user. The
-    /// default is one day.
+    /// How long a sweep may be overtaken. This applies to a sweep that holds a reservation, and to
+    /// a long sweep that its user's short sweeps overtake. The default is one day.
     fn patience_ms(&self) -> u64 {
         self.short_ms.saturating_mul(48)
     }
 
     /// How long a checkpoint or a start counts as having just happened. The default is 5 s. There
     /// is a minimum, because the log and the sampler always need some time.
-    fn moment_ms(&self) -> u64 {
+    fn just_now_ms(&self) -> u64 {
         (self.short_ms / 360).max(250)
     }
 }
@@ -126,18 +124,20 @@ struct Pending {
     /// Trials that are promoted or replaced by a fork.
     promotes: Vec<TrialId>,
     /// External trials, and the requests to which they are assigned.
-    gives: Vec<(TrialId, u64)>,
+    assignments: Vec<(TrialId, u64)>,
     /// The sweep that gets new trials.
     creates: Option<SweepId>,
     /// The sweep that this proposal finishes or stops.
     closes: Option<SweepId>,
     /// The worker that this proposal adds, removes or drains.
     worker: Option<WorkerId>,
-    condemns: bool,
+    /// Whether this proposal marks blobs for deletion.
+    marks_garbage: bool,
     /// Whether this proposal preempts trials.
     preempts: bool,
     /// The blobs that this proposal reports as deleted.
     deleted: Vec<Digest>,
+    /// The blobs of the checkpoints that this proposal reports.
     published: Vec<garbage_collection::PublishedBlobs>,
 }
 
@@ -146,22 +146,24 @@ struct Pending {
 pub struct Leader {
     config: LeaderConfig,
     next_tag: u64,
+    /// The proposals that are not applied yet, by their tags.
     pending: BTreeMap<u64, Pending>,
     contacts: BTreeMap<WorkerId, Contact>,
-    /// When the last outage stops counting, and whether the outage still counted at the last tick.
+    /// Until when the fleet counts as having an outage, during which silent workers get more time.
     /// See [`WorkerTimeouts::outage_ms`].
     outage_end: Now,
+    /// Whether the last tick was before `outage_end`.
     is_outage: bool,
     /// For each lost worker, the in-place sweeps of which the worker may still be running a trial.
     unconfirmed: BTreeMap<WorkerId, BTreeSet<SweepId>>,
     /// Workers that were lost recently, oldest first.
     lost: VecDeque<LostWorker>,
-    /// Workers that were lost or have left, each with the time when that happened, oldest first.
-    away: VecDeque<(WorkerInfo, Now)>,
+    /// Workers that were lost or have left, oldest first.
+    absent: VecDeque<health::lost_workers::AbsentWorker>,
     /// The attempts that lost workers may still run.
     stranded: BTreeMap<WorkerId, Vec<health::rejoin::Stranded>>,
     health: health::failures::Health,
-    /// Sweeps whose sampler was asked for trials, until these are created.
+    /// The sweeps whose sampler was asked for trials that are not created yet.
     suggesting: BTreeSet<SweepId>,
     /// The open sweeps that a scheduling pass has considered, each with whether its sampler uses
     /// results.
@@ -170,30 +172,32 @@ pub struct Leader {
     /// Idle slots that are reserved for a trial that needs several slots, each with that trial's
     /// sweep.
     reserved: BTreeMap<SlotId, SweepId>,
-    /// By whether they need GPUs.
+    /// The sweep that is first in line for reserved GPUs (key `true`), and for reserved CPU cores
+    /// (key `false`).
     reservation_holders: BTreeMap<bool, scheduler::pass::ReservationHolder>,
-    /// The attempts that have just saved, if trials make way.
+    /// The attempts that have just saved a checkpoint. Empty unless `config.allows_fair_share_preemption` is set.
     saves: BTreeMap<AttemptId, scheduler::preemption::Save>,
-    /// Trials that were told to make way and have not started again, and for which sweep.
-    made_way: BTreeMap<TrialId, SweepId>,
+    /// The trials that were preempted for fair share and have not started again, each with the
+    /// sweep that preempted the trial.
+    preempted_by: BTreeMap<TrialId, SweepId>,
     /// The earliest time at which a failed or lost trial may start again, or a running trial may
     /// get a new member.
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
-    cut_short: Vec<evictions::CutShort>,
+    attempts_ended_with_job: Vec<evictions::EndedWithJob>,
     claims: BTreeMap<AttemptId, garbage_collection::BlobClaims>,
     /// Whether blobs are being deleted.
     deleting: bool,
     /// Deleted blobs whose deletion report the log did not accept. Nobody can upload these blobs
     /// again until the log accepts the report.
-    unreported: Vec<Digest>,
+    unreported_deletions: Vec<Digest>,
     /// Requests of waiting external clients, oldest first, each with its sweep.
     asks: Vec<(SweepId, u64)>,
-    /// External sweeps whose sampler was asked whether any points are left, each with `Sweep::next`
-    /// at that time. The sampler is not asked again until `Sweep::next` changes.
-    probed: BTreeMap<SweepId, u32>,
+    /// External sweeps whose sampler was asked whether any points are left, each with its number of
+    /// trials at that time. The sampler is not asked again until that number changes.
+    probed_samplers: BTreeMap<SweepId, u32>,
     /// Attempts and members that were ordered to give back their slot, and when.
-    taken_back: BTreeMap<AttemptId, Now>,
+    slot_recalls: BTreeMap<AttemptId, Now>,
     /// Attempts that are being stopped because they wait for a disk. Such an attempt cannot save a
     /// checkpoint.
     moving: BTreeSet<AttemptId>,
@@ -201,7 +205,7 @@ pub struct Leader {
     finishing: BTreeSet<AttemptId>,
     /// See [`Input::GpuLimits`].
     gpu_limits: BTreeMap<String, u32>,
-    pub(crate) readings: readings::Readings,
+    pub(crate) measurements: measurements::Measurements,
 }
 
 impl Leader {
@@ -216,7 +220,7 @@ impl Leader {
             is_outage: false,
             unconfirmed: in_place::unconfirmed_sweeps(cluster),
             lost: VecDeque::new(),
-            away: VecDeque::new(),
+            absent: VecDeque::new(),
             stranded: BTreeMap::new(),
             health: health::failures::Health::default(),
             suggesting: BTreeSet::new(),
@@ -224,21 +228,21 @@ impl Leader {
             sweep_queues: SweepQueues::new(config),
             reservation_holders: BTreeMap::new(),
             saves: BTreeMap::new(),
-            made_way: BTreeMap::new(),
+            preempted_by: BTreeMap::new(),
             reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
             finishing: BTreeSet::new(),
             stalls: BTreeMap::new(),
-            cut_short: Vec::new(),
+            attempts_ended_with_job: Vec::new(),
             claims: BTreeMap::new(),
             deleting: false,
-            unreported: Vec::new(),
+            unreported_deletions: Vec::new(),
             asks: Vec::new(),
-            probed: BTreeMap::new(),
-            taken_back: BTreeMap::new(),
+            probed_samplers: BTreeMap::new(),
+            slot_recalls: BTreeMap::new(),
             moving: BTreeSet::new(),
             gpu_limits: BTreeMap::new(),
-            readings: readings::Readings::default(),
+            measurements: measurements::Measurements::default(),
         };
         leader.adopt_stranded(time, cluster);
 
@@ -267,13 +271,13 @@ impl Leader {
             Input::Tick => {
                 let mut actions = self.review_silence(time, cluster);
                 self.forget_old_losses(time);
-                actions.extend(self.write_readings(time, cluster));
+                actions.extend(self.write_measurements(time, cluster));
                 actions.extend(self.report_evictions(time, cluster));
                 actions.extend(self.review_health(time, cluster));
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
                 actions.extend(self.mark_garbage(cluster));
-                if !self.unreported.is_empty() {
-                    let deleted = std::mem::take(&mut self.unreported);
+                if !self.unreported_deletions.is_empty() {
+                    let deleted = std::mem::take(&mut self.unreported_deletions);
                     actions.push(self.report_deleted(deleted));
                 }
                 actions.extend(self.schedule(time, cluster));
@@ -285,7 +289,8 @@ impl Leader {
                 status,
             } => self.connected(time, cluster, info, capabilities, status),
             Input::Heartbeat { worker, status } => {
-                self.readings.add_loads(time, cluster, worker, &status.gpus);
+                self.measurements
+                    .add_loads(time, cluster, worker, &status.gpus);
                 self.heartbeat(time, cluster, worker, status)
             }
             Input::Progress {
@@ -293,16 +298,16 @@ impl Leader {
                 progress,
                 epochs,
             } => {
-                self.readings.add_epochs(cluster, id, epochs);
-                self.readings.add_progress(cluster, id, progress);
+                self.measurements.add_epochs(cluster, id, epochs);
+                self.measurements.add_progress(cluster, id, progress);
                 vec![]
             }
             Input::Events { worker, events } => self.events(time, cluster, worker, events),
-            Input::EventWaits {
+            Input::EventWithUnconfirmedBlobs {
                 worker,
                 sequence,
                 event,
-            } => self.event_waits(time, cluster, worker, sequence, event),
+            } => self.postpone_event(time, cluster, worker, sequence, event),
             Input::Disconnected { worker } => self.disconnected(time, cluster, worker),
             Input::WorkerEnded { worker } => self
                 .confirm_all_ends(time, cluster, worker)
@@ -316,7 +321,7 @@ impl Leader {
             } => orders::upload_again(cluster, worker, sequence, id, chunks)
                 .into_iter()
                 .collect(),
-            Input::GiveUp { worker } => {
+            Input::StopWaitingForWorker { worker } => {
                 self.give_up(worker);
                 vec![]
             }
@@ -333,15 +338,16 @@ impl Leader {
                     actions.extend(self.handle_effect(time, cluster, effect));
                 }
                 actions.extend(self.schedule(time, cluster));
+
                 actions
             }
             Input::Dropped { tag } => {
                 let dropped = self.pending.remove(&tag).unwrap_or_default();
                 if let Some(sweep) = dropped.creates {
                     self.suggesting.remove(&sweep);
-                    self.probed.remove(&sweep);
+                    self.probed_samplers.remove(&sweep);
                 }
-                self.unreported.extend(dropped.deleted);
+                self.unreported_deletions.extend(dropped.deleted);
                 vec![]
             }
             Input::Suggested {
@@ -351,8 +357,10 @@ impl Leader {
                 parameters,
                 exhausted,
             } => {
-                let found = cluster.sweep(sweep);
-                let is_outdated = found.is_none_or(|s| s.next != first || s.trials_left() == 0);
+                let stored_sweep = cluster.sweep(sweep);
+                // `next` is the number that the sweep's next trial gets.
+                let is_outdated =
+                    stored_sweep.is_none_or(|s| s.next != first || s.trials_left() == 0);
                 if is_outdated {
                     self.suggesting.remove(&sweep);
                     return self.schedule(time, cluster);
@@ -362,11 +370,11 @@ impl Leader {
                     // The sampler does not know the sweep yet. The leader asks the sampler again on
                     // the next input.
                     self.suggesting.remove(&sweep);
-                    self.probed.remove(&sweep);
+                    self.probed_samplers.remove(&sweep);
                     return vec![];
                 }
 
-                if let Some(sweep) = found.filter(|s| s.spec.is_external()) {
+                if let Some(sweep) = stored_sweep.filter(|s| s.spec.is_external()) {
                     return self.create_for_clients(time, sweep, seen, parameters, exhausted);
                 }
 
@@ -454,18 +462,18 @@ impl Leader {
             Effect::TrialEnded { trial } => {
                 self.sweep_queues.usage.record_end(cluster, trial);
                 self.health.record_trial_end(cluster, trial);
-                self.made_way.remove(&trial);
+                self.preempted_by.remove(&trial);
                 self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
-                self.write_readings(time, cluster).into_iter().collect()
+                self.write_measurements(time, cluster).into_iter().collect()
             }
             Effect::TrialAssigned { request, id } => self.answer_assigned(request, id),
             Effect::SweepEnded { sweep } => {
-                self.probed.remove(&sweep);
+                self.probed_samplers.remove(&sweep);
                 vec![]
             }
             Effect::SweepExtended { sweep } => {
-                self.probed.remove(&sweep);
+                self.probed_samplers.remove(&sweep);
                 let workers = cluster.workers();
                 workers
                     .flat_map(|worker| self.raise_limits(cluster, worker))
@@ -481,7 +489,7 @@ impl Leader {
             }
             Effect::WorkerLost { worker, .. } => {
                 self.health.forget(worker);
-                self.readings.forget(worker);
+                self.measurements.forget(worker);
                 // A connected worker joins again with its next heartbeat.
                 let is_disconnected = |c: &Contact| !c.connected;
                 if self.contacts.get(&worker).is_some_and(is_disconnected) {
@@ -500,8 +508,8 @@ impl Leader {
     /// Decides when a trial may start again after failed or lost attempts.
     fn back_off(&mut self, time: Time, cluster: &Cluster, trial: TrialId, tries: u32) {
         let is_external = |sweep: &Sweep| sweep.spec.is_external();
-        let least = self.eviction_wait_ms(cluster, trial);
-        if (tries == 0 && least == 0) || cluster.sweep(trial.sweep).is_some_and(is_external) {
+        let min_wait_ms = self.eviction_wait_ms(cluster, trial);
+        if (tries == 0 && min_wait_ms == 0) || cluster.sweep(trial.sweep).is_some_and(is_external) {
             self.not_before.remove(&trial);
             return;
         }
@@ -510,7 +518,7 @@ impl Leader {
             .config
             .backoff_ms
             .saturating_mul(1 << tries.saturating_sub(1).min(16));
-        let wait = doubled.min(self.config.backoff_ms_max).max(least);
+        let wait = doubled.min(self.config.backoff_ms_max).max(min_wait_ms);
         self.not_before
             .insert(trial, Now(time.now.0.saturating_add(wait)));
     }

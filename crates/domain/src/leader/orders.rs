@@ -17,21 +17,28 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
 
     // A trial that trains longer than its sweep has a spec of its own.
     let spec = match sweep.spec_of(trial) {
-        // Only a sweep that was submitted with a named token may have an account. The coordinator's
-        // own sweeps get their specs from deployments, which users can write.
-        own if sweep.owner().is_none()
-            && own.program.iter().any(|program| program.account.is_some()) =>
+        // A program may only name an account if its sweep has an owner, that is, was submitted with
+        // a named token. The coordinator's own sweeps have no owner. Their specs come from
+        // deployments, which users can write, so the account is removed.
+        trial_spec
+            if sweep.owner().is_none()
+                && trial_spec
+                    .program
+                    .iter()
+                    .any(|program| program.account.is_some()) =>
         {
-            let mut own = own.into_owned();
-            own.program
+            let mut trial_spec = trial_spec.into_owned();
+            trial_spec
+                .program
                 .iter_mut()
                 .for_each(|program| program.account = None);
-            own.canonical()
+            trial_spec.canonical()
         }
         Cow::Borrowed(_) => sweep.spec_text.to_string(),
         Cow::Owned(extended) => extended.canonical(),
     };
 
+    // The slots of those members whose slots are not adjacent.
     let scattered = cluster
         .worker(slot.worker)?
         .scattered
@@ -42,7 +49,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         scattered: scattered.map(|(_, slots)| slots.clone()).collect(),
         label: sweep.label_of(trial.number),
         slot: slot.slot,
-        // Only the coordinator sends notifications.
+        // Only the coordinator sends notifications, so hide the webhook's URL from the worker.
         spec: match sweep.spec.tracking.notify.url.as_str() {
             "" => spec,
             url => with_notify_address(&spec, &hidden_address(url)),
@@ -101,10 +108,15 @@ impl Leader {
         new: AttemptLimits,
     ) -> Option<String> {
         let old = cluster.sweep(id)?.spec.limits;
-        let runs_it =
-            |worker: &&WorkerState| worker.attempts().any(|(_, one)| one.trial.sweep == id);
-        let mut workers = cluster.workers().filter(runs_it).peekable();
-        workers.peek().filter(|_| new != old)?;
+        let runs_sweep = |worker: &&WorkerState| {
+            worker
+                .attempts()
+                .any(|(_, attempt)| attempt.trial.sweep == id)
+        };
+        let mut workers = cluster.workers().filter(runs_sweep).peekable();
+        if workers.peek().is_none() || new == old {
+            return None;
+        }
 
         let ms = |limit: Option<Millis>| limit.map_or(u64::MAX, |limit| limit.0);
         if ms(new.time) < ms(old.time) || ms(new.no_progress) < ms(old.no_progress) {
@@ -122,9 +134,8 @@ impl Leader {
         ))
     }
 
-    /// Sends the attempts on a worker the limits of their sweeps, if the sweeps were edited. A
-    /// worker does not report which limits it has, so the leader answers each heartbeat with these
-    /// orders.
+    /// Tells a worker the current limits of its attempts whose sweeps were edited. A worker does
+    /// not report which limits it has, so the leader answers each heartbeat with these orders.
     pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
         if !self.capabilities()(worker.id()).has(RAISED_LIMITS) {
             return vec![];
@@ -163,6 +174,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             }
 
             let is_draining = cluster.is_drained(state, id);
+            // `None` if the attempt may go on. Otherwise, whether it saves before it stops.
             let save = match cluster.current(id) {
                 Some(_) if cluster.has_only_idle_members(id) => Some(false),
                 Some(trial) if trial.is_failing() => Some(false),

@@ -1,9 +1,9 @@
 //! Chooses the slots of the fleet on which an attempt can start now, or explains why there are no
 //! such slots.
 //!
-//! A member of an attempt gets any free slots of one worker that has enough memory for the member.
-//! All GPUs of an attempt are of one model. Among the workers with free capacity, the worker with
-//! the fewest idle GPUs is preferred.
+//! A member of an attempt runs on one worker that has enough memory for it. The slots that the
+//! member gets there are its place. All GPUs of an attempt are of one model. Among the workers with
+//! free capacity, the worker with the fewest idle GPUs is preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,17 +15,19 @@ use crate::model::capability::{ANY_SLOTS, Capabilities};
 use crate::model::place::Place;
 use crate::model::unschedulable::{Busy, Unschedulable};
 use crate::numerics;
-use crate::placement::capacity::{Free, Rules, kinds, lack_of_device, members_in_memory};
+use crate::placement::capacity::{
+    FreePlace, SlotRules, lack_of_device, members_in_memory, unit_sets,
+};
 use crate::placement::{
-    Load, QUEUE_PER_SLOT, check_worker_fit, gpu, has_several_gpus, members_max, memory_left,
-    must_mix_models, numerics_class, parts, takes_several,
+    Load, QUEUE_PER_SLOT, check_worker_fit, gpu, has_several_gpus, labels_memory_and_slots,
+    members_max, memory_left, must_mix_models, needs_more_than_one_slot, numerics_class,
 };
 use crate::spec::Spec;
 
 /// The places that are free for the members of a spec.
-struct Found<'a> {
+struct FreePlaces<'a> {
     /// The free places, best first.
-    free: Vec<Free<'a>>,
+    free: Vec<FreePlace<'a>>,
     /// For each worker, the number of members that fit into its free memory.
     memory: BTreeMap<WorkerId, usize>,
 }
@@ -47,7 +49,7 @@ pub fn decide_starts(
     may_queue: bool,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Result<Vec<Vec<Place>>, Unschedulable> {
-    let Found {
+    let FreePlaces {
         mut free,
         mut memory,
     } = find_free(cluster, capabilities, spec, load, may_queue, usable)?;
@@ -58,19 +60,19 @@ pub fn decide_starts(
         return Ok(places.map(|place| vec![place]).collect());
     }
 
-    let mut most = 0;
-    let mut in_all = 0;
+    let mut most_alike = 0;
+    let mut total_free = 0;
     let mut starts: Vec<Vec<Place>> = Vec::new();
     while let Some(best) = free.first() {
         let model = best.model;
         let first = best.place.first();
-        let is_alike = |other: &Free<'_>| {
+        let is_alike = |other: &FreePlace<'_>| {
             other.model == model && has_same_numerics(cluster, spec, first, other.place.first())
         };
         let (alike, others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_alike);
         let mut alike = within_memory(alike, memory.clone());
-        most = most.max(alike.len());
-        in_all += alike.len();
+        most_alike = most_alike.max(alike.len());
+        total_free += alike.len();
 
         // A group may have fewer members than `workers` if the spec allows that.
         loop {
@@ -89,9 +91,9 @@ pub fn decide_starts(
     starts.sort_by_key(|group| Reverse(group.len()));
     if starts.is_empty() {
         Err(Unschedulable::TooFew {
-            free: most,
+            free: most_alike,
             wanted: members_min,
-            has_unlike: in_all > most,
+            has_incompatible: total_free > most_alike,
         })
     } else {
         Ok(starts)
@@ -109,7 +111,8 @@ pub fn decide_joins(
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Vec<Place> {
     let found = find_free(cluster, capabilities, spec, load, false, usable);
-    let (Ok(Found { mut free, memory }), Some(worker)) = (found, cluster.worker(beside.worker))
+    let (Ok(FreePlaces { mut free, memory }), Some(worker)) =
+        (found, cluster.worker(beside.worker))
     else {
         return Vec::new();
     };
@@ -134,26 +137,29 @@ fn find_free<'a>(
     load: &Load,
     may_queue: bool,
     usable: impl Fn(&WorkerState) -> bool,
-) -> Result<Found<'a>, Unschedulable> {
-    let attempts_max = if may_queue && !takes_several(spec) {
+) -> Result<FreePlaces<'a>, Unschedulable> {
+    let attempts_max = if may_queue && !needs_more_than_one_slot(spec) {
         QUEUE_PER_SLOT
     } else {
         1
     };
-    let by_model =
-        has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));
+    let by_model = has_several_gpus(spec)
+        && !must_mix_models(
+            spec,
+            cluster.workers().map(|w| labels_memory_and_slots(&w.info)),
+        );
 
     let mut free = Vec::new();
     let mut memory = BTreeMap::new();
-    let mut skip = Unschedulable::NoWorkers;
-    let mut busy = 0;
+    let mut reason = Unschedulable::NoWorkers;
+    let mut total_capacity = 0;
     let mut lacks_memory = false;
 
     for worker in cluster.workers() {
         let info = &worker.info;
         let capabilities = capabilities(worker.id());
         if let Err(why) = check_worker(worker, capabilities, spec) {
-            skip = skip.and(why);
+            reason = reason.and(why);
             continue;
         }
 
@@ -161,76 +167,83 @@ fn find_free<'a>(
             continue;
         }
 
-        let kinds = match kinds(spec, &info.labels, &info.slots, by_model) {
-            Ok(kinds) => kinds,
+        // The worker's slots that suit the spec, in groups.
+        let unit_sets = match unit_sets(spec, &info.labels, &info.slots, by_model) {
+            Ok(unit_sets) => unit_sets,
             Err(why) => {
-                skip = skip.and(why);
+                reason = reason.and(why);
                 continue;
             }
         };
 
         let any_slots = capabilities.has(ANY_SLOTS);
-        let rules = Rules {
+        let rules = SlotRules {
             any_slots,
             attempts_max,
         };
 
-        match members_max(spec, &kinds, any_slots) {
-            0 => skip = skip.and(lack_of_device(spec)),
-            members => busy += members as u32,
+        match members_max(spec, &unit_sets, any_slots) {
+            0 => reason = reason.and(lack_of_device(spec)),
+            members => total_capacity += members as u32,
         }
 
-        let mut here = kinds
+        let mut free_on_worker = unit_sets
             .iter()
             .flat_map(|kind| kind.free(spec, info, load, rules));
         match members_in_memory(spec, memory_left(info, load)) {
-            0 => lacks_memory |= here.next().is_some(),
+            0 => lacks_memory |= free_on_worker.next().is_some(),
             members => {
                 memory.insert(worker.id(), members);
-                free.extend(here);
+                free.extend(free_on_worker);
             }
         }
     }
 
     if !free.is_empty() {
         free.sort_unstable();
-        return Ok(Found { free, memory });
+        return Ok(FreePlaces { free, memory });
     }
 
     let what = match spec.resources.gpu.ceil() as u16 {
         _ if lacks_memory => Busy::Memory,
-        0 => Busy::Slots { slots: busy },
+        0 => Busy::Slots {
+            slots: total_capacity,
+        },
         gpus => Busy::Gpus { gpus },
     };
-    Err(if busy > 0 {
+    Err(if total_capacity > 0 {
         Unschedulable::AllBusy { what }
     } else {
-        skip
+        reason
     })
 }
 
 /// Keeps the best places of each worker, as many as fit into the worker's free memory.
-fn within_memory(free: Vec<Free<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> Vec<Place> {
+fn within_memory(free: Vec<FreePlace<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> Vec<Place> {
     let mut places: Vec<Place> = free.into_iter().map(|free| free.place).collect();
-    places.retain(|place| {
-        let left = memory.get_mut(&place.worker).filter(|left| **left > 0);
-        left.map(|left| *left -= 1).is_some()
+    places.retain(|place| match memory.get_mut(&place.worker) {
+        Some(members_left) if *members_left > 0 => {
+            *members_left -= 1;
+            true
+        }
+        _ => false,
     });
     places
 }
 
 /// Whether members on these two slots may train together. The members of a built-in model must be
 /// in one numerics class, so that results are bit-identical.
-fn has_same_numerics(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
+fn has_same_numerics(cluster: &Cluster, spec: &Spec, a: SlotId, b: SlotId) -> bool {
     let class = |id: SlotId| {
         let worker = cluster.worker(id.worker)?;
         Some(numerics_class(&worker.info, spec, id.slot))
     };
-    if spec.program.is_some() || one == other {
+    if spec.program.is_some() || a == b {
         return true;
     }
-    let classes = class(one).zip(class(other));
-    classes.is_some_and(|(one, other)| numerics::is_same(&one, &other))
+    class(a)
+        .zip(class(b))
+        .is_some_and(|(a, b)| numerics::is_same(&a, &b))
 }
 
 /// Chooses free places for a group. Programs expect the same number of members on each machine, so
@@ -275,8 +288,9 @@ pub fn can_use(
     slot: SlotId,
 ) -> bool {
     cluster.worker(slot.worker).is_some_and(|worker| {
-        let kinds = kinds(spec, &worker.info.labels, &worker.info.slots, false).unwrap_or_default();
-        let mut units = kinds.iter().flat_map(|kind| &kind.units);
+        let unit_sets =
+            unit_sets(spec, &worker.info.labels, &worker.info.slots, false).unwrap_or_default();
+        let mut units = unit_sets.iter().flat_map(|kind| &kind.units);
         check_worker(worker, capabilities(worker.id()), spec).is_ok()
             && units.any(|unit| unit.contains(&usize::from(slot.slot.0)))
     })

@@ -1,5 +1,5 @@
-//! A pool asks an external cluster for workers when trials wait, and cancels the jobs that are not
-//! needed. The cluster schedules the jobs.
+//! A pool asks an external cluster, such as Slurm or Kubernetes, for workers when trials wait, and
+//! cancels the jobs that are not needed. In this module, "the cluster" is that external cluster.
 //!
 //! Each job runs one worker. Workers exit by themselves when they are idle, so a pool never stops a
 //! job whose worker is connected. The caller stores the name of a job before it submits the job. So
@@ -72,6 +72,7 @@ pub struct Machine {
     /// The worker's resources that are in use. If no trial can start on the worker, all slots count
     /// as in use.
     pub load: Load,
+    /// The time limit of the worker's job, if there is one.
     pub time: Option<JobTime>,
 }
 
@@ -163,7 +164,8 @@ pub struct PoolDecision {
 pub struct Pools {
     pools: Vec<Pool>,
     seed: u64,
-    named: u64,
+    /// The number of job names that have been generated.
+    names_generated: u64,
 }
 
 impl Pools {
@@ -172,15 +174,19 @@ impl Pools {
         Pools {
             pools: settings.into_iter().map(Pool::new).collect(),
             seed,
-            named: 0,
+            names_generated: 0,
         }
     }
 
-    /// Takes over a stored job, unless the job is already known or its pool is not configured.
+    /// Takes over a job whose name an earlier leader has stored. Does nothing if the job is already
+    /// known, or its pool is not configured.
     pub fn adopt(&mut self, now: Now, job: &str, has_joined: bool) {
         let name = job.rsplit_once('-').map(|(pool, _)| pool);
-        let mut pools = self.pools.iter_mut();
-        if let Some(pool) = pools.find(|pool| Some(pool.settings.name.as_str()) == name) {
+        if let Some(pool) = self
+            .pools
+            .iter_mut()
+            .find(|pool| Some(pool.settings.name.as_str()) == name)
+        {
             pool.adopt(now, job, has_joined);
         }
     }
@@ -193,8 +199,8 @@ impl Pools {
 
     /// Lets the pool with this name submit jobs again, regardless of earlier failures.
     pub fn resume(&mut self, name: &str) {
-        let pools = self.pools.iter_mut();
-        pools
+        self.pools
+            .iter_mut()
             .filter(|pool| pool.settings.name == name)
             .for_each(Pool::resume);
     }
@@ -207,8 +213,9 @@ impl Pools {
     /// Decides which jobs to submit and which jobs to stop. Call this regularly. Never blocks and
     /// reads no clock.
     pub fn decide(&mut self, now: Now, situation: &PoolSituation) -> PoolDecision {
-        let machines = situation.machines.iter();
-        let by_job: BTreeMap<&str, &Machine> = machines
+        let by_job: BTreeMap<&str, &Machine> = situation
+            .machines
+            .iter()
             .filter_map(|machine| Some((machine.job()?, machine)))
             .collect();
         for pool in &mut self.pools {
@@ -221,12 +228,12 @@ impl Pools {
         let mut requests = Vec::new();
         for (index, (pool, wanted)) in self.pools.iter_mut().zip(plan.jobs).enumerate() {
             let new_name = |pool: &str| {
-                self.named += 1;
-                let bytes = [self.seed.to_le_bytes(), self.named.to_le_bytes()].concat();
+                self.names_generated += 1;
+                let bytes = [self.seed.to_le_bytes(), self.names_generated.to_le_bytes()].concat();
                 format!("{pool}-{}", &Digest::of(&bytes).hex()[..10])
             };
-            let of_pool = pool.act(now, wanted, new_name);
-            requests.extend(of_pool.into_iter().map(|request| (index, request)));
+            let pool_requests = pool.act(now, wanted, new_name);
+            requests.extend(pool_requests.into_iter().map(|request| (index, request)));
         }
 
         PoolDecision {

@@ -1,5 +1,7 @@
 //! Finds the servers of a deployment, and builds the command for the deployment's next step
 //! ([`crate::leader::deployment`]).
+//!
+//! Each server is a trial. A "new" server has the desired settings, and an "old" server does not.
 
 use super::{Leader, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
@@ -14,8 +16,8 @@ use crate::placement::Load;
 
 /// After a server has failed and is not restarted, the next server starts this much later.
 const FAILED_PAUSE_MS: u64 = 30_000;
-/// No server moves to a worker on which one of the sweep's newest servers has failed. This is the
-/// number of servers that are checked.
+/// How many of a sweep's newest servers are checked for failures. No server moves to a worker on
+/// which one of them has failed.
 const REMEMBERED_SERVERS: u32 = 16;
 
 /// What the leader has found out about a deployment.
@@ -36,64 +38,52 @@ impl Leader {
         self.sweep_queues.deployments.values()
     }
 
-    /// Compares the current servers of a deployment with the desired servers. `wanted` is `None` if
-    /// the deployment was deleted.
+    /// Compares the current servers of a deployment with the desired servers. `desired` is `None`
+    /// if the deployment was deleted.
     pub fn review(
         &self,
         time: Time,
         cluster: &Cluster,
         name: &str,
-        wanted: Option<&DesiredReplicas>,
+        desired: Option<&DesiredReplicas>,
         announced: &Announced,
     ) -> Review {
-        let own = self
+        let sweeps: Vec<&Sweep> = self
             .sweep_queues
             .deployments
             .iter()
-            .filter(|(_, of)| *of == name);
-        let sweeps: Vec<&Sweep> = own.filter_map(|(id, _)| cluster.sweep(*id)).collect();
-        let is_new = |sweep: &Sweep| wanted.is_some_and(|wanted| wanted.matches(&sweep.spec));
-        let of_sweep = |sweep: &&Sweep| observe(sweep, is_new(sweep), announced);
-        let mut servers: Vec<Server> = sweeps.iter().flat_map(of_sweep).collect();
-        self.mark_in_the_way(cluster, &mut servers);
+            .filter(|(_, deployment)| *deployment == name)
+            .filter_map(|(id, _)| cluster.sweep(*id))
+            .collect();
+        let is_new = |sweep: &Sweep| desired.is_some_and(|desired| desired.matches(&sweep.spec));
+        let mut servers: Vec<Server> = sweeps
+            .iter()
+            .flat_map(|sweep| servers_of(sweep, is_new(sweep), announced))
+            .collect();
+        self.mark_blocking_servers(cluster, &mut servers);
 
         let target = sweeps
             .iter()
             .copied()
-            .rfind(|s| is_new(s) && s.takes_servers());
+            .rfind(|s| is_new(s) && s.accepts_new_servers());
         let failed = target.and_then(|sweep| just_failed(sweep, time.wall));
-        let replicas = wanted.map_or(0, |wanted| wanted.replicas);
+        let replicas = desired.map_or(0, |desired| desired.replicas);
         let at = time.wall;
-        let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
-
-        let step = step.or_else(|| {
-            let hangs = |server: &&Server| {
-                let attempt = cluster
-                    .sweep(server.trial.sweep)
-                    .zip(cluster.trial(server.trial))
-                    .map(|(sweep, trial)| sweep.attempt_of(&trial));
-                // A hanging old server stays until its successor is ready, like any other old
-                // server that may recover.
-                let is_awaited = server.is_new && server.phase == ServerPhase::Starting;
-                is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
-            };
-            servers
-                .iter()
-                .find(hangs)
-                .map(|one| DeploymentStep::Stop(one.trial))
-        });
-
-        let step = step.or_else(|| {
-            let is_settled = announced.is_complete && servers.len() == replicas;
-            let sweep = target.filter(|_| is_settled)?;
-            self.server_to_move(cluster, sweep, &servers)
-                .map(DeploymentStep::Stop)
-        });
+        let step = decide(replicas, &servers, announced.is_complete || replicas == 0)
+            .or_else(|| hanging_server(cluster, &servers, announced).map(DeploymentStep::Stop))
+            .or_else(|| {
+                let is_settled = announced.is_complete && servers.len() == replicas;
+                if !is_settled {
+                    return None;
+                }
+                self.server_to_move(cluster, target?, &servers)
+                    .map(DeploymentStep::Stop)
+            });
 
         let command = step.and_then(|step| match step {
             DeploymentStep::Stop(trial) => Some(Command::StopServer { trial, at }),
             DeploymentStep::Start if failed.is_some() => None,
-            DeploymentStep::Start => Some(start_command(cluster, wanted?, target, at)),
+            DeploymentStep::Start => Some(start_command(cluster, desired?, target, at)),
         });
 
         let newest = servers
@@ -123,42 +113,55 @@ impl Leader {
             return None;
         };
 
-        let shared = last.slot?.worker;
-        let is_there = |server: &Server| {
+        let shared_worker = last.slot?.worker;
+        let is_ready_on_shared_worker = |server: &Server| {
             let is_ready = server.trial.sweep == sweep.id && server.phase == ServerPhase::Ready;
-            is_ready && server.slot.is_some_and(|slot| slot.worker == shared)
+            is_ready && server.slot.is_some_and(|slot| slot.worker == shared_worker)
         };
         // Do not move a server while a sweep waits, because that sweep might get the slots first.
-        if !servers.iter().all(is_there) || self.sweep_queues.heads().next().is_some() {
+        if !servers.iter().all(is_ready_on_shared_worker)
+            || self.sweep_queues.heads().next().is_some()
+        {
             return None;
         }
 
         let free = self.free_slots(cluster, sweep, &self.load(cluster)).ok()?;
-        let mut others = free.iter().flatten().filter(|slot| slot.worker != shared);
+        let mut others = free
+            .iter()
+            .flatten()
+            .filter(|slot| slot.worker != shared_worker);
         let is_suitable = |slot: &Place| {
             // Avoid pool workers: the server alone would keep such a worker alive until its job
             // ends.
-            let stays = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
+            let is_permanent = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
             let worker = cluster.worker(slot.worker);
-            stays && worker.is_some_and(|worker| !has_failed_on(sweep, &worker.info.name))
+            is_permanent && worker.is_some_and(|worker| !has_failed_on(sweep, &worker.info.name))
         };
         others.any(is_suitable).then_some(last.trial)
     }
 
     /// If a new server finds no free slot, marks the old servers whose slots the new server would
     /// get. Marks no server if another sweep would get these slots first.
-    fn mark_in_the_way(&self, cluster: &Cluster, servers: &mut [Server]) -> Option<()> {
+    fn mark_blocking_servers(&self, cluster: &Cluster, servers: &mut [Server]) {
         let is_waiting = |server: &&Server| server.is_new && server.phase == ServerPhase::Waiting;
-        let waiting = servers.iter().find(is_waiting)?.trial;
-        let sweep = cluster.sweep(waiting.sweep)?;
+        let Some(waiting) = servers.iter().find(is_waiting).map(|server| server.trial) else {
+            return;
+        };
+        let Some(sweep) = cluster.sweep(waiting.sweep) else {
+            return;
+        };
+
         let mut load = self.load(cluster);
         let fits = |sweep: &Sweep, load: &Load| self.free_slots(cluster, sweep, load).is_ok();
         if self.proposed_trials().contains(&waiting) || fits(sweep, &load) {
-            return None;
+            return;
         }
 
         let old_place = |server: &Server| {
-            let worker = cluster.worker(server.slot.filter(|_| !server.is_new)?.worker)?;
+            if server.is_new {
+                return None;
+            }
+            let worker = cluster.worker(server.slot?.worker)?;
             cluster
                 .places_on(worker)
                 .find(|(id, ..)| id.trial == server.trial)
@@ -168,26 +171,31 @@ impl Leader {
             load.remove(&old.spec, &place);
         }
 
-        let rank = self.sweep_queues.rank(sweep.id)?;
-        let ahead = self.sweep_queues.heads().filter(|other| *other < rank);
-        if ahead
+        let Some(rank) = self.sweep_queues.rank(sweep.id) else {
+            return;
+        };
+        let is_overtaken = self
+            .sweep_queues
+            .heads()
+            .filter(|other| *other < rank)
             .filter_map(|rank| cluster.sweep(rank.sweep))
-            .any(|other| fits(other, &load))
-        {
-            return None;
+            .any(|other| fits(other, &load));
+        if is_overtaken {
+            return;
         }
 
-        let free = self.free_slots(cluster, sweep, &load).ok()?.concat();
+        let Ok(groups) = self.free_slots(cluster, sweep, &load) else {
+            return;
+        };
+        let free = groups.concat();
         // A new server may have found free slots, but too little memory.
         let needs_memory = sweep.spec.resources.memory.is_some();
         for server in servers {
-            server.is_in_the_way = old_place(server).is_some_and(|(.., old)| {
+            server.blocks_new_server = old_place(server).is_some_and(|(.., old)| {
                 free.iter()
                     .any(|new| new.overlaps(&old) || (needs_memory && new.worker == old.worker))
             });
         }
-
-        Some(())
     }
 
     fn status(
@@ -217,20 +225,35 @@ impl Leader {
                 .iter()
                 .rfind(|record| record.failed_or_lost())
                 .and_then(|record| record.ended.as_ref());
-            let no_slot = (trial.state == TrialState::Pending)
-                .then(|| self.why_no_slot(cluster, sweep, &self.load(cluster)));
+            let no_slot = if trial.state == TrialState::Pending {
+                self.why_no_slot(cluster, sweep, &self.load(cluster))
+            } else {
+                None
+            };
             status.next = Some(sweep.label_of(id.number));
             status.failures = trial.faults;
-            status.problem = no_slot
-                .flatten()
-                .or(last_failure.map(|(_, end)| end.to_string()));
+            status.problem = no_slot.or(last_failure.map(|(_, end)| end.to_string()));
         }
 
         status
     }
 }
 
-fn observe(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
+/// A new server that hangs while it is starting. A hanging old server stays until its successor is
+/// ready, like any other old server that may recover.
+fn hanging_server(cluster: &Cluster, servers: &[Server], announced: &Announced) -> Option<TrialId> {
+    let hangs = |server: &&Server| {
+        let attempt = cluster
+            .sweep(server.trial.sweep)
+            .zip(cluster.trial(server.trial))
+            .map(|(sweep, trial)| sweep.attempt_of(&trial));
+        let is_awaited = server.is_new && server.phase == ServerPhase::Starting;
+        is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
+    };
+    servers.iter().find(hangs).map(|server| server.trial)
+}
+
+fn servers_of(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
     let server = |trial: &Trial| {
         let is_announced = announced.attempts.contains(&sweep.attempt_of(trial));
         let phase = match trial.slot {
@@ -245,7 +268,7 @@ fn observe(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
             slot: trial.slot,
             phase,
             is_new: is_new && phase != ServerPhase::Stopping,
-            is_in_the_way: false,
+            blocks_new_server: false,
         }
     };
     sweep.open_trials().map(server).collect()
@@ -256,8 +279,11 @@ fn has_failed_on(sweep: &Sweep, worker: &str) -> bool {
     newest
         .filter_map(|number| sweep.trial(number))
         .any(|trial| {
-            let mut there = trial.history.iter().filter(|one| one.worker == worker);
-            there.any(|one| matches!(one.ended, Some((_, AttemptEnd::Failed { .. }))))
+            trial
+                .history
+                .iter()
+                .filter(|record| record.worker == worker)
+                .any(|record| matches!(record.ended, Some((_, AttemptEnd::Failed { .. }))))
         })
 }
 
@@ -272,24 +298,24 @@ fn just_failed(sweep: &Sweep, now: WallMs) -> Option<TrialId> {
 /// The command that adds a server to `target`, or to a new sweep if `target` is `None`.
 fn start_command(
     cluster: &Cluster,
-    wanted: &DesiredReplicas,
+    desired: &DesiredReplicas,
     target: Option<&Sweep>,
     at: WallMs,
 ) -> Command {
     let (sweep, number, spec) = match target {
         Some(sweep) => (sweep.id, sweep.next, sweep.spec_text.to_string()),
-        None => (cluster.next_sweep(), 0, wanted.spec.canonical()),
+        None => (cluster.next_sweep(), 0, desired.spec.canonical()),
     };
     Command::StartServer {
         trial: TrialId { sweep, number },
-        name: wanted.spec.name.clone(),
+        name: desired.spec.name.clone(),
         spec,
         at,
     }
 }
 
-/// The command that cancels a paused sweep, or that keeps a sweep from an earlier bonfire version
-/// from creating further servers by itself.
+/// The command that brings a sweep under the deployment's control, if one is needed. A paused sweep
+/// is cancelled. A sweep from an earlier bonfire version is kept from creating servers by itself.
 fn take_over(cluster: &Cluster, sweep: &Sweep, at: WallMs) -> Option<Command> {
     if sweep.state == SweepState::Paused {
         let sweep = sweep.id;

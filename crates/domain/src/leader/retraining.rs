@@ -1,8 +1,11 @@
 //! The record of a retraining: how far a deployment has got with replacing its model. [`decide`]
 //! says what the leader does next.
 //!
-//! Work that needs rows or weights is a [`RetrainingTask`], which runs on a worker as a trial and
-//! sends a [`JobResult`].
+//! Work that needs rows or weights is a [`RetrainingTask`], also called a job. It runs on a worker
+//! as a trial and sends a [`JobResult`].
+//!
+//! A retraining searches for a new model, and compares it with the served model on rows that were
+//! held out. A refit then trains the best trial again on all rows.
 
 mod decision;
 #[cfg(test)]
@@ -18,7 +21,7 @@ use crate::id::Digest;
 use crate::search::Goal;
 
 /// Number of retrainings that a deployment remembers.
-const KEPT_MAX: usize = 20;
+const REMEMBERED_MAX: usize = 20;
 
 /// The states of a retraining, in order. Without a comparison and a refit, `Packaging` follows
 /// `Searching`. Any state may lead to `Ended`.
@@ -99,7 +102,10 @@ impl Comparison {
         const QUANTILE: f64 = 2.093;
         let parts = Comparison::PARTS as f64;
         let mean = differences.iter().sum::<f64>() / parts;
-        let squares: f64 = differences.iter().map(|one| (one - mean).powi(2)).sum();
+        let squares: f64 = differences
+            .iter()
+            .map(|difference| (difference - mean).powi(2))
+            .sum();
         let margin = match differences.len() {
             0 => 0.0, // a custom metric
             Comparison::PARTS if squares.is_finite() => {
@@ -197,8 +203,10 @@ impl Retraining {
     /// Reads the retrainings of a deployment, oldest first. Skips unreadable records, which a later
     /// version of bonfire has written.
     pub fn read_all(stored: &[Value]) -> Vec<Retraining> {
-        let read = |one| Retraining::deserialize(one).ok();
-        stored.iter().filter_map(read).collect()
+        stored
+            .iter()
+            .filter_map(|record| Retraining::deserialize(record).ok())
+            .collect()
     }
 
     /// Creates the retraining that follows the `earlier` retrainings. `None` if the last of those
@@ -230,11 +238,12 @@ impl Retraining {
         }
     }
 
-    /// The retrainings of a deployment after this retraining was added or changed.
+    /// The `earlier` retrainings with this one at the end, in place of its older record if there is
+    /// one. The oldest retrainings are dropped.
     pub fn after(self, earlier: &[Retraining]) -> Vec<Retraining> {
         let others = earlier.iter().filter(|other| other.number != self.number);
         let mut all: Vec<Retraining> = others.cloned().collect();
-        all.drain(..all.len().saturating_sub(KEPT_MAX - 1));
+        all.drain(..all.len().saturating_sub(REMEMBERED_MAX - 1));
         all.push(self);
         all
     }
@@ -260,11 +269,11 @@ impl Retraining {
 
     /// Why the new model must not replace the served model automatically. `None` if labels have
     /// shown that the new model is better, and clients know its classes.
-    fn doubt(&self) -> Option<String> {
+    fn why_not_to_serve(&self) -> Option<String> {
         match (&self.other_classes, &self.comparison) {
             (Some(other), _) => Some(format!("has other classes ({other})")),
             (None, None) => Some("was not compared with the served one".to_owned()),
-            (None, Some(found)) if found.is_better() => None,
+            (None, Some(comparison)) if comparison.is_better() => None,
             (None, Some(_)) => Some("is not clearly better than the served one".to_owned()),
         }
     }
@@ -314,8 +323,8 @@ impl Retraining {
         }
     }
 
-    /// This record in another state. Drops what a job has prepared, because that is only valid for
-    /// the step out of one state.
+    /// This record in another state. Drops what a job has prepared, because that was only meant for
+    /// leaving the old state.
     fn in_state(&self, state: State) -> Retraining {
         Retraining {
             state,

@@ -1,5 +1,5 @@
-//! Fails a trial whose jobs repeatedly reach their time limit before the trial saves a checkpoint.
-//! Pools would otherwise submit jobs for that trial forever.
+//! Fails a trial that makes no progress, because the cluster jobs of its workers keep reaching
+//! their time limit before it saves a checkpoint. Pools would otherwise submit jobs for it forever.
 
 use super::{Leader, Time};
 use crate::cluster::{Cluster, StopRequest, Trial};
@@ -16,6 +16,7 @@ const JOBS_MAX: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stall {
     count: u32,
+    /// The attempt that was counted last.
     last: Attempt,
 }
 
@@ -38,7 +39,7 @@ impl Leader {
                 }
             }
             WorkerEvent::Ended { id, end } if *end == AttemptEnd::Yielded => {
-                let Some(job_ms) = self.used_up_job(time, cluster, worker, *id) else {
+                let Some(job_ms) = self.expired_job_ms(time, cluster, worker, *id) else {
                     return;
                 };
 
@@ -67,7 +68,7 @@ impl Leader {
 
     /// The length of a worker's job, if the job has run out of time and this attempt ran for at
     /// least half of the job's length.
-    fn used_up_job(
+    fn expired_job_ms(
         &self,
         time: Time,
         cluster: &Cluster,
@@ -78,9 +79,9 @@ impl Leader {
         let sweep = cluster.sweep(id.trial.sweep)?;
         // The trials on a departing worker are told to yield, so a request to yield is expected
         // here.
-        let may_go_on =
+        let may_continue =
             |trial: &&Trial| matches!(trial.stop_request, None | Some(StopRequest::Yield));
-        let trial = cluster.current(id).filter(may_go_on)?;
+        let trial = cluster.current(id).filter(may_continue)?;
         let ran_ms = time.wall.0.saturating_sub(trial.limit_start()?.0);
         let has_run = ran_ms >= job.total_ms / 2 && !cluster.is_queued(sweep, trial);
         (has_run && !sweep.spec.is_server()).then_some(job.total_ms)

@@ -125,14 +125,14 @@ pub fn explain(cluster: &Cluster, sweep: &Sweep, count: u32) -> (Vec<Explanation
     }
 }
 
-/// If the sweep's own sampler does not use results, builds a sampler that can predict values from
-/// the same events.
+/// Builds a sampler that can predict values from the sweep's events. This is only needed if the
+/// sweep's own sampler does not use results.
 fn predictor(sweep: &Sweep, sampler: &Sampler) -> Option<Sampler> {
-    let search = sweep
-        .spec
-        .search
-        .as_ref()
-        .filter(|_| !sampler.uses_results() && sweep.spec.other_objectives().is_empty())?;
+    if sampler.uses_results() || !sweep.spec.other_objectives().is_empty() {
+        return None;
+    }
+
+    let search = sweep.spec.search.as_ref()?;
     let goal = sweep.spec.objective.goal;
     let mut predictor =
         Sampler::new(SamplerKind::Gp, search.space.clone(), goal, search.seed).ok()?;
@@ -144,12 +144,19 @@ fn predictor(sweep: &Sweep, sampler: &Sampler) -> Option<Sampler> {
 
 /// All events for the sampler of a sweep, in the order of the log.
 pub fn events(sweep: &Sweep) -> Vec<(LogIndex, Event)> {
-    let mut all: Vec<(LogIndex, u32, Event)> = Vec::new();
-    for trial in sweep.trials().iter().filter(|t| sweep.is_searched(t)) {
-        all.extend(trial_events(sweep, trial));
+    let mut events: Vec<(LogIndex, u32, Event)> = Vec::new();
+    for trial in sweep
+        .trials()
+        .iter()
+        .filter(|t| sweep.is_known_to_sampler(t))
+    {
+        events.extend(trial_events(sweep, trial));
     }
-    // Within a log entry, events are applied in the order of the trials. The order of results does
-    // not matter.
-    all.sort_by_key(|(index, number, _)| (*index, *number));
-    all.into_iter().map(|(i, _, e)| (i, e)).collect()
+    // Within a log entry, events are applied in the order of the trials. Results may have been
+    // applied in another order, but their order does not matter.
+    events.sort_by_key(|(index, number, _)| (*index, *number));
+    events
+        .into_iter()
+        .map(|(index, _, event)| (index, event))
+        .collect()
 }

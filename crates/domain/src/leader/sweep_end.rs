@@ -9,8 +9,8 @@ use crate::spec::SweepKind;
 
 /// Decides whether a sweep can end now. Returns its final state and the reason.
 pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
-    let active = sweep.unfinished_count();
-    if sweep.state.is_terminal() || sweep.state == SweepState::Paused || active > 0 {
+    let unfinished = sweep.unfinished_count();
+    if sweep.state.is_terminal() || sweep.state == SweepState::Paused || unfinished > 0 {
         return None;
     }
 
@@ -19,10 +19,11 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     let is_array = sweep.spec.kind() == SweepKind::JobArray;
     let completed = sweep.count(TrialState::Completed);
     let failed = sweep.count(TrialState::Failed);
+    let created = sweep.next;
 
     // Each trial of a job array does a part of the work, so every trial must complete.
-    let is_done = !has_objective && completed > 0 && (!is_array || completed == sweep.next);
-    let has_winner = failed < sweep.next && sweep.best_of_search().is_some();
+    let is_done = !has_objective && completed > 0 && (!is_array || completed == created);
+    let has_winner = failed < created && sweep.best_of_search().is_some();
     let ending = if has_winner || is_done {
         SweepEnding::Completed
     } else {
@@ -49,7 +50,7 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     }
 
     let reason = match sweep.best {
-        None if is_array => match sweep.next - completed {
+        None if is_array => match created - completed {
             0 => format!("all {completed} trials succeeded"),
             others => format!("{others} of {} trials did not succeed", sweep.next),
         },
@@ -67,10 +68,10 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
                 "no trial has a value".to_owned()
             }
         }
-        Some(_) if failed == 1 && sweep.next == 1 => "its only trial failed".to_owned(),
-        Some(_) if failed == sweep.next => format!("all {failed} trials failed"),
+        Some(_) if failed == 1 && created == 1 => "its only trial failed".to_owned(),
+        Some(_) if failed == created => format!("all {failed} trials failed"),
         Some(_) if !has_winner => "no trial ended with a value".to_owned(),
-        Some(_) => match (&sweep.exhausted, sweep.next) {
+        Some(_) => match (&sweep.exhausted, created) {
             (Some(reason), _) => reason.to_string(),
             (None, 1) => "its one trial ended".to_owned(),
             (None, trials) => format!("all {trials} trials ended"),
@@ -79,17 +80,18 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     Some((ending, reason))
 }
 
-/// When the leader must act on the `search.limit.time` of a sweep: when the limit expires, or at
-/// once if the sweep's clock is running while no trial runs.
+/// When the leader must act on the `search.limit.time` of a sweep. Usually that is when the limit
+/// expires. But time without running trials does not count, so the leader must stop the clock of an
+/// idle sweep at once.
 pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
-    let end = end_of_time(sweep)?;
+    let end = time_limit_expiry(sweep)?;
     let is_idle = sweep.runs_on_workers() && sweep.running().is_empty();
     Some(if is_idle { WallMs(0) } else { end })
 }
 
-/// When the `search.limit.time` of a running sweep expires. The limit does not apply to repeats, or
-/// to trials for which a user has reopened the sweep.
-fn end_of_time(sweep: &Sweep) -> Option<WallMs> {
+/// When the `search.limit.time` of a running sweep expires. The limit does not apply to the repeats
+/// of `search.confirm`, or to trials for which a user has reopened the sweep.
+fn time_limit_expiry(sweep: &Sweep) -> Option<WallMs> {
     let limit = sweep.spec.search.as_ref()?.limit.time?;
     let is_reopened = sweep.exhausted == Some(Reason::Reopened);
     if sweep.state != SweepState::Running || is_reopened || sweep.is_confirming() {
@@ -127,8 +129,12 @@ impl Leader {
             return None;
         }
 
-        let repeats = (ending == SweepEnding::Completed).then(|| sweep.next_repeats());
-        let command = repeats.flatten().unwrap_or(Command::Finish {
+        let repeats = if ending == SweepEnding::Completed {
+            sweep.next_repeats()
+        } else {
+            None
+        };
+        let command = repeats.unwrap_or(Command::Finish {
             sweep: sweep.id,
             ending,
             reason,
@@ -146,18 +152,20 @@ impl Leader {
     /// sweeps that are waiting.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.update_agenda(time, cluster);
+        self.update_sweep_queues(time, cluster);
         let starting = self.proposed_trials();
         let overdue = self.sweep_queues.overdue(time.wall).into_iter();
         for sweep in overdue.filter_map(|id| cluster.sweep(id)) {
-            let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.time);
             let is_closing = self.pending.values().any(|p| p.closes == Some(sweep.id));
-            let Some(limit) = limit.filter(|_| !is_closing) else {
+            if is_closing {
+                continue;
+            }
+            let Some(limit) = sweep.spec.search.as_ref().and_then(|s| s.limit.time) else {
                 continue;
             };
 
             let at = time.wall;
-            let command = if end_of_time(sweep).is_some_and(|end| end <= at) {
+            let command = if time_limit_expiry(sweep).is_some_and(|end| end <= at) {
                 let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
                 let sweep = sweep.id;
                 let action = SweepAction::Stop { reason };

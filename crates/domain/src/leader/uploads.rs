@@ -12,15 +12,22 @@ impl Leader {
     pub fn describe_uploads(&self, cluster: &Cluster) -> BTreeMap<SweepId, String> {
         let mut sweeps = BTreeMap::<SweepId, (Vec<u32>, u64)>::new();
         for (trial, bytes) in self.uploads(cluster) {
-            let (numbers, left) = sweeps.entry(trial.sweep).or_default();
+            let (numbers, left_bytes) = sweeps.entry(trial.sweep).or_default();
             numbers.push(trial.number);
-            *left = left.saturating_add(bytes);
+            *left_bytes = left_bytes.saturating_add(bytes);
         }
 
-        let describe = |(id, (numbers, left)): (SweepId, (Vec<u32>, u64))| {
+        let describe = |(id, (numbers, left_bytes)): (SweepId, (Vec<u32>, u64))| {
             let upload = match numbers.as_slice() {
-                [number] => format!("trial {number} uploads its files{}", left_text(left)),
-                all => format!("{} trials upload their files{}", all.len(), left_text(left)),
+                [number] => format!(
+                    "trial {number} uploads its files{}",
+                    bytes_left_text(left_bytes)
+                ),
+                all => format!(
+                    "{} trials upload their files{}",
+                    all.len(),
+                    bytes_left_text(left_bytes)
+                ),
             };
             let sweep = cluster.sweep(id)?;
             Some(match (&sweep.state, &sweep.reason) {
@@ -32,8 +39,8 @@ impl Leader {
     }
 
     pub(super) fn describe_upload(&self, cluster: &Cluster, id: TrialId) -> Option<String> {
-        let left = self.uploads(cluster).remove(&id)?;
-        Some(format!("uploads its files{}", left_text(left)))
+        let left_bytes = self.uploads(cluster).remove(&id)?;
+        Some(format!("uploads its files{}", bytes_left_text(left_bytes)))
     }
 
     /// The bytes that each trial still has to upload, according to the last heartbeats.
@@ -42,14 +49,14 @@ impl Leader {
         let uploads = contacts.flat_map(|contact| &contact.status.uploading);
         let mut trials = BTreeMap::<TrialId, u64>::new();
         for upload in uploads.filter(|upload| cluster.current(upload.id).is_some()) {
-            let left = trials.entry(upload.id.trial).or_default();
-            *left = left.saturating_add(upload.left_bytes);
+            let left_bytes = trials.entry(upload.id.trial).or_default();
+            *left_bytes = left_bytes.saturating_add(upload.left_bytes);
         }
         trials
     }
 }
 
-fn left_text(bytes: u64) -> String {
+fn bytes_left_text(bytes: u64) -> String {
     let mebibytes = bytes as f64 / 1024.0 / 1024.0;
     match bytes {
         0 => String::new(),

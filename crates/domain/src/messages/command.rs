@@ -36,7 +36,7 @@ pub enum Command {
     },
     /// A worker is lost or has left.
     Lose { worker: WorkerId, at: WallMs },
-    /// Changes whether a worker gets new work.
+    /// Changes whether a worker gets new work. This is unrelated to the admission of specs.
     Admit {
         worker: WorkerId,
         admission: Admission,
@@ -51,13 +51,14 @@ pub enum Command {
         dataset: Option<Digest>,
         at: WallMs,
     },
-    /// Creates trials. Refused unless `first` is the sweep's next trial number. The sampler knew
-    /// the results up to the log index `seen`. `exhausted` says why there will be no more trials.
+    /// Creates trials. Refused unless `first` is the sweep's next trial number.
     CreateTrials {
         sweep: SweepId,
         first: u32,
+        /// The sampler knew the results up to this log index.
         seen: LogIndex,
         parameters: Vec<Assignment>,
+        /// Why the sampler will create no more trials.
         exhausted: Option<String>,
         at: WallMs,
     },
@@ -119,8 +120,8 @@ pub enum Command {
     Deleted { chunks: Vec<Digest> },
     /// The metrics of the journal with this number are now stored as a segment in `blob`.
     SealSegment { journal: u64, blob: BlobRef },
-    /// Assigns an external trial to the client with this `request`. The trial was waiting, or its
-    /// last client did not report in time.
+    /// Assigns an external trial, which a client runs instead of a worker, to the client with this
+    /// `request`. The trial was waiting, or its last client did not report in time.
     Give {
         request: u64,
         id: AttemptId,
@@ -148,7 +149,7 @@ pub enum Command {
         blob: BlobRef,
         at: WallMs,
     },
-    /// Replaces `trial`, a member of a population, by the new trial `number`, which starts from a
+    /// Population-based training: replaces `trial` by the new trial `number`, which starts from a
     /// checkpoint of `parent`. Refused unless `number` is the sweep's next trial number.
     Exploit {
         trial: TrialId,
@@ -223,9 +224,11 @@ pub enum Command {
         candidates: Vec<u32>,
         repeats: Vec<Repeat>,
     },
-    /// Adds a server to a deployment. `trial` must be the next trial of a sweep with this canonical
-    /// `spec`, or the first trial of the next sweep; otherwise the command is refused. In the
-    /// second case that sweep is created, with a name that begins with `name`.
+    /// Adds a server to a deployment, as `trial`. There are two valid cases; any other is refused:
+    ///
+    /// - `trial` is the next trial of an existing sweep with this canonical `spec`.
+    /// - `trial` is the first trial of the next sweep. That sweep is then created, with a name that
+    ///   begins with `name`.
     StartServer {
         trial: TrialId,
         name: String,
@@ -260,8 +263,8 @@ pub enum Command {
         end: AttemptEnd,
         at: WallMs,
     },
-    /// Deletes prepared data that no sweep up to `newest` needs. Prepared data stays if a later
-    /// sweep or a running search uses its dataset.
+    /// Deletes prepared data that was found unneeded when `newest` was the newest sweep. The data
+    /// stays if a later sweep or a running search uses its dataset.
     DeletePrepared {
         keys: Vec<Digest>,
         newest: Option<SweepId>,
@@ -293,7 +296,7 @@ pub enum Command {
         device: Option<String>,
     },
     /// A restarted worker inherits the cordons of its earlier process.
-    KeepClosed {
+    InheritCordons {
         from: WorkerId,
         to: WorkerId,
         name: String,
@@ -332,11 +335,12 @@ pub enum Command {
         members: Vec<AttemptId>,
         at: WallMs,
     },
-    /// Logged before the loss of a worker. The worker's in-place trials may still be running, and
-    /// must not restart until their ends are confirmed.
+    /// Logged before the loss of a worker. An in-place trial runs directly in its user's folder.
+    /// The worker's in-place trials may still be running there, so they must not restart until
+    /// their ends are confirmed.
     StrandInPlace { worker: WorkerId },
     /// Logged before the end of an in-place attempt that has begun to run. If the trial has no
-    /// checkpoint, it then waits for its owner.
+    /// checkpoint, it then waits until its owner resumes it.
     InterruptInPlace { id: AttemptId },
     /// Confirms that an in-place attempt no longer runs on this lost worker.
     ConfirmEnd {
@@ -344,8 +348,8 @@ pub enum Command {
         worker: WorkerId,
         at: WallMs,
     },
-    /// Adds the GPU loads that the leader has measured to the GPU hours of each load's day, and
-    /// reads the usage meters of all workers.
+    /// Adds each GPU load that the leader has measured to the GPU hours of its day. Also brings the
+    /// GPU time that is accounted for each worker up to date.
     RecordGpuLoads {
         loads: Vec<MeasuredLoad>,
         at: WallMs,

@@ -1,4 +1,5 @@
-//! Effects are the consequences of a command. The leader acts on effects; followers ignore them.
+//! Effects are the consequences of a command. Only the leader acts on effects; the other nodes
+//! ignore them.
 
 use bonfire_search::Event;
 
@@ -108,13 +109,14 @@ pub enum Effect {
         request: u64,
         id: AttemptId,
     },
-    /// A client's report is recorded. `repeated`: the report had been recorded before. `proceed`:
-    /// the client should continue with the trial. `kept`: false if the reported value was not
-    /// stored, because the trial had already been stopped.
+    /// A client's report about its external trial is recorded.
     TrialReported {
         trial: TrialId,
+        /// The report had been recorded before.
         repeated: bool,
+        /// The client should continue with the trial.
         proceed: bool,
+        /// False if the reported value was not stored, because the trial had already been stopped.
         kept: bool,
     },
 }

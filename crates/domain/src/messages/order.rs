@@ -43,19 +43,19 @@ pub struct StartOrder {
     pub dataset: Option<Digest>,
     /// All members in ascending order, if the attempt runs on several workers.
     pub members: Vec<Member>,
-    /// If a program reports a value at least this good, its files beyond the usual size limit are
-    /// kept too. An infinite threshold means that they are always kept.
+    /// A threshold for the objective. If a program reports a value at least this good, the fleet
+    /// also keeps its files beyond the usual size limit. If infinite, these files are always kept.
     pub large_files_from: Option<f64>,
     pub first_epoch: FirstEpoch,
     /// If `from` is the checkpoint of another trial: the parameters in which this trial differs
     /// from that trial.
     pub changed_parameters: Vec<String>,
-    /// True if the trial is not a fork, and no earlier attempt has reported the objective. Older
-    /// coordinators never set this.
+    /// The trial has no value of the objective yet: it is not a fork, and no earlier attempt has
+    /// reported one. Older coordinators never set this.
     pub lacks_value: bool,
 }
 
-/// The number that a program gives its first epoch in its output or its event files.
+/// The number that a program gives its first epoch in its output or its TensorBoard event files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FirstEpoch {
     /// The program's epoch numbers are used unchanged.
@@ -94,7 +94,7 @@ pub enum Order {
     },
     /// The worker may exit: it has no attempts left.
     Leave,
-    /// Return an attempt that has not started, so that it can run elsewhere.
+    /// Give up an attempt that is still queued, so that the leader can start it elsewhere.
     TakeBack {
         id: AttemptId,
     },
@@ -104,13 +104,13 @@ pub enum Order {
         id: AttemptId,
         peers: Vec<Peer>,
     },
-    /// Send the stacks of the attempt's Python processes, with the number of this request.
+    /// Send the stack traces of the attempt's Python processes, with the number of this request.
     Stacks {
         id: AttemptId,
         request: u64,
     },
-    /// A group that waits for further members needs this worker, so the worker must not exit for
-    /// being idle.
+    /// Do not exit for being idle: an attempt with several members needs this worker, and still
+    /// waits for slots for its other members.
     Stay,
     /// Discard the checkpoints of a stopped attempt that are not stored yet: a user has cancelled
     /// the attempt, or the fleet would refuse the checkpoints.
@@ -177,8 +177,8 @@ pub enum WorkerEvent {
         value: f64,
         metrics: BTreeMap<String, f64>,
     },
-    /// Files that a program has written, by their paths. They are uploaded, and become artifacts of
-    /// the trial.
+    /// Output files of a program, each with its path. The files have been uploaded, and become
+    /// artifacts of the trial.
     Kept {
         id: AttemptId,
         files: Vec<(String, BlobRef)>,
@@ -232,7 +232,7 @@ pub enum WorkerEvent {
         id: AttemptId,
         packages: Vec<String>,
     },
-    /// The files that an in-place program finds when it starts.
+    /// The files that a program which runs in place, in its user's folder, finds at its start.
     SawFiles {
         id: AttemptId,
         seen: crate::model::observation::SeenFiles,
@@ -324,7 +324,8 @@ pub struct WorkerStatus {
     pub attempts: Vec<AttemptId>,
     /// The worker was told to exit, and starts nothing new.
     pub leaving: bool,
-    /// Sequence number of the next event that the leader will get.
+    /// Sequence number of the oldest event that the leader has not acknowledged, or else of the
+    /// worker's next event.
     pub first_unacknowledged: u64,
     /// An earlier worker that used the same data directory and has ended. The new worker names it
     /// so that the leader need not wait for the earlier worker's timeout.
@@ -354,11 +355,11 @@ pub struct WorkerStatus {
     pub unstarted: Vec<AttemptId>,
 }
 
-/// The last uploads of an attempt.
+/// An attempt that only waits for its last uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uploading {
     pub id: AttemptId,
-    /// 0 while the files are being read.
+    /// The bytes that are still to be uploaded; 0 while the files are being read.
     pub left_bytes: u64,
     /// Whether other attempts may use this attempt's slots.
     pub has_released_slot: bool,

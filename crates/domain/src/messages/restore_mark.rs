@@ -1,11 +1,13 @@
 //! Keeps the ids of a restored fleet distinct from the ids that workers and clients got before the
 //! restore (decision 0039).
 //!
-//! A restored fleet continues numbering sweeps, trials and attempts from its backup, so it reuses
-//! numbers that the lost fleet has already given out. Therefore each number that leaves the
-//! coordinator is combined with a random [`RestoreMark`], which is removed when the number comes
-//! back. A message from a worker or client of the lost fleet then matches no attempt of the
-//! restored fleet. The state, the log and the documents have the plain numbers.
+//! A fleet that is restored from a backup continues numbering sweeps, trials and attempts from that
+//! backup. So it reuses numbers that the fleet had already given out before the restore.
+//!
+//! Therefore each number that leaves the coordinator is combined with a random number, the
+//! [`RestoreMark`]. The mark is removed when the number comes back. A message about an attempt from
+//! before the restore then matches no attempt of the restored fleet. The state, the log and the
+//! documents have the plain numbers.
 
 use serde::{Deserialize, Serialize};
 
@@ -94,12 +96,15 @@ impl RestoreMark {
             health_conditions: _,
         } = status;
 
-        let ids = attempts.iter_mut().chain(waiting_for_disk).chain(unstarted);
-        let ids = ids
+        let ids = attempts
+            .iter_mut()
+            .chain(waiting_for_disk)
+            .chain(unstarted)
             .chain(loading.iter_mut().map(|entry| &mut entry.id))
             .chain(unreachable.iter_mut().map(|entry| &mut entry.id))
-            .chain(uploading.iter_mut().map(|entry| &mut entry.id));
-        for id in ids.chain(listening.iter_mut().map(|entry| &mut entry.id)) {
+            .chain(uploading.iter_mut().map(|entry| &mut entry.id))
+            .chain(listening.iter_mut().map(|entry| &mut entry.id));
+        for id in ids {
             *id = self.attempt(*id);
         }
     }
@@ -117,8 +122,8 @@ impl RestoreMark {
         (attempt > 0).then_some(Attempt(attempt))
     }
 
-    /// The offset preserves the last three digits of the attempt number, and the sum fits into 31
-    /// bits.
+    /// A multiple of 1,000, so that adding it preserves the last three digits of an attempt number.
+    /// The sum fits into 31 bits.
     fn client_offset(self) -> u32 {
         match self.0 {
             0 => 0,

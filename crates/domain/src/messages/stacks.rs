@@ -52,7 +52,10 @@ pub fn describe(processes: &[(&str, &ProcessStack)]) -> String {
     for (worker, process) in sorted {
         let stack = process.stack.trim_end();
         let line = heading(worker, process);
-        match groups.iter_mut().find(|(known, _)| *known == stack) {
+        match groups
+            .iter_mut()
+            .find(|(group_stack, _)| *group_stack == stack)
+        {
             Some((_, headings)) => headings.push_str(&line),
             None => groups.push((stack, line)),
         }

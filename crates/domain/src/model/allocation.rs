@@ -9,9 +9,9 @@ use crate::model::worker_timeouts::WorkerTimeouts;
 pub const JOB_LABEL: &str = "cluster-job";
 /// The label with the name of the pool that has asked for a worker.
 pub const POOL_LABEL: &str = "pool";
-/// Environment variables with the cores, and the memory in bytes, that a worker's pod has
-/// requested; 0 if the pod has no such request.
+/// The environment variable with the cores that a worker's pod has requested; 0 without a request.
 pub const POD_CPUS: &str = "BONFIRE_POD_CPUS";
+/// Like [`POD_CPUS`], for memory in bytes.
 pub const POD_MEMORY: &str = "BONFIRE_POD_MEMORY";
 /// The variable with a folder of shared memory that only the trials of this worker use.
 pub const POD_SHM: &str = "BONFIRE_POD_SHM";
@@ -26,12 +26,13 @@ pub struct Eviction {
 }
 
 /// A worker with less time left than this takes no trial, unless its whole job is short.
-const START_MS: u64 = 30_000;
+const TIME_TO_START_MS_MIN: u64 = 30_000;
 /// While trials run, a worker waits at least this long for its coordinator, so that a restart or an
 /// outage costs no work.
-const AWAY_MS_MIN: u64 = WorkerTimeouts::DEFAULT.outage_ms;
+const UNREACHABLE_MS_MIN: u64 = WorkerTimeouts::DEFAULT.outage_ms;
 
-/// The time of a worker until it begins to hand over its trials.
+/// How long a worker may still run trials. After that, the worker saves its trials and exits,
+/// before the cluster ends its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTime {
     pub left_ms: u64,
@@ -42,13 +43,13 @@ pub struct JobTime {
 impl JobTime {
     /// Whether there is enough time to start a trial that needs `save_ms` until its work is saved.
     pub fn is_enough(self, save_ms: u64) -> bool {
-        self.left_ms >= save_ms.max(START_MS.min(self.total_ms / 10))
+        self.left_ms >= save_ms.max(TIME_TO_START_MS_MIN.min(self.total_ms / 10))
     }
 }
 
 /// Why a worker exits by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Departure {
+pub enum ExitReason {
     #[error("there is no work")]
     Idle,
     #[error("the coordinator is away")]
@@ -61,7 +62,8 @@ pub enum Departure {
 #[derive(Clone, Copy, Debug)]
 pub struct Lifetime {
     idle_ms: Option<u64>,
-    hand_over: Option<Now>,
+    /// When the worker begins to save its trials, because its job is about to end.
+    drain_at: Option<Now>,
     last_needed: Now,
     last_connected: Now,
 }
@@ -74,14 +76,14 @@ impl Lifetime {
     pub fn new(idle_ms: Option<u64>, job_ms: Option<u64>, drain_ms: u64) -> Lifetime {
         Lifetime {
             idle_ms,
-            hand_over: job_ms.map(|ms| Now(ms - drain_ms.min(ms / 4))),
+            drain_at: job_ms.map(|ms| Now(ms - drain_ms.min(ms / 4))),
             last_needed: Now(0),
             last_connected: Now(0),
         }
     }
 
     pub fn job_time(&self, now: Now) -> Option<JobTime> {
-        self.hand_over.map(|end| JobTime {
+        self.drain_at.map(|end| JobTime {
             left_ms: end.since(now),
             total_ms: end.0,
         })
@@ -93,7 +95,7 @@ impl Lifetime {
     }
 
     /// Whether the worker must exit now. Call this whenever one of the arguments may have changed.
-    pub fn check(&mut self, now: Now, is_connected: bool, is_busy: bool) -> Option<Departure> {
+    pub fn check(&mut self, now: Now, is_connected: bool, is_busy: bool) -> Option<ExitReason> {
         if is_busy {
             self.last_needed = now;
         }
@@ -101,17 +103,17 @@ impl Lifetime {
             self.last_connected = now;
         }
 
-        if self.hand_over.is_some_and(|at| now >= at) {
-            return Some(Departure::TimeOver);
+        if self.drain_at.is_some_and(|deadline| now >= deadline) {
+            return Some(ExitReason::TimeOver);
         }
 
         let idle_ms = self.idle_ms?;
         let is_idle = !is_busy && now.since(self.last_needed) >= idle_ms;
-        let is_away = now.since(self.last_connected) >= idle_ms.max(AWAY_MS_MIN);
+        let is_outage_too_long = now.since(self.last_connected) >= idle_ms.max(UNREACHABLE_MS_MIN);
         if is_connected {
-            is_idle.then_some(Departure::Idle)
+            is_idle.then_some(ExitReason::Idle)
         } else {
-            (is_idle || is_away).then_some(Departure::CoordinatorUnreachable)
+            (is_idle || is_outage_too_long).then_some(ExitReason::CoordinatorUnreachable)
         }
     }
 }
@@ -122,7 +124,7 @@ mod tests {
 
     /// The first second at which a worker ends. `state`: whether it is connected and busy at a
     /// second.
-    fn end(mut lifetime: Lifetime, state: fn(u64) -> (bool, bool)) -> Option<(u64, Departure)> {
+    fn end(mut lifetime: Lifetime, state: fn(u64) -> (bool, bool)) -> Option<(u64, ExitReason)> {
         (0..20_000).find_map(|second| {
             let (is_connected, is_busy) = state(second);
             let departure = lifetime.check(Now(second * 1_000), is_connected, is_busy);
@@ -138,10 +140,10 @@ mod tests {
     #[test]
     fn a_worker_ends_without_work_or_without_its_coordinator() {
         let idle = |seconds: u64| Lifetime::new(Some(seconds * 1_000), None, 0);
-        let away = Departure::CoordinatorUnreachable;
+        let away = ExitReason::CoordinatorUnreachable;
         assert_eq!(
             end(idle(5), |s| (true, s <= 9)),
-            Some((14, Departure::Idle))
+            Some((14, ExitReason::Idle))
         );
         assert_eq!(end(idle(5), |_| (false, false)), Some((5, away)));
         assert_eq!(end(idle(5), |s| (s <= 9, true)), Some((609, away)));
@@ -152,7 +154,7 @@ mod tests {
     #[test]
     fn trials_are_handed_over_before_the_job_ends() {
         let job = |seconds: u64| Lifetime::new(None, Some(seconds * 1_000), 120_000);
-        let over = Departure::TimeOver;
+        let over = ExitReason::TimeOver;
         assert_eq!(end(job(3_600), |_| (true, true)), Some((3_480, over)));
         assert_eq!(end(job(60), |_| (true, true)), Some((45, over)));
     }

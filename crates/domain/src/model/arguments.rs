@@ -37,7 +37,9 @@ pub fn command_of(
         ),
     ];
     for (name, value) in provided {
-        if let Some(value) = value.filter(|_| !names.contains(name)) {
+        if let Some(value) = value
+            && !names.contains(name)
+        {
             values.insert(name.to_owned(), value);
         }
     }
@@ -64,9 +66,9 @@ pub fn command_of(
     command
 }
 
-/// Gives an in-place program the name of its trial, and fills the parameters into the program's
-/// file patterns, as they are filled into its command.
-pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment) {
+/// Prepares a program that runs in place, that is, in its user's folder: fills in the trial's name,
+/// and fills the parameters into the file patterns. Other programs are left unchanged.
+pub fn fill_name_and_file_patterns(program: &mut Program, label: &str, parameters: &Assignment) {
     if program.here.is_none() {
         return;
     }
@@ -82,35 +84,46 @@ pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment)
 /// Fills in all arguments. `names` has all parameters of the search. `values` has the parameters of
 /// this trial, and the other placeholders.
 fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> Vec<String> {
-    let mut others = names.clone();
+    // The parameters that no argument names.
+    let mut unnamed = names.clone();
     for argument in &program.command {
         for piece in pieces(argument, |name| names.contains(name)) {
             if let Piece::Parameter(name) | Piece::Python(name) | Piece::Flag { name, .. } = piece {
-                others.remove(name);
+                unnamed.remove(name);
             }
         }
     }
 
-    let fill = |argument: &String| match prefix_of_all(argument) {
-        Some(prefix) => {
-            let pair = |name: &&str| {
-                Some(format!(
-                    "{prefix}{name}={}",
-                    text_of(program, values.get(*name)?)
-                ))
-            };
-            Some(others.iter().filter_map(pair).collect())
-        }
+    let expand = |argument: &String| match prefix_of_all(argument) {
+        Some(prefix) => Some(assignments(program, prefix, &unnamed, values)),
         None => fill(program, argument, names, values).map(|argument| vec![argument]),
     };
 
+    // An item is a group of arguments that belong together, such as an option and its value. If one
+    // of them is left out, so is the whole item.
     let items = program.items().into_iter().filter_map(|item| {
         program.command[item]
             .iter()
-            .map(&fill)
+            .map(&expand)
             .collect::<Option<Vec<Vec<String>>>>()
     });
     items.flatten().flatten().collect()
+}
+
+/// One argument `{prefix}{name}={value}` for each of the parameters `names` that has a value.
+fn assignments(
+    program: &Program,
+    prefix: &str,
+    names: &BTreeSet<&str>,
+    values: &Assignment,
+) -> Vec<String> {
+    names
+        .iter()
+        .filter_map(|name| {
+            let value = text_of(program, values.get(*name)?);
+            Some(format!("{prefix}{name}={value}"))
+        })
+        .collect()
 }
 
 /// Fills in one argument. `None` if the argument is left out: a value is missing, or the argument
@@ -179,23 +192,6 @@ fn text_of(program: &Program, value: &Value) -> String {
 /// A value as Python's `str` spells it.
 pub fn python_text(value: &serde_json::Value) -> String {
     use serde_json::Value::{Array, Bool, Null, String as Text};
-    let item = |item: &serde_json::Value| match item {
-        Text(text) => {
-            let quote = if text.contains('\'') && !text.contains('"') {
-                '"'
-            } else {
-                '\''
-            };
-            let escaped = text
-                .replace('\\', r"\\")
-                .replace('\n', r"\n")
-                .replace('\t', r"\t")
-                .replace(quote, &format!(r"\{quote}"));
-            format!("{quote}{escaped}{quote}")
-        }
-        other => python_text(other),
-    };
-
     match value {
         Null => "None".to_owned(),
         Bool(true) => "True".to_owned(),
@@ -203,7 +199,7 @@ pub fn python_text(value: &serde_json::Value) -> String {
         Text(text) => text.clone(),
         Array(items) => format!(
             "[{}]",
-            items.iter().map(item).collect::<Vec<_>>().join(", ")
+            items.iter().map(python_repr).collect::<Vec<_>>().join(", ")
         ),
         // Rust switches to an exponent at the same magnitudes as Python, but Python gives the
         // exponent a sign and two digits.
@@ -219,6 +215,25 @@ pub fn python_text(value: &serde_json::Value) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// A value as Python's `repr` spells it: a string gets quotes.
+fn python_repr(value: &serde_json::Value) -> String {
+    let serde_json::Value::String(text) = value else {
+        return python_text(value);
+    };
+
+    let quote = if text.contains('\'') && !text.contains('"') {
+        '"'
+    } else {
+        '\''
+    };
+    let escaped = text
+        .replace('\\', r"\\")
+        .replace('\n', r"\n")
+        .replace('\t', r"\t")
+        .replace(quote, &format!(r"\{quote}"));
+    format!("{quote}{escaped}{quote}")
 }
 
 /// Joins words into a shell command line, with quotes where they are necessary.

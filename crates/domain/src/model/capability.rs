@@ -1,9 +1,9 @@
 //! Capabilities: what a worker can do that workers of earlier releases cannot. A worker lists its
 //! capabilities in its greeting.
 //!
-//! Only the leader knows the capabilities, because it gives work only to workers that have greeted
-//! it. Capabilities are not in the log, so a new capability changes no stored format. Differences
-//! between workers of the same release, such as their GPUs, are in their labels.
+//! Only the leader knows the capabilities. That is enough, because it gives work only to workers
+//! that have greeted it. They are not in the log, so a new capability changes no stored format.
+//! Differences between workers of the same release, such as their GPUs, are in their labels.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::spec::{Program, Spec, SweepKind, Workdir};
 
 /// All capabilities of this version. To add a capability, add a row. A name never changes, because
 /// workers send it.
-const KNOWN: &[Capability] = &[
+const CAPABILITIES: &[Capability] = &[
     Capability {
         name: "positive-class",
         is_needed: |spec| spec.positive().is_some(),
@@ -33,7 +33,11 @@ const KNOWN: &[Capability] = &[
     Capability::optional(DIRECT_UPLOADS),
     Capability {
         name: "tensorboard",
-        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.tensorboard),
+        is_needed: |spec| {
+            spec.program
+                .as_ref()
+                .is_some_and(|program| program.tensorboard)
+        },
         lack: "read event files (metrics: tensorboard): upgrade them",
     },
     Capability {
@@ -89,7 +93,11 @@ const KNOWN: &[Capability] = &[
     },
     Capability {
         name: "files-in-place",
-        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.reads_in_place),
+        is_needed: |spec| {
+            spec.program
+                .as_ref()
+                .is_some_and(|program| program.reads_in_place)
+        },
         lack: "read files in place (data.in_place): upgrade them",
     },
     Capability {
@@ -97,13 +105,13 @@ const KNOWN: &[Capability] = &[
         is_needed: |spec| {
             spec.program
                 .as_ref()
-                .is_some_and(|one| one.wandb || one.parameter_file.is_some())
+                .is_some_and(|program| program.wandb || program.parameter_file.is_some())
         },
         lack: "run a command with metrics: wandb or parameter_file: upgrade them",
     },
     Capability {
         name: ATTACH,
-        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.console),
+        is_needed: |spec| spec.program.as_ref().is_some_and(|program| program.console),
         lack: "run an interactive job: upgrade them",
     },
     Capability {
@@ -111,7 +119,7 @@ const KNOWN: &[Capability] = &[
         is_needed: |spec| {
             spec.program
                 .as_ref()
-                .is_some_and(|one| one.here.is_some() || one.account.is_some())
+                .is_some_and(|program| program.here.is_some() || program.account.is_some())
         },
         lack: "run a command in place or under an account: upgrade them",
     },
@@ -125,7 +133,7 @@ const KNOWN: &[Capability] = &[
         is_needed: |spec| {
             spec.program
                 .iter()
-                .flat_map(|one| &one.command)
+                .flat_map(|program| &program.command)
                 .any(|word| word.contains("|python}"))
         },
         lack: "fill in {NAME|python}: upgrade them",
@@ -143,10 +151,10 @@ const KNOWN: &[Capability] = &[
         lack: "give a built-in model several slots (resources.slots): upgrade them",
     },
 ];
-const _: () = assert!(KNOWN.len() < u64::BITS as usize);
+const _: () = assert!(CAPABILITIES.len() < u64::BITS as usize);
 
-/// Each member of a program uploads its own files of a shared checkpoint. If any member lacks this
-/// capability, the first member collects all files.
+/// If several members write one checkpoint together, each member uploads its own files. If any
+/// member lacks this capability, the first member collects all files.
 pub const DIRECT_UPLOADS: &str = "direct-uploads";
 
 /// A member may have slots that are not adjacent.
@@ -164,8 +172,8 @@ pub const ATTACH: &str = "attach";
 /// The worker grows trees with `train.small_categories`.
 pub const SMALL_CATEGORIES: &str = "small-categories";
 
-/// Released workers mistake the name of a compressed image file for an image in a registry, unless
-/// the name begins like a path.
+/// Whether workers of earlier releases would mistake the program's compressed image file for an
+/// image in a registry. They do so unless the file's name begins like a path.
 fn has_compressed_image(program: &Program) -> bool {
     let is_name = |image: &String| !image.starts_with(['/', '.']) && !image.ends_with(".tar");
     program.has_image_archive() && program.image.as_ref().is_some_and(is_name)
@@ -200,7 +208,7 @@ pub struct Capabilities(u64);
 impl Capabilities {
     pub const NONE: Capabilities = Capabilities(0);
     /// The capabilities of a worker of this version.
-    pub const ALL: Capabilities = Capabilities((1 << KNOWN.len()) - 1);
+    pub const ALL: Capabilities = Capabilities((1 << CAPABILITIES.len()) - 1);
 
     /// Ignores unknown names, which come from newer versions.
     pub fn named(names: &[impl AsRef<str>]) -> Capabilities {
@@ -217,7 +225,7 @@ impl Capabilities {
     }
 
     pub fn has(self, name: &str) -> bool {
-        self.names().any(|own| own == name)
+        self.names().any(|candidate| candidate == name)
     }
 
     /// Checks that a worker with these capabilities can run the trials of a spec.
@@ -235,15 +243,21 @@ impl Capabilities {
     }
 
     fn select(is_selected: impl Fn(&Capability) -> bool) -> Capabilities {
-        let rows = KNOWN.iter().enumerate();
-        let selected = rows.filter(|(_, capability)| is_selected(capability));
-        Capabilities(selected.map(|(bit, _)| 1_u64 << bit).sum())
+        let bits = CAPABILITIES
+            .iter()
+            .enumerate()
+            .filter(|(_, capability)| is_selected(capability))
+            .map(|(bit, _)| 1_u64 << bit)
+            .sum();
+        Capabilities(bits)
     }
 
     fn rows(self) -> impl Iterator<Item = &'static Capability> {
-        let rows = KNOWN.iter().enumerate();
-        let own = rows.filter(move |(bit, _)| (self.0 >> bit) & 1 == 1);
-        own.map(|(_, capability)| capability)
+        CAPABILITIES
+            .iter()
+            .enumerate()
+            .filter(move |(bit, _)| (self.0 >> bit) & 1 == 1)
+            .map(|(_, capability)| capability)
     }
 }
 

@@ -55,8 +55,8 @@ pub struct CheckpointManifest {
     pub parts: Vec<CheckpointPart>,
 }
 
-/// The file in a checkpoint of `checkpoint.files` that says where the program has written the
-/// checkpoint.
+/// A file that bonfire adds to a checkpoint that matches `checkpoint.files`. The file records the
+/// path at which the program wrote the checkpoint.
 pub const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
 
 /// The format number written into new manifests.
@@ -94,8 +94,10 @@ impl CheckpointManifest {
 
     /// All chunks, without duplicates.
     pub fn chunks(&self) -> BTreeSet<BlobRef> {
-        let parts = self.parts.iter();
-        parts.flat_map(|part| part.chunks.iter().copied()).collect()
+        self.parts
+            .iter()
+            .flat_map(|part| part.chunks.iter().copied())
+            .collect()
     }
 }
 
@@ -151,12 +153,20 @@ pub(crate) fn decide_retention(
         .iter()
         .filter_map(|(step, value)| Some(((*value)?, *step)))
         .collect();
-    ranked.sort_by(|a, b| better(a.0, b.0).then(a.1.cmp(&b.1)));
-    keep.extend(ranked.iter().take(keep_best as usize).map(|r| r.1));
-
+    ranked.sort_by(|(a, step_a), (b, step_b)| better(*a, *b).then(step_a.cmp(step_b)));
+    keep.extend(
+        ranked
+            .iter()
+            .take(keep_best as usize)
+            .map(|(_, step)| *step),
+    );
     keep.extend_from_slice(pinned);
-    let steps = checkpoints.iter().map(|(step, _)| *step);
-    steps.filter(|step| !keep.contains(step)).collect()
+
+    checkpoints
+        .iter()
+        .map(|(step, _)| *step)
+        .filter(|step| !keep.contains(step))
+        .collect()
 }
 
 #[cfg(test)]

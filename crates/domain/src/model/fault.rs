@@ -11,7 +11,7 @@ pub const EARLIER_LINES: &str = "(before that: ";
 /// Workers send this text, so it never changes.
 pub const BEFORE_TRAINING: &str = "before it trained on from its checkpoint: ";
 
-/// Describes [`AttemptEnd::Yielded`] if the fleet has no checkpoint of that attempt.
+/// The text for [`AttemptEnd::Yielded`] if the fleet has no checkpoint of that attempt.
 pub const SAVED_NOTHING: &str = "yielded its slot and saved nothing new";
 
 /// Who can do something about an error.
@@ -74,7 +74,7 @@ pub enum Failure {
     Io,
     #[error("the client reported a failure")]
     ReportedByClient,
-    /// Rows of the dataset are missing or damaged in the store.
+    /// Rows of the dataset are missing or damaged in the fleet's blob store.
     #[error("its data is damaged")]
     DamagedData,
     /// The user's program ended with an error.

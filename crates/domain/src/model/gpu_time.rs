@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::WallMs;
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
-/// Hundredths of a GPU, multiplied by the milliseconds of an hour.
+/// One GPU hour in the unit of [`GpuTime`].
 pub(crate) const PER_GPU_HOUR: f64 = 100.0 * 3_600_000.0;
 
 /// A day in UTC, counted from 1 January 1970.
@@ -16,6 +16,7 @@ pub struct Day(pub u64);
 /// type never changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuTime {
+    /// The time for which trials have held GPUs.
     pub held: u64,
     /// The time for which the load is known.
     pub measured: u64,

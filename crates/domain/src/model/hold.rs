@@ -9,20 +9,23 @@ use serde::{Deserialize, Serialize};
 use crate::id::{SweepId, WallMs, WorkerId};
 use crate::model::worker::WorkerInfo;
 
-/// If a whole worker has several holds, the kind that is listed first here is the worker's state.
+/// A worker with several holds is shown in the state of the kind that comes first here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HoldKind {
     Draining,
+    /// Cordoned: running trials go on.
     Closed,
     Unhealthy,
     Quarantined,
+    /// The GPU's memory is in use, although no trial runs there.
     Occupied,
+    /// The result of a health check is pending.
     Checking,
     /// Like `Quarantined`, for one sweep.
     Avoided,
-    /// The GPUs have no slots, so this hold blocks no slot.
+    /// A GPU driver does not start. Its GPUs have no slots anyway, so this hold blocks no slot.
     NoDriver,
-    /// This hold only blocks trials with a container image.
+    /// The container engine does not answer. This hold only blocks trials with a container image.
     NoEngine,
 }
 
@@ -95,7 +98,7 @@ impl<'a> Hold<'a> {
     /// Whether the hold blocks any of these devices of its worker, for every kind of trial.
     pub fn covers(&self, devices: &[&str]) -> bool {
         !matches!(self.kind, HoldKind::NoDriver | HoldKind::NoEngine)
-            && self.device.is_none_or(|own| devices.contains(&own))
+            && self.device.is_none_or(|device| devices.contains(&device))
     }
 }
 
@@ -119,8 +122,8 @@ impl Cordon {
     }
 }
 
-/// Identifies the machine of a worker: the worker's name, without the digits that follow the host
-/// name in a default name.
+/// Identifies the machine of a worker. A default worker name is the host name and four digits, and
+/// the digits are removed. Any other name is returned unchanged.
 pub fn machine_of(worker: &WorkerInfo) -> &str {
     let digits = format!("-{:04}", worker.worker.0 % 10_000);
     worker.name.strip_suffix(&digits).unwrap_or(&worker.name)

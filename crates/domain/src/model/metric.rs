@@ -1,4 +1,4 @@
-//! Points of metrics, and which of them are valid.
+//! Points of metrics, and which of them stay valid when a trial restarts from a checkpoint.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ impl Usage {
         }
     }
 
-    /// Includes the samples of another summary. No value is negative.
+    /// Merges another summary into this one. Assumes that no sample is negative.
     pub fn add(&mut self, other: Usage) {
         self.samples += other.samples;
         self.mean += (other.mean - self.mean) * other.samples as f64 / self.samples.max(1) as f64;
@@ -108,7 +108,7 @@ pub fn is_system(key: &str) -> bool {
 
 /// Whether a metric measures time or memory. Only these may differ between an interrupted and an
 /// uninterrupted run.
-pub fn measures_time(key: &str) -> bool {
+pub fn measures_time_or_memory(key: &str) -> bool {
     is_system(key)
         || matches!(
             key.rsplit('.').next(),
@@ -116,8 +116,8 @@ pub fn measures_time(key: &str) -> bool {
         )
 }
 
-/// Whether a point is valid. A point is invalid if a later attempt started before the point's step.
-/// `starts` has the first step of each attempt.
+/// Whether a point still counts. It does not if a later attempt started from an earlier step, and
+/// so trains the point's step again. `starts` has the first step of each attempt.
 pub fn is_valid_point(attempt: Attempt, step: u64, starts: &[(Attempt, u64)]) -> bool {
     // If several workers run an attempt, the attempt's id also contains the number of the member
     // that has reported the point.

@@ -27,11 +27,13 @@ pub struct SeenFiles {
 impl Progress {
     /// The progress at the furthest metric point that the program itself has reported.
     pub fn of(points: &[Point]) -> Option<Progress> {
-        let own = points.iter().filter(|point| !is_system(&point.key));
-        own.map(|point| Progress {
-            epoch: point.epoch as u64,
-            step: point.step,
-        })
-        .max()
+        points
+            .iter()
+            .filter(|point| !is_system(&point.key))
+            .map(|point| Progress {
+                epoch: point.epoch as u64,
+                step: point.step,
+            })
+            .max()
     }
 }

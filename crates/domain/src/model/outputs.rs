@@ -2,9 +2,9 @@
 //! program has written.
 //!
 //! A worker asks for the [`OutputPolicy`], uploads what the policy allows, and sends a
-//! [`Delivery`]. These requests are calls and not events, because a worker must know the answer
-//! before it deletes a file, and because a worker may make the requests long after the attempt
-//! (decision 0044).
+//! [`Delivery`]. These requests are HTTP calls and not events, for two reasons (decision 0044). A
+//! worker must know the answer before it deletes a file. And a worker may make the requests long
+//! after the attempt.
 
 mod links;
 mod manifest;
@@ -18,15 +18,15 @@ pub use self::manifest::{FileManifest, ManifestFile, Span};
 use crate::dataset::BlobRef;
 use crate::id::AttemptId;
 
-/// The maximum number of files that the fleet stores for one attempt, and their maximum total size
-/// if `keep` names them.
+/// The maximum number of files that the fleet stores for one attempt.
 pub const FILES_MAX: usize = 100_000;
+/// The maximum total size of an attempt's files if the spec's `keep` names them.
 pub const NAMED_BYTES_MAX: u64 = 2 << 40;
 /// The default for the time after which a worker deletes outputs that the fleet has not stored.
 pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
 
-/// The end of the line in a trial's log that counts the replaced checkpoints. `run` repeats that
-/// line.
+/// The end of the line in a trial's log that says how many older checkpoints were deleted. `bonfire
+/// run` repeats that line.
 pub const REPLACED_NOTE: &str =
     "deleted; to keep more, raise checkpoint.keep.last, or name the files in keep";
 /// The extensions of files with model weights.
@@ -96,22 +96,22 @@ pub enum WriterStatus {
 pub struct AttemptFacts {
     /// Whether a member may still report a checkpoint.
     pub is_running: bool,
-    /// Whether the attempt has failed or was lost, so that checkpoints may not have counted.
+    /// Whether the attempt has failed or was lost. The fleet may then lack some of its checkpoints.
     pub is_broken: bool,
     pub is_cancelled: bool,
-    /// `competes`: whether another trial can beat this trial at all. `is_beaten`: whether a better
-    /// trial has already stored its own large files.
+    /// Whether another trial can beat this trial at all.
     pub competes: bool,
+    /// Whether a better trial has already stored its own large files.
     pub is_beaten: bool,
-    /// `stored_steps`: the steps of the attempt's checkpoints that the fleet has now.
-    /// `newest_step`: the last step of any checkpoint that the fleet is known to have had.
+    /// The steps of the attempt's checkpoints that the fleet has now.
     pub stored_steps: Vec<u64>,
+    /// The last step of any checkpoint that the fleet is known to have had.
     pub newest_step: Option<u64>,
     /// What earlier deliveries of this attempt have stored.
     pub stored_files: usize,
     pub stored_bytes: u64,
-    /// How many more files of the trial may have an entry in the state. Further files need a
-    /// manifest.
+    /// How many more files of the trial the replicated state may list one by one. Further files
+    /// must be packed into a [`FileManifest`].
     pub entries_left: usize,
 }
 
@@ -119,16 +119,17 @@ pub struct AttemptFacts {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
     pub writer: Writer,
-    /// The trial keeps the `usual` files permanently, and the `large` files until a better trial
-    /// beats it.
+    /// Files that the trial keeps permanently.
     pub usual: FileSet,
+    /// Files beyond the usual size limit. The trial keeps them until a better trial beats it.
     pub large: FileSet,
     /// Notes for users on files that the worker has deleted.
     pub deleted: Vec<String>,
     /// Notes on files that stay on the worker. These notes replace the notes of the attempt's
     /// earlier deliveries.
     pub left: Vec<String>,
-    /// What the ranks on this worker have first passed to a `bonfire.save` without `shard=True`.
+    /// For the ranks on this worker: what each passed to its first `bonfire.save` without
+    /// `shard=True`.
     pub parts: Vec<RankPart>,
 }
 

@@ -1,4 +1,4 @@
-//! How the members of a group spend the time of a training step, and which member is the straggler.
+//! How the members of an attempt spend the time of a training step, and which is the straggler.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,17 @@ impl Pace {
         values.map(metric).to_vec()
     }
 
+    /// Reads the metrics that [`Pace::metrics`] has written. `name` is `WORKER.MEMBER`.
+    fn from_usage(usage: &BTreeMap<String, Usage>, name: &str) -> Option<Pace> {
+        let mean = |field: &str| Some(usage.get(&format!("{PREFIX}{name}.{field}"))?.mean);
+        Some(Pace {
+            data_ms: mean("data_ms")?,
+            computing_ms: mean("computing_ms")?,
+            waiting_ms: mean("waiting_ms")?,
+            shards: mean("shards").filter(|shards| *shards > 0.0)?,
+        })
+    }
+
     fn shard_ms(&self) -> f64 {
         (self.data_ms + self.computing_ms) / self.shards
     }
@@ -52,13 +63,7 @@ pub fn slow_member(usage: &BTreeMap<String, Usage>) -> Option<String> {
         .keys()
         .filter_map(|key| {
             let name = key.strip_prefix(PREFIX)?.strip_suffix(".shards")?;
-            let mean = |field: &str| Some(usage.get(&format!("{PREFIX}{name}.{field}"))?.mean);
-            let pace = Pace {
-                data_ms: mean("data_ms")?,
-                computing_ms: mean("computing_ms")?,
-                waiting_ms: mean("waiting_ms")?,
-                shards: mean("shards").filter(|shards| *shards > 0.0)?,
-            };
+            let pace = Pace::from_usage(usage, name)?;
             Some((name.rsplit_once('.')?, pace))
         })
         .collect();

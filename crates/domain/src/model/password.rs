@@ -1,7 +1,8 @@
-//! Finds passwords in addresses, and keeps them out of everything that is printed or stored.
+//! Finds passwords in addresses (the URLs of files, databases and streams), and keeps them out of
+//! everything that is printed or stored.
 //!
 //! People paste passwords with `@`, `/`, `?` or `#` into addresses without escaping these
-//! characters, so the rules for URLs are not enough.
+//! characters, so an ordinary URL parser is not enough.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -9,8 +10,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 const FILE_SCHEMES: [&str; 11] = [
     "http", "https", "s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "file", "sqlite",
 ];
-/// Settings of databases and streams whose values may contain `@`.
-const SETTINGS: [&str; 7] = [
+/// Query parameters of databases and streams whose values may contain `@`.
+const QUERY_PARAMETERS: [&str; 7] = [
     "user",
     "password",
     "sslpassword",
@@ -33,16 +34,16 @@ struct Login<'a> {
 impl Login<'_> {
     fn find(url: &str) -> Option<Login<'_>> {
         let (scheme, text) = url.split_once("://")?;
-        let end = if !names_files(scheme) {
-            start_of_settings(text)
+        let end = if !is_file_scheme(scheme) {
+            start_of_query(text)
         } else if has_valid_port(authority(text)) {
             authority(text).len()
         } else {
             text.len()
         };
-        let at = text[..end].rfind('@')?;
-        let (user, password) = text[..at].split_once(':')?;
-        let rest = &text[at + 1..];
+        let offset = text[..end].rfind('@')?;
+        let (user, password) = text[..offset].split_once(':')?;
+        let rest = &text[offset + 1..];
         Some(Login {
             scheme,
             user,
@@ -55,73 +56,74 @@ impl Login<'_> {
 /// The address with its password escaped, so that no client takes a part of the password for the
 /// host or the path.
 pub fn escape(url: &str) -> String {
-    Login::find(url).map_or_else(
-        || url.to_owned(),
-        |login| {
-            let password = utf8_percent_encode(login.password, ESCAPED);
-            format!(
-                "{}://{}:{password}@{}",
-                login.scheme, login.user, login.rest
-            )
-        },
+    let Some(login) = Login::find(url) else {
+        return url.to_owned();
+    };
+    let password = utf8_percent_encode(login.password, ESCAPED);
+    format!(
+        "{}://{}:{password}@{}",
+        login.scheme, login.user, login.rest
     )
 }
 
 /// The address without its password, for storing it.
 pub fn remove(url: &str) -> String {
-    let url = Login::find(url).map_or_else(
-        || url.to_owned(),
-        |login| {
-            if login.user.is_empty() && has_tokens(login.scheme) {
-                format!("{}://{}", login.scheme, login.rest)
-            } else {
-                format!("{}://{}@{}", login.scheme, login.user, login.rest)
-            }
-        },
-    );
-
-    let is_database = url.split_once("://").is_some_and(|(s, _)| !names_files(s));
-    // PostgreSQL also accepts the password as a setting.
-    match url.split_once('?').filter(|_| is_database) {
-        Some((address, settings)) => {
-            let settings = settings.split('&').filter(|s| !s.starts_with("password="));
-            format!("{address}?{}", settings.collect::<Vec<_>>().join("&"))
+    let url = match Login::find(url) {
+        None => url.to_owned(),
+        Some(login) if login.user.is_empty() && has_tokens(login.scheme) => {
+            format!("{}://{}", login.scheme, login.rest)
         }
-        None => url,
+        Some(login) => format!("{}://{}@{}", login.scheme, login.user, login.rest),
+    };
+
+    // PostgreSQL also accepts the password as a query parameter.
+    let is_database = url
+        .split_once("://")
+        .is_some_and(|(scheme, _)| !is_file_scheme(scheme));
+    if is_database && let Some((address, settings)) = url.split_once('?') {
+        let settings: Vec<&str> = settings
+            .split('&')
+            .filter(|setting| !setting.starts_with("password="))
+            .collect();
+        return format!("{address}?{}", settings.join("&"));
     }
+    url
 }
 
 /// The address for messages: without its password, and without its query, which may contain keys.
 pub fn shown(url: &str) -> String {
     let url = hide_if_ambiguous(url).unwrap_or_else(|| remove(url));
-    hide_settings(url.split('?').next().unwrap_or_default())
+    hide_password_values(url.split('?').next().unwrap_or_default())
 }
 
 /// Hides the passwords in a message that may quote what the user wrote.
 pub fn hide_in(message: &str) -> String {
-    let hide_in_word = |word: &str| {
-        let Some((before, _)) = word.split_once("://") else {
-            return word.to_owned();
-        };
-        let scheme = before.trim_end_matches(|c: char| c.is_ascii_alphanumeric());
-        let (before, url) = word.split_at(scheme.len());
-        let (url, space) = url.split_at(url.trim_end().len());
-        let hidden = hide_if_ambiguous(url).or_else(|| {
-            let login = Login::find(url)?;
-            Some(format!(
-                "{}://{}:***@{}",
-                login.scheme, login.user, login.rest
-            ))
-        });
-        format!("{before}{}{space}", hidden.as_deref().unwrap_or(url))
-    };
     let words = message.split_inclusive(char::is_whitespace);
-    hide_settings(&words.map(hide_in_word).collect::<String>())
+    hide_password_values(&words.map(hide_in_word).collect::<String>())
+}
+
+/// Hides the password if the word contains an address. The word may end with whitespace.
+fn hide_in_word(word: &str) -> String {
+    let Some((before, _)) = word.split_once("://") else {
+        return word.to_owned();
+    };
+    let before_scheme = before.trim_end_matches(|c: char| c.is_ascii_alphanumeric());
+    let (before, url) = word.split_at(before_scheme.len());
+    let (url, space) = url.split_at(url.trim_end().len());
+
+    let hidden = hide_if_ambiguous(url).or_else(|| {
+        let login = Login::find(url)?;
+        Some(format!(
+            "{}://{}:***@{}",
+            login.scheme, login.user, login.rest
+        ))
+    });
+    format!("{before}{}{space}", hidden.as_deref().unwrap_or(url))
 }
 
 /// Hides the value after `password=`, up to the next space or, if the value is quoted, to the end
 /// of the line.
-fn hide_settings(mut text: &str) -> String {
+fn hide_password_values(mut text: &str) -> String {
     const KEY: &str = "password=";
     let mut hidden = String::new();
     while let Some(start) = text.to_ascii_lowercase().find(KEY) {
@@ -153,7 +155,7 @@ fn hide_if_ambiguous(url: &str) -> Option<String> {
     let is_ambiguous = before.len() >= authority.len() && has_valid_port(authority);
     // After a `?`, the rest may be a part of the query.
     let rest = if before.contains('?') { "" } else { after };
-    (names_files(scheme) && may_have_password && is_ambiguous)
+    (is_file_scheme(scheme) && may_have_password && is_ambiguous)
         .then(|| format!("{scheme}://***@{rest}"))
 }
 
@@ -162,9 +164,10 @@ pub fn has_tokens(scheme: &str) -> bool {
     scheme.eq_ignore_ascii_case("nats") || scheme.eq_ignore_ascii_case("tls")
 }
 
-fn names_files(scheme: &str) -> bool {
-    let mut schemes = FILE_SCHEMES.iter();
-    schemes.any(|known| known.eq_ignore_ascii_case(scheme))
+fn is_file_scheme(scheme: &str) -> bool {
+    FILE_SCHEMES
+        .iter()
+        .any(|file_scheme| file_scheme.eq_ignore_ascii_case(scheme))
 }
 
 /// User, password, host and port by the rules for URLs. `text` follows `://`.
@@ -180,14 +183,14 @@ fn has_valid_port(authority: &str) -> bool {
     port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
 
-/// The offset at which the first of [`SETTINGS`] begins, or else the end of the text.
-fn start_of_settings(text: &str) -> usize {
-    let is_setting = |at: &usize| {
-        let name = text[at + 1..].split_once('=').map(|(name, _)| name);
-        name.is_some_and(|name| SETTINGS.contains(&name))
+/// The offset at which the first of [`QUERY_PARAMETERS`] begins, or else the end of the text.
+fn start_of_query(text: &str) -> usize {
+    let is_parameter = |offset: &usize| {
+        let name = text[offset + 1..].split_once('=').map(|(name, _)| name);
+        name.is_some_and(|name| QUERY_PARAMETERS.contains(&name))
     };
-    let mut starts = text.match_indices(['?', '&']).map(|(at, _)| at);
-    starts.find(is_setting).unwrap_or(text.len())
+    let mut starts = text.match_indices(['?', '&']).map(|(offset, _)| offset);
+    starts.find(is_parameter).unwrap_or(text.len())
 }
 
 #[cfg(test)]

@@ -40,11 +40,12 @@ impl Place {
 
     /// The devices of these slots, such as `cuda:1` or `cpu`.
     pub fn devices<'a>(&self, worker: &'a WorkerInfo) -> Vec<&'a str> {
-        let slots = self
+        let mut devices: Vec<&str> = self
             .slots
             .iter()
-            .filter_map(|slot| worker.slots.get(usize::from(slot.0)));
-        let mut devices: Vec<&str> = slots.map(|slot| slot.device.as_str()).collect();
+            .filter_map(|slot| worker.slots.get(usize::from(slot.0)))
+            .map(|slot| slot.device.as_str())
+            .collect();
         devices.dedup();
         devices
     }

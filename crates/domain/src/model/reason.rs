@@ -13,13 +13,14 @@ use crate::model::fault::AttemptEnd;
 /// The beginning of the description of an edit in the history of a sweep.
 pub(crate) const EDIT: &str = "changed ";
 
-/// Follows the exit code in the detail of a program's failure.
+/// Follows the exit code in the failure message of a program that has filled the disk.
 pub const FILLED_DISK: &str = "its files have filled the worker's disk";
 
-/// The prefix of the reason of an in-place trial that must not restart automatically.
+/// The prefix of the reason of a trial that runs in place, in its user's folder, and must not
+/// restart automatically.
 pub(crate) const PAUSED_IN_PLACE: &str = "paused to protect its folder: ";
-/// The prefix of the reason of a running sweep that has only paused in-place trials left, which
-/// only the owner can resume.
+/// The prefix of the reason of a running sweep whose remaining trials are all paused in place. Only
+/// the sweep's owner can resume them.
 pub(crate) const AWAITS_OWNER: &str = "waits for its owner: ";
 /// The reason of an in-place sweep after a restore. The sweep's name follows.
 pub(crate) const RESTORED_IN_PLACE: &str = "restored from a backup, so its folder may have newer results, and an old copy may still run. \
@@ -30,8 +31,7 @@ pub fn awaits_owner(reason: Option<&str>) -> bool {
     reason.is_some_and(|reason| reason.starts_with(AWAITS_OWNER))
 }
 
-/// Whether the worker has found that a program has failed on a disk that the program itself has
-/// filled.
+/// Whether the worker reports that the program filled the disk and then failed.
 pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
     matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))
 }
@@ -44,7 +44,7 @@ pub enum Reason {
     /// An edit has cancelled the trial before it started.
     Withdrawn,
     /// The trial trained speculatively, was never promoted, and ended with its sweep.
-    NotItsTurn,
+    NeverPromoted,
     /// A user has reopened the sweep for individual trials, so the sampler creates no more trials.
     Reopened,
     /// A reason that is only displayed. Create it with `into`, which recognises the sentences of
@@ -58,7 +58,7 @@ impl Deref for Reason {
     fn deref(&self) -> &str {
         match self {
             Reason::Withdrawn => "the search was changed before this trial started",
-            Reason::NotItsTurn => "went on while slots were idle, and its turn did not come",
+            Reason::NeverPromoted => "went on while slots were idle, and its turn did not come",
             Reason::Reopened => "the trials for which it was reopened have ended",
             Reason::Other(text) => text,
         }
@@ -73,9 +73,10 @@ impl fmt::Display for Reason {
 
 impl From<String> for Reason {
     fn from(text: String) -> Reason {
-        let mut known = [Reason::Withdrawn, Reason::NotItsTurn, Reason::Reopened].into_iter();
-        let found = known.find(|reason| **reason == *text);
-        found.unwrap_or(Reason::Other(text))
+        [Reason::Withdrawn, Reason::NeverPromoted, Reason::Reopened]
+            .into_iter()
+            .find(|reason| **reason == *text)
+            .unwrap_or(Reason::Other(text))
     }
 }
 
@@ -109,7 +110,7 @@ mod tests {
                 "the search was changed before this trial started",
             ),
             (
-                Reason::NotItsTurn,
+                Reason::NeverPromoted,
                 "went on while slots were idle, and its turn did not come",
             ),
             (

@@ -1,7 +1,7 @@
-//! Compares trials by their results with new seeds: means, intervals, and which trials need no more
-//! seeds.
+//! Compares the best trials of a search, the candidates, by repeating them with new seeds. Computes
+//! means and intervals, and decides which candidates need no more seeds.
 //!
-//! The value that made a trial a candidate is left out, because it was chosen for being good.
+//! A candidate's original value is left out. It was chosen for being good, so it is biased.
 //! Differences are judged by Student's t test, with the variance pooled over all candidates.
 
 use bonfire_search::Goal;
@@ -9,17 +9,29 @@ use bonfire_search::Goal;
 /// Number of seeds in the first round. A variance needs at least two values.
 const FIRST_SEEDS: usize = 2;
 
-/// A confidence level: the two-sided quantiles of Student's t distribution with 1, 2, ... degrees
-/// of freedom, and the quantile of the normal distribution.
-struct Level([f64; 12], f64);
+/// The two-sided quantiles for one confidence level.
+struct ConfidenceLevel {
+    /// Of Student's t distribution with 1, 2, ... degrees of freedom.
+    student: [f64; 12],
+    /// Of the normal distribution.
+    normal: f64,
+}
 
-/// 95 %, for intervals and for the final comparison.
-#[rustfmt::skip]
-const LIKELY: Level = Level([12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179], 1.960);
-/// 99 %, for dropping a candidate. This test is repeated after every round, and compares against
-/// the luckiest of the other candidates.
-#[rustfmt::skip]
-const CLEAR: Level = Level([63.657, 9.925, 5.841, 4.604, 4.032, 3.707, 3.499, 3.355, 3.250, 3.169, 3.106, 3.055], 2.576);
+/// For intervals and for the final comparison.
+const CONFIDENCE_95: ConfidenceLevel = ConfidenceLevel {
+    student: [
+        12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179,
+    ],
+    normal: 1.960,
+};
+/// For dropping a candidate. The level is stricter, because this test is repeated after every
+/// round, and compares against the luckiest of the other candidates.
+const CONFIDENCE_99: ConfidenceLevel = ConfidenceLevel {
+    student: [
+        63.657, 9.925, 5.841, 4.604, 4.032, 3.707, 3.499, 3.355, 3.250, 3.169, 3.106, 3.055,
+    ],
+    normal: 2.576,
+};
 
 /// The results of a candidate, in the order of the seeds. `None`: the repeat ended without a usable
 /// value.
@@ -54,10 +66,10 @@ pub struct CandidateComparison {
 impl CandidateComparison {
     /// The winner's mean and trial number, once the comparison is complete.
     pub fn winner(&self) -> Option<(f64, u32)> {
-        let first = self
-            .candidates
-            .first()
-            .filter(|_| self.missing.is_empty())?;
+        if !self.missing.is_empty() {
+            return None;
+        }
+        let first = self.candidates.first()?;
         Some((first.mean()?, first.number))
     }
 }
@@ -74,13 +86,13 @@ impl Candidate {
     pub fn interval(&self) -> Option<(f64, f64)> {
         let mean = self.mean()?;
         let count = self.values.len();
-        let error = (self.squares() / (count - 1) as f64 / count as f64).sqrt();
-        let margin = LIKELY.quantile(count - 1)? * error;
+        let error = (self.sum_of_squares() / (count - 1) as f64 / count as f64).sqrt();
+        let margin = CONFIDENCE_95.quantile(count - 1)? * error;
         Some((mean - margin, mean + margin))
     }
 
     /// The sum of the squared distances from the mean.
-    fn squares(&self) -> f64 {
+    fn sum_of_squares(&self) -> f64 {
         let mean = self.mean().unwrap_or(0.0);
         self.values
             .iter()
@@ -93,8 +105,8 @@ impl Candidate {
     }
 }
 
-/// Replays the rounds whose results are complete. `seeds` is the number of seeds for a candidate
-/// that is not dropped.
+/// Compares the candidates in rounds, as far as `runs` has results. Each round adds one seed, and
+/// drops the candidates that are clearly worse. Every other candidate gets `seeds` seeds.
 pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
     let candidate = |runs: &Runs| Candidate {
         number: runs.number,
@@ -109,12 +121,12 @@ pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
         for (candidate, runs) in candidates
             .iter_mut()
             .zip(runs)
-            .filter(|(c, _)| !c.is_dropped)
+            .filter(|(candidate, _)| !candidate.is_dropped)
         {
-            let known = &runs.values[..count.min(runs.values.len())];
-            candidate.values = known.iter().flatten().copied().collect();
-            candidate.failed = known.len() - candidate.values.len();
-            missing.extend((known.len()..count).map(|seed| (runs.number, seed)));
+            let results = &runs.values[..count.min(runs.values.len())];
+            candidate.values = results.iter().flatten().copied().collect();
+            candidate.failed = results.len() - candidate.values.len();
+            missing.extend((results.len()..count).map(|seed| (runs.number, seed)));
         }
 
         if !missing.is_empty() || count == seeds {
@@ -122,19 +134,19 @@ pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
         }
 
         let before = candidates.clone();
-        let Some(leader) = before.iter().min_by(|a, b| order(goal, a, b)) else {
+        let Some(best) = before.iter().min_by(|a, b| order(goal, a, b)) else {
             break;
         };
         for candidate in &mut candidates {
             candidate.is_dropped |=
-                !leader.mostly_fails() && is_better(&CLEAR, goal, leader, candidate, &before);
+                !best.mostly_fails() && is_better(&CONFIDENCE_99, goal, best, candidate, &before);
         }
     }
 
     candidates.sort_by(|a, b| order(goal, a, b));
     let is_tie = match &candidates[..] {
         [first, second, ..] if !second.is_dropped && !second.mostly_fails() => {
-            !is_better(&LIKELY, goal, first, second, &candidates)
+            !is_better(&CONFIDENCE_95, goal, first, second, &candidates)
         }
         _ => false,
     };
@@ -154,25 +166,36 @@ fn order(goal: Goal, a: &Candidate, b: &Candidate) -> std::cmp::Ordering {
         .then_with(|| goal.order(mean(a), mean(b)))
 }
 
-fn is_better(level: &Level, goal: Goal, a: &Candidate, b: &Candidate, all: &[Candidate]) -> bool {
-    let freedom: usize = all.iter().map(|c| c.values.len().saturating_sub(1)).sum();
-    let (Some(mean_a), Some(mean_b), Some(t)) = (a.mean(), b.mean(), level.quantile(freedom))
+fn is_better(
+    level: &ConfidenceLevel,
+    goal: Goal,
+    a: &Candidate,
+    b: &Candidate,
+    all: &[Candidate],
+) -> bool {
+    let degrees_of_freedom: usize = all
+        .iter()
+        .map(|candidate| candidate.values.len().saturating_sub(1))
+        .sum();
+    let (Some(mean_a), Some(mean_b), Some(t)) =
+        (a.mean(), b.mean(), level.quantile(degrees_of_freedom))
     else {
         return false;
     };
-    let variance = all.iter().map(Candidate::squares).sum::<f64>() / freedom as f64;
+    let variance =
+        all.iter().map(Candidate::sum_of_squares).sum::<f64>() / degrees_of_freedom as f64;
     let weight = 1.0 / a.values.len() as f64 + 1.0 / b.values.len() as f64;
     goal.better(mean_a, mean_b) && (mean_a - mean_b).abs() > t * (variance * weight).sqrt()
 }
 
-impl Level {
+impl ConfidenceLevel {
     /// `None` without a degree of freedom. Beyond the table, the distance to the normal quantile
-    /// falls with 1 / `freedom`.
-    fn quantile(&self, freedom: usize) -> Option<f64> {
-        let Level(table, normal) = self;
-        let beyond = normal + (table[11] - normal) * 12.0 / freedom as f64;
-        let known = table.get(freedom.checked_sub(1)?);
-        Some(known.copied().unwrap_or(beyond))
+    /// falls with 1 / `degrees_of_freedom`.
+    fn quantile(&self, degrees_of_freedom: usize) -> Option<f64> {
+        let extrapolated =
+            self.normal + (self.student[11] - self.normal) * 12.0 / degrees_of_freedom as f64;
+        let tabulated = self.student.get(degrees_of_freedom.checked_sub(1)?);
+        Some(tabulated.copied().unwrap_or(extrapolated))
     }
 }
 

@@ -3,8 +3,9 @@
 //! would then differ from the state of the other coordinators.
 //!
 //! So each coordinator lists the settings that it knows, and a sweep is refused if a responding
-//! coordinator lacks a setting that the sweep uses. In case a coordinator was unreachable, the
-//! sweep's log entry and all snapshots with the sweep have formats at which earlier versions stop.
+//! coordinator lacks a setting that the sweep uses. An unreachable coordinator cannot be asked. So
+//! the sweep's log entry, and all snapshots with the sweep, also get a newer format number. An
+//! older coordinator stops when it reads such a number.
 
 mod fields;
 
@@ -41,9 +42,9 @@ const DEFAULT_TIME: &str = "the fleet's default of limits.time";
 const IDLE_LIMIT: &str = "the fleet's limit for idle interactive jobs";
 pub const PROJECT_FOLDER: &str = "the folder of the project";
 pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
-/// Version 0.4.0 knows more settings than it lists. That version always lists this setting, and
-/// earlier versions never do.
-const NAMED_SINCE_0_4: &str = "parameter_file";
+/// Version 0.4.0 lists only some of the settings that it knows. It always lists this one, and
+/// earlier versions never do. So this name stands for all settings of 0.4.0.
+const MARKER_OF_0_4: &str = "parameter_file";
 const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
 
@@ -217,10 +218,10 @@ pub fn known() -> Vec<String> {
 
 /// Whether [`check`] could refuse a spec.
 pub fn needs_check(spec: &Spec) -> bool {
-    chosen_in(spec).next().is_some()
+    chosen_by_user(spec).next().is_some()
 }
 
-fn chosen_in(spec: &Spec) -> impl Iterator<Item = &'static Setting> {
+fn chosen_by_user(spec: &Spec) -> impl Iterator<Item = &'static Setting> {
     KNOWN.iter().filter(|setting| {
         ![RUNS_ONCE, DEFAULT_TIME, IDLE_LIMIT, SEEN_BY_CLIENT].contains(&setting.name)
             && (setting.is_used)(spec)
@@ -244,11 +245,11 @@ pub(crate) fn release_needed(spec: &Spec) -> Option<Release> {
 /// # Errors
 /// The first setting that the coordinator lacks, and the remedy.
 pub fn check(spec: &Spec, coordinator: &str, known: &[String]) -> Result<(), String> {
-    let names = |name: &str| known.iter().any(|known| known == name);
+    let is_listed = |name: &str| known.iter().any(|listed| listed == name);
     let knows = |setting: &Setting| {
-        names(setting.name) || (setting.since == Release::V0_4 && names(NAMED_SINCE_0_4))
+        is_listed(setting.name) || (setting.since == Release::V0_4 && is_listed(MARKER_OF_0_4))
     };
-    match chosen_in(spec).find(|setting| !knows(setting)) {
+    match chosen_by_user(spec).find(|setting| !knows(setting)) {
         Some(Setting { name, .. }) => Err(format!(
             "{coordinator} is an older version of bonfire, and would ignore {name}: upgrade it, or remove that setting"
         )),

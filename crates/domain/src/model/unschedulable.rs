@@ -13,12 +13,12 @@ pub enum Unschedulable {
     /// There are free slots for some of the members, but all must start together.
     #[error(
         "it needs {wanted} workers at once (resources.workers), and there are free slots for {free}{}",
-        if *has_unlike { "; other free ones have another GPU model or numerics class" } else { "" }
+        if *has_incompatible { "; other free ones have another GPU model or numerics class" } else { "" }
     )]
     TooFew {
         free: usize,
         wanted: usize,
-        has_unlike: bool,
+        has_incompatible: bool,
     },
     #[error("no worker has {device}")]
     NoSlotWithDevice { device: String },
@@ -47,7 +47,7 @@ pub enum Unschedulable {
     NoAccount,
     #[error("no worker has the model {name:?}")]
     NoWorkerWithModel { name: String },
-    /// Each worker lacks at least one of `needs`, although other workers may meet that need.
+    /// Each of `needs` may be met by some worker, but no worker meets them all.
     #[error("no worker has all of these: {}", needs.iter().cloned().collect::<Vec<_>>().join("; "))]
     NoWorkerWithAll { needs: BTreeSet<String> },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
@@ -71,18 +71,20 @@ pub enum Unschedulable {
 }
 
 impl Unschedulable {
-    /// Combines the reasons of two sets of workers into one reason. "No worker has a label" would
-    /// be false if the workers with that label only lack a GPU.
+    /// Combines the reasons of two sets of workers into one reason. If the sets lack different
+    /// things, both are named: "no worker has the label" would be false if some workers have the
+    /// label and only lack a GPU.
     #[must_use]
     pub fn and(self, other: Unschedulable) -> Unschedulable {
         match (self.needs(), other.needs()) {
-            (Some(one), Some(two)) if one != two => {
-                Unschedulable::NoWorkerWithAll { needs: &one | &two }
-            }
+            (Some(first), Some(second)) if first != second => Unschedulable::NoWorkerWithAll {
+                needs: &first | &second,
+            },
             _ => self.max(other),
         }
     }
 
+    /// What the workers lack, if this reason has the form "no worker has …".
     fn needs(&self) -> Option<BTreeSet<String>> {
         match self {
             Unschedulable::NoWorkerWithAll { needs } => Some(needs.clone()),

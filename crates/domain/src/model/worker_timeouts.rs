@@ -5,11 +5,10 @@
 pub struct WorkerTimeouts {
     /// After this time, the worker counts as silent and gets no new work.
     pub silent_ms: u64,
-    /// After this time, the worker is lost if its connection closed before the worker counted as
-    /// silent.
+    /// Replaces `lost_ms` if the worker's connection closed before the worker counted as silent.
     pub closed_ms: u64,
-    /// After this time, the leader gives up the worker's servers, and its members that elastic
-    /// trials can do without.
+    /// After this time, the leader gives up what is easy to replace: the worker's servers, and any
+    /// member that an elastic trial can do without.
     pub replaceable_ms: u64,
     /// After this time, the worker is lost.
     pub lost_ms: u64,

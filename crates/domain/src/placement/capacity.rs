@@ -11,12 +11,12 @@ use crate::model::unschedulable::Unschedulable;
 use crate::model::worker::WorkerInfo;
 use crate::spec::{DeviceSpec, Spec};
 
-/// A slot, or all slots of a GPU.
+/// What is handed out to members: one slot, or all slots of one GPU. A range of slot numbers.
 type Unit = Range<usize>;
 
-/// A group of units that are interchangeable for a spec: the slots without a GPU, the slots of one
+/// A set of units that are interchangeable for a spec: the slots without a GPU, the slots of one
 /// shared GPU, or the GPUs of one model.
-pub(crate) struct Kind<'a> {
+pub(crate) struct UnitSet<'a> {
     /// The model of the GPUs. Empty if the model does not matter.
     pub model: &'a str,
     pub units: Vec<Unit>,
@@ -26,7 +26,7 @@ pub(crate) struct Kind<'a> {
 
 /// The rules for which slots a member may get.
 #[derive(Clone, Copy)]
-pub(crate) struct Rules {
+pub(crate) struct SlotRules {
     /// Whether a member may get slots that are not adjacent. False for workers of earlier releases,
     /// which are told only the first slot.
     pub any_slots: bool,
@@ -36,34 +36,34 @@ pub(crate) struct Rules {
 
 /// A free place for a member. Better places sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Free<'a> {
+pub(crate) struct FreePlace<'a> {
     /// The number of attempts that the member would queue behind.
     attempts: usize,
     /// A GPU that is already shared comes before all idle GPUs.
     takes_idle_gpu: bool,
-    /// The fullest machine comes first, so that other machines stay empty for large trials. 0 for
-    /// members without a GPU: these members take workers in order, since each slot has its own
-    /// cores.
+    /// The idle GPU slots of the worker. The fullest machine comes first, so that other machines
+    /// stay empty for large trials. Always 0 for members without a GPU, which therefore take
+    /// workers in order: each of their slots has its own cores.
     idle_gpu_slots: usize,
     gpu_percent_left: u64,
     pub place: Place,
     pub model: &'a str,
 }
 
-/// The kinds of units that a worker with these labels and slots offers to the members of a spec.
-/// `by_model` says whether each GPU model is a separate kind.
+/// The sets of units that a worker with these labels and slots offers to the members of a spec.
+/// `by_model` says whether each GPU model is a separate set.
 ///
 /// # Errors
 /// The worker has too few suitable units for one member.
-pub(crate) fn kinds<'a>(
+pub(crate) fn unit_sets<'a>(
     spec: &Spec,
     labels: &'a BTreeMap<String, String>,
     devices: &[impl AsRef<str>],
     by_model: bool,
-) -> Result<Vec<Kind<'a>>, Unschedulable> {
+) -> Result<Vec<UnitSet<'a>>, Unschedulable> {
     let resources = &spec.resources;
-    let singly = |slots: Unit| slots.map(|slot| slot..slot + 1);
-    let mut kinds: Vec<Kind<'a>> = Vec::new();
+    let one_unit_per_slot = |slots: Unit| slots.map(|slot| slot..slot + 1);
+    let mut unit_sets: Vec<UnitSet<'a>> = Vec::new();
     let mut problem: Option<Unschedulable> = None;
     let mut end = 0;
     while end < devices.len() {
@@ -74,8 +74,8 @@ pub(crate) fn kinds<'a>(
             continue;
         }
 
-        if let Err(why) = gpu::check(spec, labels, device) {
-            problem = problem.max(Some(why));
+        if let Err(reason) = gpu::check(spec, labels, device) {
+            problem = problem.max(Some(reason));
             continue;
         }
 
@@ -85,14 +85,22 @@ pub(crate) fn kinds<'a>(
             ""
         };
         let (units, needed): (Vec<Unit>, usize) = match resources.gpu {
-            0.0 => (singly(slots).collect(), resources.slots.max(1).into()),
-            gpu if gpu < 1.0 => (singly(slots.clone()).collect(), part_of(spec, slots.len())),
+            0.0 => (
+                one_unit_per_slot(slots).collect(),
+                resources.slots.max(1).into(),
+            ),
+            gpu if gpu < 1.0 => (
+                one_unit_per_slot(slots.clone()).collect(),
+                slots_for_gpu_fraction(spec, slots.len()),
+            ),
             gpu => (vec![slots], gpu as usize),
         };
-        let alike = kinds.iter_mut().find(|kind| kind.model == model);
-        match alike.filter(|_| !shares_gpu(spec)) {
-            Some(kind) => kind.units.extend(units),
-            None => kinds.push(Kind {
+        let same_model = unit_sets
+            .iter_mut()
+            .find(|unit_set| unit_set.model == model);
+        match same_model {
+            Some(unit_set) if !shares_gpu(spec) => unit_set.units.extend(units),
+            _ => unit_sets.push(UnitSet {
                 model,
                 units,
                 needed,
@@ -100,15 +108,15 @@ pub(crate) fn kinds<'a>(
         }
     }
 
-    kinds.retain(|kind| kind.units.len() >= kind.needed);
-    if kinds.is_empty() {
+    unit_sets.retain(|unit_set| unit_set.units.len() >= unit_set.needed);
+    if unit_sets.is_empty() {
         Err(problem.unwrap_or_else(|| lack_of_device(spec)))
     } else {
-        Ok(kinds)
+        Ok(unit_sets)
     }
 }
 
-impl<'a> Kind<'a> {
+impl<'a> UnitSet<'a> {
     /// How many members fit if nothing else runs. Memory is not counted.
     pub fn members_max(&self, spec: &Spec, any_slots: bool) -> usize {
         let members = if any_slots || self.needed == 1 {
@@ -116,7 +124,7 @@ impl<'a> Kind<'a> {
         } else {
             combine(&self.units, self.needed, false).len()
         };
-        members.min(members_in_share(spec, 100))
+        members.min(members_in_gpu_share(spec, 100))
     }
 
     /// The free places. All of these places can be used at the same time, if the worker has enough
@@ -126,8 +134,8 @@ impl<'a> Kind<'a> {
         spec: &Spec,
         worker: &WorkerInfo,
         load: &Load,
-        rules: Rules,
-    ) -> Vec<Free<'a>> {
+        rules: SlotRules,
+    ) -> Vec<FreePlace<'a>> {
         let attempts = |slot: usize| load.attempts(slot_id(worker, slot));
         let is_free =
             |unit: &&Unit| (unit.start..unit.end).all(|s| attempts(s) < rules.attempts_max);
@@ -136,9 +144,9 @@ impl<'a> Kind<'a> {
             return Vec::new();
         }
 
-        let taken = |unit: &Unit| load.gpu_percent(slot_id(worker, unit.start));
+        let percent_used = |unit: &Unit| load.gpu_percent(slot_id(worker, unit.start));
         let gpu_percent_left = if shares_gpu(spec) {
-            100_u64.saturating_sub(self.units.iter().map(taken).sum())
+            100_u64.saturating_sub(self.units.iter().map(percent_used).sum())
         } else {
             100
         };
@@ -152,7 +160,7 @@ impl<'a> Kind<'a> {
         let free = |slots: Vec<Slot>| {
             let worker = worker.worker;
             let place = Place { worker, slots };
-            Free {
+            FreePlace {
                 attempts: load.attempts(place.first()),
                 takes_idle_gpu: gpu_percent_left == 100,
                 idle_gpu_slots,
@@ -162,14 +170,17 @@ impl<'a> Kind<'a> {
             }
         };
 
-        let places = combine(&units, self.needed, rules.any_slots).into_iter();
-        let members = members_in_share(spec, gpu_percent_left);
-        places.take(members).map(free).collect()
+        let members = members_in_gpu_share(spec, gpu_percent_left);
+        combine(&units, self.needed, rules.any_slots)
+            .into_iter()
+            .take(members)
+            .map(free)
+            .collect()
     }
 }
 
 /// Makes as many places of `needed` units as possible. Adjacent units come first, since adjacent
-/// units often have the fastest links.
+/// GPUs often have the fastest interconnect.
 fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
     let place = |units: &[Unit]| -> Vec<Slot> {
         let slots = units.iter().cloned().flatten();
@@ -177,14 +188,14 @@ fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
     };
 
     let mut places = Vec::new();
-    let mut rest = Vec::new();
+    let mut leftover = Vec::new();
     for neighbours in units.chunk_by(|a, b| a.end == b.start) {
-        let whole = neighbours.chunks_exact(needed);
-        rest.extend_from_slice(whole.remainder());
-        places.extend(whole.map(place));
+        let groups = neighbours.chunks_exact(needed);
+        leftover.extend_from_slice(groups.remainder());
+        places.extend(groups.map(place));
     }
     if any_slots {
-        places.extend(rest.chunks_exact(needed).map(place));
+        places.extend(leftover.chunks_exact(needed).map(place));
     }
     places
 }
@@ -194,12 +205,12 @@ pub(crate) fn members_in_memory(spec: &Spec, bytes: u64) -> usize {
     let members = spec
         .resources
         .memory
-        .and_then(|each| bytes.checked_div(each));
+        .and_then(|bytes_per_member| bytes.checked_div(bytes_per_member));
     members.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX))
 }
 
 /// How many members fit into `percent` of a GPU. Unlimited if the spec does not share GPUs.
-fn members_in_share(spec: &Spec, percent: u64) -> usize {
+fn members_in_gpu_share(spec: &Spec, percent: u64) -> usize {
     if shares_gpu(spec) {
         (percent / u64::from(spec.resources.gpu_percent())) as usize
     } else {
@@ -213,7 +224,7 @@ fn shares_gpu(spec: &Spec) -> bool {
 
 /// The number of slots for a fraction of a GPU that has `slots` slots. A fraction in hundredths is
 /// rounded down, so that fractions that fit on a GPU together always find slots.
-fn part_of(spec: &Spec, slots: usize) -> usize {
+fn slots_for_gpu_fraction(spec: &Spec, slots: usize) -> usize {
     let resources = &spec.resources;
     if resources.gpu_in_percent {
         (resources.gpu_percent() as usize * slots / 100).max(1)
@@ -233,19 +244,19 @@ fn slots_of_device(devices: &[impl AsRef<str>], first: usize) -> Unit {
 /// Whether a spec asks for this device, either by name or by type (CPU or GPU).
 pub(crate) fn is_wanted(spec: &Spec, device: &str) -> bool {
     let gpu = spec.resources.gpu;
-    // Programs cannot use GPUs that only the tensor library has found. A process that has a MIG
-    // slice sees no other GPU.
+    // A `gpu:` device was found only by burn, the library of the built-in models, so programs
+    // cannot use it. A process that has a MIG slice sees no other GPU.
     if (device.starts_with("gpu:") && spec.program.is_some()) || (gpu > 1.0 && is_mig_slice(device))
     {
         return false;
     }
 
-    let is_named = match spec.train.device {
+    let matches_device_setting = match spec.train.device {
         DeviceSpec::Cuda(n) => device == format!("cuda:{n}"),
         DeviceSpec::Gpu(Some(n)) => device.split_once(':').map(|(_, n)| n) == Some(&n.to_string()),
         _ => true,
     };
-    is_named && (device == CPU) == (gpu == 0.0)
+    matches_device_setting && (device == CPU) == (gpu == 0.0)
 }
 
 /// Number of adjacent slots that a member needs on a worker if the member starts at the slot
@@ -264,16 +275,19 @@ pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> O
     }
 
     if gpu == 0.0 {
-        let wanted = usize::from(spec.resources.slots.max(1));
-        let next = devices[first..].iter().take(wanted);
-        let is_enough = next.filter(|device| device.as_ref() == CPU).count() == wanted;
-        return is_enough.then_some(wanted);
+        let requested = usize::from(spec.resources.slots.max(1));
+        let cpu_slots = devices[first..]
+            .iter()
+            .take(requested)
+            .filter(|device| device.as_ref() == CPU)
+            .count();
+        return (cpu_slots == requested).then_some(requested);
     }
 
     let start = devices.iter().position(|other| other.as_ref() == device)?;
     if gpu < 1.0 {
         let slots = slots_of_device(devices, start);
-        let count = part_of(spec, slots.len());
+        let count = slots_for_gpu_fraction(spec, slots.len());
         return (first + count <= slots.end).then_some(count);
     }
 
@@ -281,24 +295,27 @@ pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> O
     for _ in 0..gpu as usize {
         let device = devices.get(end)?.as_ref();
         let fits = device != CPU && (gpu == 1.0 || !is_mig_slice(device));
-        end = fits.then(|| slots_of_device(devices, end).end)?;
+        if !fits {
+            return None;
+        }
+        end = slots_of_device(devices, end).end;
     }
     (first == start).then_some(end - first)
 }
 
 /// Whether a place has exactly the slots that a member needs.
 pub fn is_place_for(spec: &Spec, worker: &WorkerInfo, place: &Place) -> bool {
-    let has = |slot: usize| place.slots.contains(&Slot(slot as u16));
-    let is_part = |kind: &Kind<'_>| {
-        let units = kind
+    let has_slot = |slot: usize| place.slots.contains(&Slot(slot as u16));
+    let matches_place = |unit_set: &UnitSet<'_>| {
+        let units = unit_set
             .units
             .iter()
-            .filter(|unit| (unit.start..unit.end).all(has));
+            .filter(|unit| (unit.start..unit.end).all(has_slot));
         let (count, slots) = units.fold((0, 0), |(n, slots), unit| (n + 1, slots + unit.len()));
-        count == kind.needed && slots == place.slots.len()
+        count == unit_set.needed && slots == place.slots.len()
     };
-    let kinds = kinds(spec, &worker.labels, &worker.slots, false);
-    kinds.is_ok_and(|kinds| kinds.iter().any(is_part))
+    let unit_sets = unit_sets(spec, &worker.labels, &worker.slots, false);
+    unit_sets.is_ok_and(|unit_sets| unit_sets.iter().any(matches_place))
 }
 
 /// Names the device or slots that a member needs.

@@ -11,7 +11,7 @@ use crate::model::worker::WorkerInfo;
 use crate::numerics;
 use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec, parse_bytes};
 
-/// The labels of a GPU begin with this prefix, followed by the GPU's name in the fleet.
+/// The labels of a GPU begin with this prefix, followed by the GPU's device name, such as `cuda:0`.
 const PREFIX: &str = "device.";
 
 /// The label with the models of all GPUs of a worker.
@@ -36,13 +36,13 @@ impl GpuSupport {
     pub fn labels(&self, device: &str) -> impl Iterator<Item = (String, String)> {
         let bf16 = self.has_bf16.then(|| "yes".to_owned());
         let values = [self.numerics.clone(), bf16, self.problem.clone()];
-        let labels = keys(device).into_iter().zip(values);
+        let labels = label_keys(device).into_iter().zip(values);
         labels.filter_map(|(key, value)| Some((key, value?)))
     }
 
     /// Reads what [`GpuSupport::labels`] has written.
     pub fn from_labels(labels: &BTreeMap<String, String>, device: &str) -> GpuSupport {
-        let [numerics, bf16, problem] = keys(device).map(|key| labels.get(&key).cloned());
+        let [numerics, bf16, problem] = label_keys(device).map(|key| labels.get(&key).cloned());
         GpuSupport {
             numerics,
             has_bf16: bf16.is_some(),
@@ -51,7 +51,7 @@ impl GpuSupport {
     }
 }
 
-fn keys(device: &str) -> [String; 3] {
+fn label_keys(device: &str) -> [String; 3] {
     ["numerics", "bf16", "problem"].map(|key| format!("{PREFIX}{device}.{key}"))
 }
 
@@ -66,11 +66,12 @@ pub fn describe_gpu(
     model.into_iter().chain(memory)
 }
 
-/// The model of a GPU. Workers of earlier releases report only one label for the models of all
-/// their GPUs, and that label then counts as one model.
+/// The model of a GPU. Workers of earlier releases report the models of all their GPUs in one
+/// label. The whole value of that label then counts as the model.
 pub(crate) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {
-    let own = labels.get(&format!("{PREFIX}{device}.model"));
-    own.or(labels.get(GPU_MODEL))
+    let device_label = labels.get(&format!("{PREFIX}{device}.model"));
+    device_label
+        .or(labels.get(GPU_MODEL))
         .map_or("unknown", String::as_str)
 }
 
@@ -81,10 +82,10 @@ fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
         return bytes.parse().ok();
     }
     let sizes = labels.get(GPU_MEMORY)?.split(',');
-    let least = sizes
+    let smallest = sizes
         .map(|size| parse_bytes(&size.replace(' ', "")))
         .min()??;
-    u64::try_from(least).ok()
+    u64::try_from(smallest).ok()
 }
 
 /// The memory of the smallest GPU that a built-in model can get from a worker. Takes the same
@@ -115,14 +116,14 @@ pub fn is_mig_slice(device: &str) -> bool {
 
 /// The numerics class of an attempt whose first slot on a worker is `slot`.
 pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
-    let slot = worker
-        .slots
-        .get(usize::from(slot.0))
-        .filter(|_| trains_on_gpu(spec));
-    match slot.and_then(|slot| GpuSupport::from_labels(&worker.labels, &slot.device).numerics) {
-        Some(gpu) => numerics::on_gpu(&worker.numerics, &gpu),
-        None => worker.numerics.clone(),
+    let slot = worker.slots.get(usize::from(slot.0));
+    if trains_on_gpu(spec)
+        && let Some(slot) = slot
+        && let Some(gpu) = GpuSupport::from_labels(&worker.labels, &slot.device).numerics
+    {
+        return numerics::on_gpu(&worker.numerics, &gpu);
     }
+    worker.numerics.clone()
 }
 
 /// Checks that a device has enough memory for a spec, and that the spec's model can train on the
@@ -132,11 +133,9 @@ pub(crate) fn check(
     labels: &BTreeMap<String, String>,
     device: &str,
 ) -> Result<(), Unschedulable> {
-    if let Some(bytes) = spec
-        .resources
-        .gpu_memory
-        .filter(|_| spec.resources.gpu > 0.0)
-        && memory(labels, device).is_none_or(|has| has < bytes)
+    if spec.resources.gpu > 0.0
+        && let Some(bytes) = spec.resources.gpu_memory
+        && memory(labels, device).is_none_or(|available| available < bytes)
     {
         let gpus = spec.resources.gpu.ceil() as u16;
         return Err(Unschedulable::NoGpuWithMemory { gpus, bytes });

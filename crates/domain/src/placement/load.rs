@@ -12,7 +12,7 @@ use crate::spec::Spec;
 pub const QUEUE_PER_SLOT: usize = 2;
 
 /// The slots, GPU shares and memory that attempts and reservations take. The load may exceed the
-/// capacity, since busy slots can be reserved.
+/// capacity, since a waiting trial can reserve slots that are still busy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// The number of attempts on each slot. An attempt that has its slots exclusively counts as a
@@ -36,13 +36,13 @@ impl Load {
             1
         };
         for slot in place.slot_ids() {
-            raise(&mut self.attempts, slot, attempts);
+            increase(&mut self.attempts, slot, attempts);
         }
         if let percent @ 1..100 = spec.resources.gpu_percent() {
-            raise(&mut self.gpu_percent, place.first(), percent.into());
+            increase(&mut self.gpu_percent, place.first(), percent.into());
         }
         if let Some(bytes) = spec.resources.memory {
-            raise(&mut self.memory_bytes, place.worker, bytes);
+            increase(&mut self.memory_bytes, place.worker, bytes);
         }
     }
 
@@ -55,14 +55,14 @@ impl Load {
 
     /// Subtracts the load `part` from this load.
     pub fn subtract(&mut self, part: &Load) {
-        lower(&mut self.attempts, &part.attempts);
-        lower(&mut self.gpu_percent, &part.gpu_percent);
-        lower(&mut self.memory_bytes, &part.memory_bytes);
+        decrease(&mut self.attempts, &part.attempts);
+        decrease(&mut self.gpu_percent, &part.gpu_percent);
+        decrease(&mut self.memory_bytes, &part.memory_bytes);
     }
 
     /// Prevents any attempt from starting or queueing on a slot.
     pub fn block(&mut self, slot: SlotId) {
-        raise(&mut self.attempts, slot, QUEUE_PER_SLOT as u64);
+        increase(&mut self.attempts, slot, QUEUE_PER_SLOT as u64);
     }
 
     pub fn attempts(&self, slot: SlotId) -> usize {
@@ -87,14 +87,16 @@ impl Load {
     #[must_use]
     pub fn of_worker(&self, worker: WorkerId) -> Load {
         let [first, last] = [Slot(0), Slot(u16::MAX)].map(|slot| SlotId { worker, slot });
-        let part = |all: &BTreeMap<SlotId, u64>| -> BTreeMap<SlotId, u64> {
-            let own = all.range(first..=last);
-            own.map(|(slot, amount)| (*slot, *amount)).collect()
+        let on_worker = |amounts: &BTreeMap<SlotId, u64>| -> BTreeMap<SlotId, u64> {
+            amounts
+                .range(first..=last)
+                .map(|(slot, amount)| (*slot, *amount))
+                .collect()
         };
         let memory = self.memory_bytes.get(&worker);
         Load {
-            attempts: part(&self.attempts),
-            gpu_percent: part(&self.gpu_percent),
+            attempts: on_worker(&self.attempts),
+            gpu_percent: on_worker(&self.gpu_percent),
             memory_bytes: memory.map(|bytes| (worker, *bytes)).into_iter().collect(),
         }
     }
@@ -115,17 +117,17 @@ pub(super) fn slot_id(worker: &WorkerInfo, slot: usize) -> SlotId {
     }
 }
 
-fn raise<K: Ord>(all: &mut BTreeMap<K, u64>, key: K, by: u64) {
-    let amount = all.entry(key).or_insert(0);
+fn increase<K: Ord>(amounts: &mut BTreeMap<K, u64>, key: K, by: u64) {
+    let amount = amounts.entry(key).or_insert(0);
     *amount = amount.saturating_add(by);
 }
 
-fn lower<K: Ord>(all: &mut BTreeMap<K, u64>, part: &BTreeMap<K, u64>) {
+fn decrease<K: Ord>(amounts: &mut BTreeMap<K, u64>, part: &BTreeMap<K, u64>) {
     for (key, by) in part {
-        match all.get_mut(key) {
+        match amounts.get_mut(key) {
             Some(amount) if *amount > *by => *amount -= by,
             _ => {
-                all.remove(key);
+                amounts.remove(key);
             }
         }
     }

@@ -9,15 +9,16 @@ use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Platform, Precision, Spec};
 /// Specs with equal requirements can use the same slots, and have the same claim to those slots. So
 /// if one spec finds no slot, the other specs find none either.
 ///
-/// Everything that a function of this module reads from a spec must be a field here.
+/// Everything that a function in `placement` reads from a spec must be a field here.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourceRequirements {
     priority: i16,
     preempts: bool,
     is_server: bool,
-    /// The minimum and the maximum number of workers.
-    workers: (u16, u16),
+    workers_min: u16,
+    workers_max: u16,
     slots: u16,
+    /// `resources.gpu` as the bits of its `f64`, which has no total order.
     gpu_bits: u64,
     gpu_percent: u32,
     gpu_memory: Option<u64>,
@@ -51,7 +52,8 @@ impl ResourceRequirements {
             priority: resources.priority,
             preempts: resources.preempt,
             is_server: spec.is_server(),
-            workers: (resources.min_workers(), resources.workers),
+            workers_min: resources.min_workers(),
+            workers_max: resources.workers,
             slots: resources.slots,
             gpu_bits: resources.gpu.to_bits(),
             gpu_percent: resources.gpu_percent(),

@@ -14,12 +14,12 @@ use crate::model::checkpoint::decide_retention;
 use crate::spec::Spec;
 
 /// A group of checkpoints of which either all or none meet the requirements. So only the best
-/// checkpoint of a group can win.
+/// checkpoint of a group can become the best one that meets them.
 #[derive(Clone, Debug, PartialEq)]
 enum Group {
     Feasible,
     Infeasible,
-    /// A metric has not been reported yet. All such evaluations get the result of the first
+    /// A required metric has not been reported yet. These evaluations will be judged like the first
     /// evaluation that has the metric.
     Early,
     /// A metric is missing in this attempt, but an earlier attempt may have reported it. The map
@@ -62,7 +62,8 @@ impl QueueRetention {
     /// `sweep` is the sweep's spec, which includes the search.
     pub fn new(sweep: &Spec, order: &StartOrder) -> QueueRetention {
         let require = sweep.search.as_ref().map(|search| search.require.clone());
-        // See `cluster/attempt/fallback.rs`.
+        // If such a program cannot load its newest checkpoint, it falls back to the one before, so
+        // two are kept. See `cluster/attempt/fallback.rs`.
         let needs_fallback = sweep
             .program
             .iter()
@@ -88,8 +89,10 @@ impl QueueRetention {
             return;
         }
 
-        let named = metrics.iter().filter(|one| names.contains(one.0.as_str()));
-        self.metrics.extend(named.cloned());
+        let required = metrics
+            .iter()
+            .filter(|(name, _)| names.contains(name.as_str()));
+        self.metrics.extend(required.cloned());
 
         let last = self.groups.values().next_back();
         let is_early = last.is_none_or(|last| *last == Group::Early);
@@ -97,8 +100,8 @@ impl QueueRetention {
             Feasibility::Feasible => Group::Feasible,
             Feasibility::Infeasible(_) => Group::Infeasible,
             Feasibility::Unknown(_) if self.is_first_attempt && is_early => Group::Early,
-            // After the first checked evaluation, an evaluation with an unknown result may win like
-            // a feasible evaluation.
+            // Once an earlier evaluation could be judged, the coordinator treats one that cannot be
+            // judged like a feasible one.
             Feasibility::Unknown(_) if self.is_first_attempt => Group::Feasible,
             Feasibility::Unknown(_) => Group::Incomplete(self.metrics.clone()),
         };
@@ -109,17 +112,20 @@ impl QueueRetention {
     /// the checkpoints that need not be uploaded.
     pub fn superseded(&self, waiting: &[(u64, Option<f64>)]) -> Vec<u64> {
         let order = |a, b| self.goal.order(a, b);
-        let evaluated = waiting.iter().filter_map(|one| Some((one.0, one.1?)));
-        let mut ranked: Vec<(u64, f64)> = evaluated.collect();
-        ranked.sort_by(|a, b| order(a.1, b.1).then(a.0.cmp(&b.0)));
+        let mut ranked: Vec<(u64, f64)> = waiting
+            .iter()
+            .filter_map(|&(step, value)| Some((step, value?)))
+            .collect();
+        ranked.sort_by(|(step_a, a), (step_b, b)| order(*a, *b).then(step_a.cmp(step_b)));
 
-        // `None` is the group of the checkpoints that have the value of another step.
-        let mut seen = vec![Some(&Group::Infeasible)];
+        // Pins the best checkpoint of each group. Infeasible checkpoints cannot win, so their group
+        // counts as done. A checkpoint whose value is from another step has the group `None`.
+        let mut done_groups = vec![Some(&Group::Infeasible)];
         let mut pinned = Vec::new();
         for (step, _) in ranked {
             let group = self.groups.get(&step);
-            if self.keep_best > 0 && !seen.contains(&group) {
-                seen.push(group);
+            if self.keep_best > 0 && !done_groups.contains(&group) {
+                done_groups.push(group);
                 pinned.push(step);
             }
         }

@@ -88,9 +88,9 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         self.current.is_none() && self.waiting.is_empty()
     }
 
-    /// Queues a checkpoint. Returns the waiting checkpoints that retention would delete as soon as
-    /// the new checkpoint is published. The returned checkpoints are skipped, so that the queue
-    /// does not grow if training is faster than uploads.
+    /// Queues a checkpoint. Removes and returns the waiting checkpoints that are now superseded:
+    /// retention would delete them as soon as the new one is published. Skipping them keeps the
+    /// queue short if training is faster than uploads.
     pub fn add(&mut self, saved: T) -> VecDeque<T> {
         self.waiting.push_back(saved);
         let step_and_value = |saved: &T| {
@@ -99,11 +99,11 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         };
         let waiting: Vec<_> = self.waiting.iter().map(step_and_value).collect();
         let superseded = self.retention.superseded(&waiting);
-        let (skipped, kept) = self
+        let (skipped, remaining) = self
             .waiting
             .drain(..)
             .partition(|saved| superseded.contains(&saved.step()));
-        self.waiting = kept;
+        self.waiting = remaining;
         skipped
     }
 
@@ -111,7 +111,10 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
     /// value, if the checkpoint must be reported again.
     pub fn add_value(&mut self, step: u64, value: f64) -> Option<Checkpoint> {
         self.late_values.insert(step, value);
-        let checkpoint = self.published.iter_mut().find(|one| one.step == step)?;
+        let checkpoint = self
+            .published
+            .iter_mut()
+            .find(|checkpoint| checkpoint.step == step)?;
         checkpoint.value.get_or_insert(value);
         Some(checkpoint.clone())
     }
@@ -136,10 +139,15 @@ impl<T: SavedCheckpoint> CheckpointUploads<T> {
         Some(checkpoint)
     }
 
-    /// Records that the current upload has failed permanently. If no newer checkpoint is waiting,
-    /// returns the failed checkpoint, and `end` no longer counts as a success.
+    /// Records that the current upload has failed permanently. That only matters if no newer
+    /// checkpoint is waiting. Then the failed checkpoint is returned, and a successful `end` of the
+    /// attempt is changed into a failure.
     pub fn fail(&mut self, error: &str, end: &mut Option<AttemptEnd>) -> Option<T> {
-        let newest = self.current.take().filter(|_| self.waiting.is_empty())?;
+        let newest = self.current.take()?;
+        if !self.waiting.is_empty() {
+            return None;
+        }
+
         if end.as_ref().is_some_and(AttemptEnd::needs_checkpoint) {
             *end = Some(failed(Failure::Io, error));
         }

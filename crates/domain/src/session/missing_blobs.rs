@@ -1,8 +1,8 @@
 //! What a worker does if the coordinator lacks blobs of a reported checkpoint.
 //!
-//! An upload skips a blob that is already stored, but the blob's last reference may be removed
-//! before the new checkpoint is applied. The worker then uploads the blob again. The worker reports
-//! no new event, because the outbox resends the checkpoint's event until it is acknowledged.
+//! An upload skips a blob that is already stored. But the fleet may delete that blob before the new
+//! checkpoint is applied, if nothing else refers to it. The worker then uploads the blob again. It
+//! needs no new event, because the outbox resends the checkpoint's event until it is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,10 +60,12 @@ impl MissingBlobs {
 impl Session {
     /// Uploaded checkpoints that are not acknowledged yet.
     pub fn unacknowledged_checkpoints(&self) -> impl Iterator<Item = (AttemptId, &Checkpoint)> {
-        self.outbox.others().filter_map(|event| match event {
-            WorkerEvent::Checkpointed { id, checkpoint } => Some((*id, checkpoint.as_ref())),
-            _ => None,
-        })
+        self.outbox
+            .non_evaluations()
+            .filter_map(|event| match event {
+                WorkerEvent::Checkpointed { id, checkpoint } => Some((*id, checkpoint.as_ref())),
+                _ => None,
+            })
     }
 
     /// Uploads blobs again from the oldest unacknowledged checkpoint that contains all of `chunks`.
@@ -95,32 +97,33 @@ impl Session {
         Some(action)
     }
 
-    /// Handles the end of a repeated upload. Replaces the event of a lost checkpoint with a
-    /// warning, because later events would otherwise wait forever. The attempt fails only if it
-    /// ends without a newer checkpoint.
+    /// Handles the end of a repeated upload. If the checkpoint is lost, its event can never be
+    /// accepted, and later events would wait behind it forever. So that event is replaced with a
+    /// warning. The attempt fails only if it ends without a newer checkpoint.
     pub(super) fn uploaded_again(&mut self, id: AttemptId, lost_step: Option<u64>) {
         self.missing_blobs.uploading.remove(&id);
-        let has_ended_well = self.outbox.others().any(|event| {
-            matches!(event, WorkerEvent::Ended { id: other, end } if *other == id && end.needs_checkpoint())
+        let has_reported_success = self.outbox.non_evaluations().any(|event| {
+            matches!(event, WorkerEvent::Ended { id: attempt, end } if *attempt == id && end.needs_checkpoint())
         });
         let Some(newest) = self.missing_blobs.newest.get_mut(&id) else {
             return;
         };
 
-        self.outbox.change_others(|event| {
+        self.outbox.change_non_evaluations(|event| {
             let WorkerEvent::Checkpointed {
-                id: other,
+                id: attempt,
                 checkpoint,
             } = event
             else {
                 return;
             };
-            if *other != id || Some(checkpoint.step) != lost_step {
+            if *attempt != id || Some(checkpoint.step) != lost_step {
                 return;
             }
             newest.is_lost |= checkpoint.step == newest.step;
-            // The attempt's end may already be in flight, so the failure must precede that end.
-            *event = if newest.is_lost && has_ended_well {
+            // The successful end may already be in flight, and cannot be changed. So the failure
+            // takes the place of this earlier event, and is applied first.
+            *event = if newest.is_lost && has_reported_success {
                 ended(id, end_without_checkpoint())
             } else {
                 WorkerEvent::Warned {
@@ -196,7 +199,7 @@ mod tests {
             }
             let first_end = session
                 .outbox
-                .others()
+                .non_evaluations()
                 .find(|event| matches!(event, WorkerEvent::Ended { .. }));
             assert_eq!(first_end, Some(&ended(ID, expected.clone())));
             assert!(

@@ -1,7 +1,8 @@
 //! The events of a worker that the leader has not acknowledged.
 //!
-//! A program may report a million evaluations at once. So only a window of evaluations is in
-//! flight, and no per-event operation scans all events.
+//! A program may report a million evaluations at once. So the number of evaluations in flight is
+//! limited, and no per-event operation scans all events. The events in flight (sent, but not
+//! acknowledged) are called the window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +13,17 @@ use crate::messages::order::WorkerEvent;
 /// coordinator's queue for a worker holds 1,024 entries.
 const WINDOW: usize = 512;
 
-pub(super) type Numbered = (u64, WorkerEvent);
+pub(super) type NumberedEvent = (u64, WorkerEvent);
 
 #[derive(Clone, Debug)]
 pub(super) struct Outbox {
     /// The events, by sequence number.
     events: BTreeMap<u64, WorkerEvent>,
     /// The sequence numbers of the events that are not evaluations.
-    others: BTreeSet<u64>,
-    /// When each event in the window was last sent, and how many of these events are evaluations.
+    non_evaluations: BTreeSet<u64>,
+    /// When each event in the window was last sent.
     sent: BTreeMap<u64, Now>,
+    /// The number of evaluations in the window.
     sent_evaluations: usize,
     /// The events from this sequence number on wait for space in the window.
     first_waiting: u64,
@@ -29,10 +31,10 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub fn new(events: Vec<Numbered>, next_sequence: u64) -> Outbox {
-        let others = events.iter().filter(|(_, event)| !is_evaluation(event));
+    pub fn new(events: Vec<NumberedEvent>, next_sequence: u64) -> Outbox {
+        let non_evaluations = events.iter().filter(|(_, event)| !is_evaluation(event));
         Outbox {
-            others: others.map(|(sequence, _)| *sequence).collect(),
+            non_evaluations: non_evaluations.map(|(sequence, _)| *sequence).collect(),
             events: events.into_iter().collect(),
             sent: BTreeMap::new(),
             sent_evaluations: 0,
@@ -46,21 +48,24 @@ impl Outbox {
     }
 
     /// The events that are not evaluations.
-    pub fn others(&self) -> impl Iterator<Item = &WorkerEvent> {
-        self.others.iter().map(|sequence| &self.events[sequence])
+    pub fn non_evaluations(&self) -> impl Iterator<Item = &WorkerEvent> {
+        self.non_evaluations
+            .iter()
+            .map(|sequence| &self.events[sequence])
     }
 
     /// Calls `change` on each event that is not an evaluation. `change` must not turn an event into
     /// an evaluation.
-    pub fn change_others(&mut self, mut change: impl FnMut(&mut WorkerEvent)) {
-        for sequence in &self.others {
+    pub fn change_non_evaluations(&mut self, mut change: impl FnMut(&mut WorkerEvent)) {
+        for sequence in &self.non_evaluations {
             self.events.entry(*sequence).and_modify(&mut change);
         }
     }
 
     pub fn add(&mut self, event: WorkerEvent) {
-        self.others
-            .extend((!is_evaluation(&event)).then_some(self.next_sequence));
+        if !is_evaluation(&event) {
+            self.non_evaluations.insert(self.next_sequence);
+        }
         self.events.insert(self.next_sequence, event);
         self.next_sequence += 1;
     }
@@ -68,13 +73,15 @@ impl Outbox {
     pub fn acknowledge(&mut self, sequence: u64) {
         self.events.remove(&sequence);
         let was_sent = self.sent.remove(&sequence).is_some();
-        let is_other = self.others.remove(&sequence);
-        self.sent_evaluations -= usize::from(was_sent && !is_other);
+        let is_evaluation = !self.non_evaluations.remove(&sequence);
+        if was_sent && is_evaluation {
+            self.sent_evaluations -= 1;
+        }
     }
 
     /// Moves waiting events into the window, and returns them. Only evaluations count against the
     /// window's size, because the leader may postpone other events for a long time.
-    pub fn release(&mut self, now: Now) -> Vec<Numbered> {
+    pub fn release(&mut self, now: Now) -> Vec<NumberedEvent> {
         let mut released = Vec::new();
         for (sequence, event) in self.events.range(self.first_waiting..) {
             if self.sent_evaluations == WINDOW {
@@ -90,18 +97,17 @@ impl Outbox {
 
     /// The events to send now: events in the window that were sent at least `age_ms` ago, and
     /// events that enter the window now.
-    pub fn due(&mut self, now: Now, age_ms: u64) -> Vec<Numbered> {
-        let mut due = Vec::new();
-        for (sequence, sent) in self
-            .sent
-            .iter_mut()
-            .filter(|(_, sent)| now.since(**sent) >= age_ms)
-        {
-            *sent = now;
-            due.push((*sequence, self.events[sequence].clone()));
+    pub fn take_due(&mut self, now: Now, age_ms: u64) -> Vec<NumberedEvent> {
+        let mut to_send = Vec::new();
+        for (sequence, sent_at) in &mut self.sent {
+            if now.since(*sent_at) >= age_ms {
+                *sent_at = now;
+                to_send.push((*sequence, self.events[sequence].clone()));
+            }
         }
-        due.extend(self.release(now));
-        due
+
+        to_send.extend(self.release(now));
+        to_send
     }
 }
 
@@ -148,7 +154,7 @@ mod tests {
 
         let mut sent = outbox.release(Now(0));
         assert_eq!(sent.len(), 1 + WINDOW);
-        assert_eq!(outbox.due(Now(9), 9), sent);
+        assert_eq!(outbox.take_due(Now(9), 9), sent);
         for sequence in 2..2_002 {
             outbox.acknowledge(sequence);
             outbox.acknowledge(sequence);
@@ -157,6 +163,6 @@ mod tests {
         }
 
         assert!(sent.iter().map(|(sequence, _)| *sequence).eq(1..2_002));
-        assert_eq!(outbox.due(Now(18), 9), sent[..1]);
+        assert_eq!(outbox.take_due(Now(18), 9), sent[..1]);
     }
 }

@@ -7,8 +7,8 @@ use super::{Outbox, RunningAttempt, Session};
 use crate::id::{AttemptId, Now, Slot};
 use crate::messages::order::WorkerEvent;
 
-/// The unacknowledged events of a session. This copy is valid only until the session sends another
-/// event, because that event's sequence number would be used twice.
+/// A copy of a session's unacknowledged events. It is valid only until that session sends another
+/// event: a process that continued from the copy would use that event's sequence number again.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UnsentEvents {
     events: Vec<(u64, WorkerEvent)>,
@@ -24,14 +24,16 @@ impl Session {
     pub fn unsent_events(&self) -> UnsentEvents {
         let events = self.outbox.events().iter();
         UnsentEvents {
-            events: events.map(|(at, one)| (*at, one.clone())).collect(),
+            events: events
+                .map(|(sequence, event)| (*sequence, event.clone()))
+                .collect(),
             next_sequence: self.outbox.next_sequence,
         }
     }
 
     /// Makes a new session continue an earlier session, and leave once everything is reported.
     /// `attempts` are the attempts whose ends have not been reported yet.
-    pub fn finish_earlier(
+    pub fn finish_earlier_session(
         &mut self,
         now: Now,
         mut unsent: UnsentEvents,

@@ -1,4 +1,4 @@
-//! The documents of artifacts.
+//! The documents of artifacts, the files attached to a trial.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +20,19 @@ pub struct ArtifactDocument {
     pub added: String,
 }
 
-/// The artifacts of a trial, ordered by name. The files of a manifest are left out unless
-/// `manifests` has that manifest.
+/// A file that an attempt has written. Several attempts may have written files of the same name.
+struct WrittenFile<'a> {
+    name: &'a str,
+    blob: BlobRef,
+    added: WallMs,
+    attempt: u32,
+    /// Whether the file arrived after its attempt was lost or replaced. Such a file is always
+    /// listed below `attempt-N/`.
+    is_late: bool,
+}
+
+/// The artifacts of a trial, ordered by name. Packed files are listed in a [`FileManifest`], which
+/// is not in the replicated state. They are left out unless `manifests` has their manifest.
 ///
 /// If several files share a name, the newest file keeps the name, and the older files are listed
 /// below `attempt-N/`.
@@ -34,15 +45,20 @@ pub fn artifacts_of(
         return Vec::new();
     };
 
-    // Each file with its time, the number of its attempt, and whether it is late.
-    let mut files: Vec<(WallMs, u32, bool, &str, BlobRef)> = Vec::new();
+    let mut files: Vec<WrittenFile<'_>> = Vec::new();
     for (name, Artifact { blob, added }) in cluster.library().artifacts(id).into_iter().flatten() {
         let writer = trial
             .history
             .iter()
             .rfind(|record| record.started <= *added);
         let attempt = writer.map_or(1, |record| record.attempt.without_member().0);
-        files.push((*added, attempt, false, name, *blob));
+        files.push(WrittenFile {
+            name,
+            blob: *blob,
+            added: *added,
+            attempt,
+            is_late: false,
+        });
     }
 
     for set in sweep.outputs(id.number) {
@@ -55,40 +71,43 @@ pub fn artifacts_of(
             .into_iter()
             .flat_map(|manifest| &manifest.files)
             .map(|file| (&file.name, file.content));
-        for (name, blob) in set
-            .files
-            .entries
-            .iter()
-            .map(|(name, blob)| (name, *blob))
-            .chain(packed)
-        {
-            files.push((
-                set.added,
-                set.attempt.without_member().0,
-                set.is_late,
+        let entries = set.files.entries.iter().map(|(name, blob)| (name, *blob));
+        for (name, blob) in entries.chain(packed) {
+            files.push(WrittenFile {
                 name,
                 blob,
-            ));
+                added: set.added,
+                attempt: set.attempt.without_member().0,
+                is_late: set.is_late,
+            });
         }
     }
 
     // Sort by attempt before time, since a clock may have been set back.
-    files.sort_by_key(|(added, attempt, ..)| (*attempt, *added));
-    let mut named: BTreeMap<String, (WallMs, BlobRef)> = BTreeMap::new();
-    for (added, attempt, is_late, name, blob) in files.into_iter().rev() {
+    files.sort_by_key(|file| (file.attempt, file.added));
+
+    let mut by_name: BTreeMap<String, (WallMs, BlobRef)> = BTreeMap::new();
+    for WrittenFile {
+        name,
+        blob,
+        added,
+        attempt,
+        is_late,
+    } in files.into_iter().rev()
+    {
         let below_attempt = |name: &str| format!("attempt-{attempt}/{name}");
         let mut name = if is_late {
             below_attempt(name)
         } else {
             name.to_owned()
         };
-        if is_file_and_folder(&named, &name) {
+        if has_path_conflict(&by_name, &name) {
             name = below_attempt(&name);
         }
-        while named.get(&name).is_some_and(|(_, newer)| *newer != blob) {
+        while by_name.get(&name).is_some_and(|(_, newer)| *newer != blob) {
             name = below_attempt(&name);
         }
-        named.entry(name).or_insert((added, blob));
+        by_name.entry(name).or_insert((added, blob));
     }
 
     let document = |(name, (added, blob)): (String, (WallMs, BlobRef))| ArtifactDocument {
@@ -97,16 +116,16 @@ pub fn artifacts_of(
         digest: blob.digest.hex(),
         added: time_text(added),
     };
-    named.into_iter().map(document).collect()
+    by_name.into_iter().map(document).collect()
 }
 
 /// Whether adding `name` would make one path both a file and a folder, so that the files could not
 /// be downloaded together.
-fn is_file_and_folder<T>(named: &BTreeMap<String, T>, name: &str) -> bool {
+fn has_path_conflict<T>(by_name: &BTreeMap<String, T>, name: &str) -> bool {
     // In ASCII, `0` directly follows `/`, so this range holds all names below `name/`.
-    let mut below = named.range(format!("{name}/")..format!("{name}0"));
-    let mut above = name.match_indices('/').map(|(end, _)| &name[..end]);
-    below.next().is_some() || above.any(|folder| named.contains_key(folder))
+    let mut descendants = by_name.range(format!("{name}/")..format!("{name}0"));
+    let mut ancestors = name.match_indices('/').map(|(end, _)| &name[..end]);
+    descendants.next().is_some() || ancestors.any(|folder| by_name.contains_key(folder))
 }
 
 /// The symbolic links among a trial's outputs. If several links share a name, the newest link wins.

@@ -25,14 +25,18 @@ pub struct AttemptDocument {
 impl AttemptDocument {
     /// The attempt's worker and GPUs, such as `node7 (cuda:0, cuda:1)`.
     pub fn place(&self) -> String {
-        let own = self.gpus.iter().filter(|gpu| gpu.worker == self.worker);
-        let devices: Vec<&str> = own.map(|gpu| gpu.device.as_str()).collect();
+        let devices: Vec<&str> = self
+            .gpus
+            .iter()
+            .filter(|gpu| gpu.worker == self.worker)
+            .map(|gpu| gpu.device.as_str())
+            .collect();
         match (devices.len(), self.gpus.len()) {
             (_, 0) => self.worker.clone(),
-            (here @ 1..=2, all) if here == all => {
+            (local @ 1..=2, total) if local == total => {
                 format!("{} ({})", self.worker, devices.join(", "))
             }
-            (_, all) => format!("{} ({all} GPUs)", self.worker),
+            (_, total) => format!("{} ({total} GPUs)", self.worker),
         }
     }
 }
@@ -42,18 +46,17 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
     let mut attempts = Vec::new();
     for (i, record) in trial.history.iter().enumerate() {
         let next = trial.history.get(i + 1);
-        let mut writers = trial
-            .checkpoints
-            .iter()
-            .map(|checkpoint| checkpoint.attempt);
         let has_progress = match next {
             Some(next) => next.from_step != record.from_step,
-            None => writers.any(|writer| writer == record.attempt.without_member()),
+            None => trial
+                .checkpoints
+                .iter()
+                .any(|checkpoint| checkpoint.attempt == record.attempt.without_member()),
         };
 
         let end = record.ended.as_ref().map(|(_, end)| match end {
-            // For example, the attempt only waited behind another attempt, and its trial then
-            // started on an idle slot.
+            // This happens, for example, if the attempt was only queued behind another attempt, and
+            // was taken back to start on an idle slot.
             AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),
             end => end.to_string(),
         });
@@ -75,11 +78,13 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
     attempts
 }
 
+/// The command line with which the trial's last attempt started.
 pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> {
     let spec = sweep.spec_of(trial);
     let last = trial.history.last()?;
     let mut program = spec.program.clone()?;
 
+    // The sweep's command may have been replaced since the attempt started.
     if let Some((_, command, groups)) = sweep
         .named
         .earlier_commands
@@ -95,7 +100,7 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
         || trial
             .checkpoints
             .iter()
-            .any(|saved| saved.attempt.without_member() < last.attempt.without_member());
+            .any(|checkpoint| checkpoint.attempt.without_member() < last.attempt.without_member());
     Some(crate::model::arguments::command_of(
         &program,
         &spec,

@@ -24,11 +24,12 @@ pub struct DatasetDocument {
     pub bytes: u64,
     pub source: String,
     pub columns: Vec<serde_json::Value>,
-    /// The label column in the newest sweep that uses this version, and its number of classes.
+    /// The label column in the newest sweep that uses this version.
     pub label: Option<String>,
+    /// The number of classes of `label`, if that sweep classifies.
     pub classes: Option<u64>,
-    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above then count
-    /// the version's blobs.
+    /// Set if the version holds files as they are, instead of rows. `files` and `bytes` above then
+    /// count the version's blobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree: Option<TreeDocument>,
 }
@@ -49,12 +50,21 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
     let manifest: DatasetManifest = cluster.library().version(version)?;
     // A dataset version has no label column of its own. The label comes from the newest sweep that
     // uses the version.
-    let user = cluster
+    let newest_sweep = cluster
         .sweeps()
         .rev()
         .find(|sweep| sweep.dataset == Some(manifest.version));
-    let is_classified = user.is_some_and(|sweep| sweep.spec.task == Some(Task::Classification));
-    let label = user.and_then(|sweep| sweep.spec.data.as_ref()?.label.clone());
+    let is_classification =
+        newest_sweep.is_some_and(|sweep| sweep.spec.task == Some(Task::Classification));
+    let label = newest_sweep.and_then(|sweep| sweep.spec.data.as_ref()?.label.clone());
+    let classes = match &label {
+        Some(label) if is_classification => manifest
+            .columns
+            .iter()
+            .find(|column| column.name == *label)
+            .and_then(|column| column.distinct),
+        _ => None,
+    };
 
     Some(DatasetDocument {
         name: name.to_owned(),
@@ -64,7 +74,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         updated: cluster.library().updated(name).map(super::time_text),
         rows: manifest.rows,
         files: manifest.files.len() as u64,
-        bytes: manifest.files.iter().map(|f| f.blob.bytes).sum(),
+        bytes: manifest.files.iter().map(|file| file.blob.bytes).sum(),
         source: cluster
             .library()
             .source(name, version)
@@ -72,12 +82,9 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         columns: manifest
             .columns
             .iter()
-            .filter_map(|c| serde_json::to_value(c).ok())
+            .filter_map(|column| serde_json::to_value(column).ok())
             .collect(),
-        classes: label.as_ref().and_then(|label| {
-            let column = manifest.columns.iter().find(|c| c.name == *label)?;
-            column.distinct.filter(|_| is_classified)
-        }),
+        classes,
         label,
         tree: manifest.tree.map(|tree| TreeDocument {
             files: tree.files,

@@ -41,8 +41,7 @@ pub struct WorkerDocument {
     /// The work that draining the worker would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedDocument>,
-    /// The names of the coordinator's [`Capabilities`] that the worker has not announced in its
-    /// greeting, because the worker is older.
+    /// The [`Capabilities`] that the coordinator knows and this older worker lacks, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
@@ -64,11 +63,12 @@ pub struct FleetDocument {
     /// Workers that were lost recently, and have not come back.
     #[serde(default)]
     pub lost: Vec<WorkerDocument>,
-    /// Workers that were lost or have left. Trials wait for these workers instead of being refused.
+    /// Workers that were lost or have left. A sweep that only these workers can run waits for
+    /// them, instead of being refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<WorkerDocument>,
-    /// Other unreachable workers, which will be cordoned when they return. `None` from coordinators
-    /// that cannot cordon workers.
+    /// Cordoned workers that are neither connected nor in `lost`. The cordon applies again when
+    /// they return. `None` from coordinators that cannot cordon workers.
     #[serde(default)]
     pub closed: Option<Vec<WorkerDocument>>,
     /// Problems that may keep workers from joining, each with its remedy.
@@ -89,55 +89,74 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         by_worker.entry(hold.worker).or_default().push(hold);
     }
 
-    let row = |w: &WorkerState| {
-        let holds = by_worker.get(&w.id()).map_or(&[][..], Vec::as_slice);
-        let contact = leader.and_then(|leader| leader.contact(w.id()));
-        let status = contact.filter(|c| c.answers()).map(|c| &c.status);
-        let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
-        let silence = leader.and_then(|leader| leader.why_silent(cluster, w.id()));
+    cluster
+        .workers()
+        .map(|worker| {
+            let holds = by_worker.get(&worker.id()).map_or(&[][..], Vec::as_slice);
+            worker_document(cluster, leader, worker, holds)
+        })
+        .collect()
+}
 
-        let whole = holds.iter().filter(|hold| match hold.kind {
-            HoldKind::Avoided | HoldKind::NoDriver | HoldKind::NoEngine => false,
-            // Without a current status, the worker's last report may be outdated.
-            HoldKind::Unhealthy | HoldKind::Checking if status.is_none() => false,
-            _ => hold.device.is_none(),
-        });
-        let (state, reason) = match whole.min_by_key(|hold| hold.kind) {
-            Some(hold) => (
-                hold.kind.name(),
-                silence.or(HoldDocument::of(cluster, hold).reason),
-            ),
-            None if silence.is_some() => ("unreachable", silence),
-            None if disk_full.is_some() => ("disk-full", disk_full),
-            None if status.is_some() => ("ready", None),
-            None => ("unreachable", None),
-        };
+fn worker_document(
+    cluster: &Cluster,
+    leader: Option<&Leader>,
+    worker: &WorkerState,
+    holds: &[Hold<'_>],
+) -> WorkerDocument {
+    let contact = leader.and_then(|leader| leader.contact(worker.id()));
+    let status = contact
+        .filter(|contact| contact.answers())
+        .map(|contact| &contact.status);
+    let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, worker.id()));
+    let silence = leader.and_then(|leader| leader.why_silent(cluster, worker.id()));
 
-        let running = w.attempts().filter_map(|(_, id)| {
+    let whole_worker_holds = holds.iter().filter(|hold| match hold.kind {
+        HoldKind::Avoided | HoldKind::NoDriver | HoldKind::NoEngine => false,
+        // Without a current status, the worker's last report may be outdated.
+        HoldKind::Unhealthy | HoldKind::Checking if status.is_none() => false,
+        _ => hold.device.is_none(),
+    });
+    let (state, reason) = match whole_worker_holds.min_by_key(|hold| hold.kind) {
+        Some(hold) => (
+            hold.kind.name(),
+            silence.or(HoldDocument::of(cluster, hold).reason),
+        ),
+        None if silence.is_some() => ("unreachable", silence),
+        None if disk_full.is_some() => ("disk-full", disk_full),
+        None if status.is_some() => ("ready", None),
+        None => ("unreachable", None),
+    };
+
+    let mut running: Vec<String> = worker
+        .attempts()
+        .filter_map(|(_, id)| {
             let sweep = cluster.sweep(id.trial.sweep)?;
             Some(sweep.label_of(id.trial.number))
-        });
-        let mut running: Vec<String> = running.collect();
-        running.dedup(); // an attempt may have several members here
+        })
+        .collect();
+    running.dedup(); // an attempt may have several members here
 
-        let capabilities = contact.and_then(|contact| contact.capabilities);
-        let is_lacking = |name: &&str| capabilities.is_some_and(|own| !own.has(name));
-        let lacks = Capabilities::ALL.names().filter(is_lacking);
+    let capabilities = contact.and_then(|contact| contact.capabilities);
+    let is_lacking = |name: &&str| capabilities.is_some_and(|announced| !announced.has(name));
+    let lacks = Capabilities::ALL.names().filter(is_lacking);
 
-        WorkerDocument {
-            used: crate::view::used_slots(cluster, w) as u32,
-            running,
-            set_aside: holds
-                .iter()
-                .map(|hold| HoldDocument::of(cluster, hold))
-                .collect(),
-            unsaved: unsaved(cluster, w, status.map_or(&[], |status| &status.uploading)),
-            lacks: lacks.map(str::to_owned).collect(),
-            gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
-            ..idle_worker(&w.info, state, reason)
-        }
-    };
-    cluster.workers().map(row).collect()
+    WorkerDocument {
+        used: crate::view::used_slots(cluster, worker) as u32,
+        running,
+        set_aside: holds
+            .iter()
+            .map(|hold| HoldDocument::of(cluster, hold))
+            .collect(),
+        unsaved: unsaved(
+            cluster,
+            worker,
+            status.map_or(&[], |status| &status.uploading),
+        ),
+        lacks: lacks.map(str::to_owned).collect(),
+        gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
+        ..without_attempts(&worker.info, state, reason)
+    }
 }
 
 /// The workers that were lost recently, oldest first.
@@ -145,23 +164,37 @@ pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
     let row = |lost: &LostWorker| WorkerDocument {
         lost: Some(time_text(lost.at)),
         set_aside: cordons_of(cluster, lost.info.worker),
-        ..idle_worker(&lost.info, "lost", Some(lost.loss.to_string()))
+        ..without_attempts(&lost.info, "lost", Some(lost.loss.to_string()))
     };
     leader.lost_workers(cluster).map(row).collect()
 }
 
-pub fn unreachable_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
-    let away = leader.unreachable_workers(cluster);
-    away.map(|info| idle_worker(info, "away", None)).collect()
+/// The workers that were lost or have left, for [`FleetDocument::away`].
+pub fn absent_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
+    leader
+        .absent_workers(cluster)
+        .map(|info| without_attempts(info, "away", None))
+        .collect()
 }
 
 /// The cordoned workers that are neither in the fleet nor among the lost workers. Only their names
 /// are known.
-pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
-    let is_lost = |id| leader.is_some_and(|l| l.lost_workers(cluster).any(|w| w.info.worker == id));
-    let is_away = |one: &&Cordon| cluster.worker(one.worker).is_none() && !is_lost(one.worker);
-    let away = cluster.cordons().iter().filter(is_away);
-    let names: BTreeMap<WorkerId, &String> = away.map(|one| (one.worker, &one.name)).collect();
+pub fn cordoned_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
+    let is_lost = |id| {
+        leader.is_some_and(|leader| {
+            leader
+                .lost_workers(cluster)
+                .any(|lost| lost.info.worker == id)
+        })
+    };
+    let is_absent =
+        |cordon: &&Cordon| cluster.worker(cordon.worker).is_none() && !is_lost(cordon.worker);
+    let names: BTreeMap<WorkerId, &String> = cluster
+        .cordons()
+        .iter()
+        .filter(is_absent)
+        .map(|cordon| (cordon.worker, &cordon.name))
+        .collect();
 
     let row = |(worker, name): (WorkerId, &String)| {
         let info = WorkerInfo {
@@ -175,19 +208,22 @@ pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerD
         };
         WorkerDocument {
             set_aside: cordons_of(cluster, worker),
-            ..idle_worker(&info, "away", None)
+            ..without_attempts(&info, "away", None)
         }
     };
     names.into_iter().map(row).collect()
 }
 
 fn cordons_of(cluster: &Cluster, worker: WorkerId) -> Vec<HoldDocument> {
-    let own = cluster.cordons().iter().filter(|one| one.worker == worker);
-    own.map(|one| HoldDocument::of(cluster, &one.hold()))
+    cluster
+        .cordons()
+        .iter()
+        .filter(|cordon| cordon.worker == worker)
+        .map(|cordon| HoldDocument::of(cluster, &cordon.hold()))
         .collect()
 }
 
-fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> WorkerDocument {
+fn without_attempts(info: &WorkerInfo, state: &str, reason: Option<String>) -> WorkerDocument {
     WorkerDocument {
         worker: info.name.clone(),
         id: info.worker.to_string(),
@@ -200,7 +236,7 @@ fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> Worker
         memory: info.memory,
         version: info.version.clone(),
         numerics: info.numerics.clone(),
-        devices: info.slots.iter().map(|s| s.device.clone()).collect(),
+        devices: info.slots.iter().map(|slot| slot.device.clone()).collect(),
         gpus: Vec::new(),
         lost: None,
         set_aside: Vec::new(),

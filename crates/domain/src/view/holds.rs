@@ -10,8 +10,8 @@ use crate::leader::{HoldDocument, Leader, holds};
 use crate::messages::order::Uploading;
 use crate::model::hold::{Hold, HoldKind};
 
-/// A running program that would lose its work since the time `since`, unless the program saves when
-/// it is told to stop.
+/// A running program with unsaved work. A drain would lose the work done after `since`, unless the
+/// program saves when it is told to stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsavedDocument {
     pub trial: String,
@@ -24,8 +24,8 @@ pub struct UnsavedDocument {
 /// the sweep.
 pub type HoldKey = (String, String, Option<String>, Option<String>);
 
-/// The holds that an operator should be told about. Holds for a check in progress or for a process
-/// that is ending are left out.
+/// The holds that an operator should be told about. Two kinds are left out: a pending health check,
+/// and the drain of a worker process that is merely shutting down.
 pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, HoldDocument> {
     let mut holds = holds(cluster, Some(leader));
     holds.retain(|hold| match hold.kind {
@@ -34,10 +34,14 @@ pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, Ho
         _ => true,
     });
     let entry = |hold: &Hold<'_>| {
-        let one = HoldDocument::of(cluster, hold);
-        let name = hold.name.to_owned();
-        let state = one.state.clone();
-        ((name, state, one.device.clone(), one.sweep.clone()), one)
+        let document = HoldDocument::of(cluster, hold);
+        let key = (
+            hold.name.to_owned(),
+            document.state.clone(),
+            document.device.clone(),
+            document.sweep.clone(),
+        );
+        (key, document)
     };
     holds.iter().map(entry).collect()
 }
@@ -50,29 +54,36 @@ pub(super) fn unsaved(
     worker: &WorkerState,
     uploading: &[Uploading],
 ) -> Vec<UnsavedDocument> {
-    let mut all: Vec<UnsavedDocument> = Vec::new();
+    let mut documents: Vec<UnsavedDocument> = Vec::new();
     for (id, sweep, place) in cluster.running_on(worker) {
         let is_program = sweep.spec.program.is_some() && !sweep.spec.is_server();
-        let has_ended = uploading.iter().any(|one| one.id.trial == id.trial);
-        let trial = cluster.current(id).filter(|_| is_program && !has_ended);
-        let Some((trial, record)) = trial.and_then(|one| Some((one, one.history.last()?))) else {
+        let has_ended = uploading.iter().any(|upload| upload.id.trial == id.trial);
+        if !is_program || has_ended {
+            continue;
+        }
+        let Some(trial) = cluster.current(id) else {
+            continue;
+        };
+        let Some(record) = trial.history.last() else {
             continue;
         };
 
         let devices = place.devices(&worker.info).into_iter().map(str::to_owned);
         let name = sweep.label_of(trial.number);
-        let saved = trial.last_checkpoint();
-        let since = saved.map_or(record.started, |saved| saved.written.max(record.started));
-        match all.iter_mut().find(|known| known.trial == name) {
-            Some(known) => known.devices.extend(devices),
-            None => all.push(UnsavedDocument {
+        let checkpoint = trial.last_checkpoint();
+        let since = checkpoint.map_or(record.started, |checkpoint| {
+            checkpoint.written.max(record.started)
+        });
+        match documents.iter_mut().find(|document| document.trial == name) {
+            Some(document) => document.devices.extend(devices),
+            None => documents.push(UnsavedDocument {
                 trial: name,
                 devices: devices.collect(),
                 since: time_text(since),
-                has_checkpoint: saved.is_some(),
+                has_checkpoint: checkpoint.is_some(),
             }),
         }
     }
 
-    all
+    documents
 }

@@ -45,7 +45,7 @@ pub fn hours(
         days.add(load.day, load.user, load.time);
     }
 
-    let dated_from = |first: Day| -> f64 {
+    let dated_hours_since = |first: Day| -> f64 {
         days.by_user(first..=Day(u64::MAX))
             .values()
             .map(|time| time.hours())
@@ -57,9 +57,10 @@ pub fn hours(
         .values()
         .map(|gpus| gpus.hours)
         .sum();
-    let dated = dated_from(Day(0));
-    // All undated hours are older than the first dated hour.
-    let undated = if dated_from(*period.start()) < dated {
+    let dated = dated_hours_since(Day(0));
+    // All undated hours are older than the first dated hour. So if some dated hours lie before the
+    // period, no undated hour can lie in it.
+    let undated = if dated_hours_since(*period.start()) < dated {
         0.0
     } else {
         total - dated
@@ -88,8 +89,18 @@ pub fn hours(
 pub fn parse_period(text: &str, now: WallMs) -> Result<RangeInclusive<Day>, String> {
     let today = date_of(Day::of(now));
     let (from, to) = text.split_once("..").unwrap_or((text, text));
-    let days = || Some(day_of(*dates(from, today)?.start())?..=day_of(*dates(to, today)?.end())?);
-    days().filter(|days| !days.is_empty()).ok_or_else(|| format!("{text:?} is no period: write last-month, this-month, today, 30d, 2026, 2026-12, 2026-12-24, or FIRST..LAST"))
+    let days = || {
+        let first = day_of(*dates(from, today)?.start())?;
+        let last = day_of(*dates(to, today)?.end())?;
+        Some(first..=last)
+    };
+
+    match days() {
+        Some(days) if !days.is_empty() => Ok(days),
+        _ => Err(format!(
+            "{text:?} is no period: write last-month, this-month, today, 30d, 2026, 2026-12, 2026-12-24, or FIRST..LAST"
+        )),
+    }
 }
 
 fn dates(text: &str, today: NaiveDate) -> Option<RangeInclusive<NaiveDate>> {

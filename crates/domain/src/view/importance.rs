@@ -18,7 +18,7 @@ pub struct ImportanceResult {
     pub trials: u32,
 }
 
-/// Computes the importance of each parameter from the values of trials after the same amount of
+/// Computes the importance of each parameter. Trials are compared after the same amount of
 /// training: at the highest rung that enough trials have reached, or at the end if there are no
 /// rungs.
 ///
@@ -31,20 +31,23 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
 
     let goal = spec.objective.goal;
     let rungs = Scheduler::new(search.scheduler, goal, spec.budget())
-        .map(|s| s.all_rungs())
+        .map(|scheduler| scheduler.all_rungs())
         .unwrap_or_default();
-    let searched = || trials.iter().filter(|trial| trial.repeats.is_none());
-    let count_at = |rung: usize| searched().filter(move |t| t.at_rungs.len() > rung).count();
+    let without_repeats = || trials.iter().filter(|trial| trial.repeats.is_none());
+    let count_at = |rung: usize| {
+        without_repeats()
+            .filter(move |trial| trial.at_rungs.len() > rung)
+            .count()
+    };
     let has_enough = |rung: &usize| *rung == 0 || count_at(*rung) >= IMPORTANCE_TRIALS_MIN;
     let rung = (0..rungs.len()).rev().find(has_enough);
 
     let value = |trial: &TrialRow| match rung {
         Some(rung) => trial.at_rungs.get(rung).copied(),
-        None => trial
-            .value
-            .filter(|_| trial.state == TrialStatus::Completed),
+        None if trial.state == TrialStatus::Completed => trial.value,
+        None => None,
     };
-    let results: Vec<(Assignment, f64)> = searched()
+    let results: Vec<(Assignment, f64)> = without_repeats()
         .filter_map(|trial| Some((assignment(&trial.parameters), value(trial)?)))
         .collect();
 
@@ -57,8 +60,8 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
 
 /// Converts values back from JSON.
 fn assignment(parameters: &BTreeMap<String, serde_json::Value>) -> Assignment {
-    let pairs = parameters.iter();
-    pairs
+    parameters
+        .iter()
         .filter_map(|(name, json)| Some((name.clone(), value_from_json(json)?)))
         .collect()
 }

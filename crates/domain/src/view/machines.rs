@@ -1,8 +1,8 @@
-//! Each machine with its GPUs: who holds a GPU, and whether the GPU works.
+//! Each machine with its GPUs: who holds a GPU, and whether the GPU is busy.
 
 use serde::{Deserialize, Serialize};
 
-use super::{WorkerDocument, closed_workers, lost_workers, workers};
+use super::{WorkerDocument, cordoned_workers, lost_workers, workers};
 use crate::cluster::Cluster;
 use crate::id::{AttemptId, Now};
 use crate::leader::Leader;
@@ -16,9 +16,11 @@ pub struct MachineDocument {
     pub state: String,
     pub reason: Option<String>,
     pub gpus: Vec<GpuCell>,
-    /// The slots without a GPU, how many of these slots are in use, and by whom.
+    /// The number of slots without a GPU.
     pub slots: u32,
+    /// How many of these slots are in use.
     pub slots_used: u32,
+    /// The jobs on these slots.
     pub jobs: Vec<JobOnMachine>,
 }
 
@@ -43,10 +45,12 @@ pub struct GpuCell {
 #[serde(rename_all = "kebab-case")]
 pub enum GpuState {
     Busy,
+    /// A job holds the GPU, but causes no load.
     Idle,
     /// A job holds the GPU, and the load is unknown.
     Held,
     Free,
+    /// No trial may start on the GPU.
     SetAside,
 }
 
@@ -97,7 +101,7 @@ impl GpuCell {
 
 /// All machines in the natural order of their names, so `node9` comes before `node10`.
 pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocument> {
-    let mut all = Vec::new();
+    let mut machines = Vec::new();
     for (worker, document) in cluster.workers().zip(workers(cluster, Some(leader))) {
         let mut machine = without_jobs(&document);
         let idle_ms = |device, holder: AttemptId| {
@@ -130,20 +134,20 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
             machine.slots_used += devices.filter(|device| *device == "cpu").count() as u32;
         }
 
-        all.push(machine);
+        machines.push(machine);
     }
 
-    all.extend(lost_workers(cluster, leader).iter().map(without_jobs));
-    all.extend(
-        closed_workers(cluster, Some(leader))
+    machines.extend(lost_workers(cluster, leader).iter().map(without_jobs));
+    machines.extend(
+        cordoned_workers(cluster, Some(leader))
             .iter()
             .map(without_jobs),
     );
-    all.sort_by_cached_key(|machine| sort_key(&machine.worker));
-    all
+    machines.sort_by_cached_key(|machine| natural_sort_key(&machine.worker));
+    machines
 }
 
-fn sort_key(name: &str) -> Vec<(Option<u64>, String)> {
+fn natural_sort_key(name: &str) -> Vec<(Option<u64>, String)> {
     let runs = name
         .as_bytes()
         .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
@@ -176,14 +180,16 @@ fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
         .set_aside
         .iter()
         .filter(|hold| hold.state != HoldKind::Avoided.name());
-    let own = holds
+    let gpu_hold = holds
         .find(|hold| hold.device.as_deref() == Some(device))
         .map(|hold| (&hold.state, &hold.reason));
-    let whole = (worker.state != "ready").then_some((&worker.state, &worker.reason));
-    let set_aside = own.or(whole).map(|(state, reason)| match reason {
-        Some(reason) => format!("{state}: {reason}"),
-        None => state.clone(),
-    });
+    let worker_state = (worker.state != "ready").then_some((&worker.state, &worker.reason));
+    let set_aside = gpu_hold
+        .or(worker_state)
+        .map(|(state, reason)| match reason {
+            Some(reason) => format!("{state}: {reason}"),
+            None => state.clone(),
+        });
 
     let load = worker.gpus.iter().find(|load| load.device == device);
     let memory = load.filter(|load| load.memory_bytes > 0);

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::TrialDocument;
 use crate::network::Network;
 
-/// What commands need to know about the spec of a trial.
+/// What the command line needs to know about the spec of a trial.
 #[derive(Debug, Default, PartialEq)]
 pub struct SpecOutline<'a> {
     pub name: Option<&'a str>,

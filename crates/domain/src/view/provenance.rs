@@ -12,12 +12,13 @@ use crate::id::Digest;
 use crate::model::arguments::{command_of, shell_line};
 use crate::model::observation::SeenFiles;
 use crate::model::origin::Origin;
-use crate::spec::{Spec, TrialValue};
+use crate::spec::{Program, Spec, TrialValue};
 
 /// Maximum number of characters of a command in a list.
 const LISTED_COMMAND_MAX: usize = 500;
-/// Keys of a spec that have no effect on a result, or that another field of [`Provenance`] shows.
-const NO_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs";
+/// The keys of a spec that [`Provenance::settings`] leaves out. They have no effect on a result, or
+/// another field shows them.
+const KEYS_NOT_IN_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs";
 
 /// Texts by their names.
 pub type Facts = BTreeMap<String, String>;
@@ -27,12 +28,12 @@ pub type Facts = BTreeMap<String, String>;
 #[serde(default)]
 pub struct Provenance {
     pub trial: String,
-    /// Each name says which value of its metric it is, as in `best loss` and `last loss`.
+    /// The trial's metrics. A name says which value is meant, as in `best loss` or `last loss`.
     pub results: Facts,
     pub parameters: Facts,
-    /// `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A registered
-    /// model may have `served files`.
-    /// A trial in place has `folder` and `named files`.
+    /// The keys are `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A
+    /// registered model may also have `served files`. A trial that ran in its user's folder also
+    /// has `folder` and `named files`.
     pub source: Facts,
     /// Each dataset as `NAME@VERSION`, by its key in the spec.
     pub data: Facts,
@@ -123,7 +124,11 @@ pub fn value_name(spec: &Spec) -> String {
 
 /// The command of a program without a search, for lists.
 pub fn job_command(spec: &Spec) -> Option<String> {
-    let program = spec.program.as_ref().filter(|_| spec.search.is_none())?;
+    if spec.search.is_some() {
+        return None;
+    }
+
+    let program = spec.program.as_ref()?;
     let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None, None));
     if let Some((end, _)) = line.char_indices().nth(LISTED_COMMAND_MAX) {
         line.replace_range(end.., "...");
@@ -161,104 +166,54 @@ pub fn provenance(
         }
     });
 
-    // A program that is only offered a seed may use a different seed.
+    // Unless the seed is passed explicitly, it is only in the variable `BONFIRE_SEED`, which the
+    // program may ignore.
     let is_seed_passed = trial.parameters.contains_key("seed")
         || program.is_none_or(|program| program.command.iter().any(|word| word.contains("{seed}")));
+    let seed_key = if is_seed_passed {
+        "seed"
+    } else {
+        "BONFIRE_SEED"
+    };
+    let seed =
+        (!spec.is_external()).then(|| text(&value_json(&spec.program_seed(&trial.parameters))));
+
+    let owner = sweep.owner().unwrap_or("the fleet's own token").to_owned();
+    let command = attempts::last_command(sweep, trial).map(|words| shell_line(&words));
+    let archive = match files {
+        // Only the short digest is shown: the whole digest would let anybody download the files.
+        Ok(archive) => archive.map(|archive| archive.digest.short()),
+        Err(why) => Some(why.to_owned()),
+    };
+    let folder = program.and_then(|program| Some(program.here.as_ref()?.folder.clone()));
+    let image = match program {
+        Some(program) if !is_replaced => program.image_digest.clone(),
+        _ => None,
+    };
     let source = [
-        (
-            "owner",
-            Some(sweep.owner().unwrap_or("the fleet's own token").to_owned()),
-        ),
-        (
-            "command",
-            attempts::last_command(sweep, trial).map(|words| shell_line(&words)),
-        ),
-        // The whole digest would let anybody download the files.
-        (
-            "files",
-            files.map_or_else(
-                |why| Some(why.to_owned()),
-                |archive| Some(archive?.digest.short()),
-            ),
-        ),
-        (
-            "folder",
-            program.and_then(|program| Some(program.here.as_ref()?.folder.clone())),
-        ),
+        ("owner", Some(owner)),
+        ("command", command),
+        ("files", archive),
+        ("folder", folder),
         (
             "named files",
             seen.filter(|seen| !seen.files.is_empty()).map(named_files),
         ),
         ("commit", commit),
-        (
-            if is_seed_passed {
-                "seed"
-            } else {
-                "BONFIRE_SEED"
-            },
-            (!spec.is_external()).then(|| text(&value_json(&spec.program_seed(&trial.parameters)))),
-        ),
-        (
-            "image",
-            program
-                .filter(|_| !is_replaced)
-                .and_then(|program| program.image_digest.clone()),
-        ),
+        (seed_key, seed),
+        ("image", image),
     ];
 
-    let mut data: Facts = spec
-        .file_sources()
-        .map(|source| (source.key(), source.text.to_owned()))
-        .collect();
-    data.extend(
-        sweep
-            .inputs()
-            .iter()
-            .map(|(name, input)| (format!("inputs.{name}"), input.describe())),
-    );
-
-    if let Some(rows) = &spec.data {
-        data.insert("data.dataset".to_owned(), rows.dataset.clone());
-        data.extend(
-            rows.valid
-                .clone()
-                .map(|valid| ("data.valid".to_owned(), valid)),
-        );
-    }
-
     let mut settings = Facts::new();
-    let mut variables = Facts::new();
-    let mut packages = Facts::new();
     if !is_replaced {
         flatten("", &spec.resolved(), &mut settings);
         settings.retain(|key, _| program.is_some() || !trial.parameters.contains_key(key));
     }
 
-    if let Some(program) = program.filter(|_| !is_hidden && !is_replaced) {
-        variables.clone_from(&program.env);
-        // The user has kept the values of these variables out of the spec.
-        for (_, value) in variables
-            .iter_mut()
-            .filter(|(name, _)| program.env_names.contains(name))
-        {
-            *value = format!(
-                "from the shell, with the digest {}",
-                Digest::of(value.as_bytes()).short()
-            );
-        }
-    }
-
-    for (name, version) in sweep
-        .packages(trial.number)
-        .iter()
-        .filter_map(|one| one.split_once("=="))
-    {
-        // A program may start Python interpreters from several environments.
-        packages
-            .entry(name.to_owned())
-            .and_modify(|first| *first = format!("{first}, {version}"))
-            .or_insert_with(|| version.to_owned());
-    }
+    let variables = match program {
+        Some(program) if !is_hidden && !is_replaced => variables(program),
+        _ => Facts::new(),
+    };
 
     Provenance {
         trial: sweep.label_of(trial.number),
@@ -275,14 +230,68 @@ pub fn provenance(
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)))
             .collect(),
-        data,
-        packages,
+        data: datasets(sweep, &spec),
+        packages: packages(sweep, trial),
         settings,
         variables,
         hidden: is_hidden,
         no_files: files.err().map(str::to_owned),
         no_repeat: crate::cluster::repeat::obstacle(sweep, trial, is_hidden),
     }
+}
+
+/// See [`Provenance::data`].
+fn datasets(sweep: &Sweep, spec: &Spec) -> Facts {
+    let mut data: Facts = spec
+        .file_sources()
+        .map(|source| (source.key(), source.text.to_owned()))
+        .collect();
+    data.extend(
+        sweep
+            .inputs()
+            .iter()
+            .map(|(name, input)| (format!("inputs.{name}"), input.describe())),
+    );
+
+    if let Some(rows) = &spec.data {
+        data.insert("data.dataset".to_owned(), rows.dataset.clone());
+        if let Some(valid) = &rows.valid {
+            data.insert("data.valid".to_owned(), valid.clone());
+        }
+    }
+    data
+}
+
+/// The `env` of a program, with digests instead of the values that come from the shell.
+fn variables(program: &Program) -> Facts {
+    let mut variables = program.env.clone();
+    for (name, value) in &mut variables {
+        // The user has kept the values of these variables out of the spec.
+        if program.env_names.contains(name) {
+            *value = format!(
+                "from the shell, with the digest {}",
+                Digest::of(value.as_bytes()).short()
+            );
+        }
+    }
+    variables
+}
+
+/// The versions of the Python packages that a trial has imported.
+fn packages(sweep: &Sweep, trial: &Trial) -> Facts {
+    let mut packages = Facts::new();
+    for (name, version) in sweep
+        .packages(trial.number)
+        .iter()
+        .filter_map(|package| package.split_once("=="))
+    {
+        // A program may start Python interpreters from several environments.
+        packages
+            .entry(name.to_owned())
+            .and_modify(|first| *first = format!("{first}, {version}"))
+            .or_insert_with(|| version.to_owned());
+    }
+    packages
 }
 
 fn named_files(seen: &SeenFiles) -> String {
@@ -296,7 +305,7 @@ fn named_files(seen: &SeenFiles) -> String {
 
 fn flatten(path: &str, value: &Value, into: &mut Facts) {
     match value {
-        _ if NO_SETTINGS.split(' ').any(|key| key == path) => {}
+        _ if KEYS_NOT_IN_SETTINGS.split(' ').any(|key| key == path) => {}
         Value::Object(fields) => {
             for (key, value) in fields {
                 flatten(format!("{path}.{key}").trim_start_matches('.'), value, into);

@@ -8,6 +8,7 @@ use super::{row, time_text};
 use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
 use crate::id::{SlotId, SweepId, WallMs};
 use crate::leader::Leader;
+use crate::model::hold::Hold;
 use crate::placement::gpu_share;
 
 /// The output of `queue -o json`. An `owner` or `user` of `null` stands for the fleet's own token.
@@ -34,7 +35,7 @@ pub struct RunningEntry {
     pub priority: i16,
     /// The time since the start of the attempt.
     pub seconds: f64,
-    /// `limits.time`, or the higher limit that the attempt has kept after an edit.
+    /// `limits.time`. If an edit has lowered it, the running attempt keeps its higher limit.
     #[serde(default)]
     pub limit_seconds: Option<f64>,
     /// Such as `epoch 7 of 20` or `step 1200`; `None` if the trial has reported nothing.
@@ -56,7 +57,7 @@ pub struct WaitingEntry {
     pub priority: i16,
     pub submitted: String,
     pub reason: String,
-    /// The GPUs that are reserved for the sweep, such as `second cuda:1`.
+    /// The GPUs that are reserved for the sweep, as worker and device, such as `node7 cuda:1`.
     pub kept: Vec<String>,
     /// The sweeps that must succeed first. Until then, this sweep is listed last, and its position
     /// gives it no claim to slots.
@@ -81,10 +82,11 @@ impl QueueDocument {
     /// fleet.
     pub fn retain_user(&mut self, user: &str) {
         self.running
-            .retain(|one| one.owner.as_deref() == Some(user));
+            .retain(|entry| entry.owner.as_deref() == Some(user));
         self.waiting
-            .retain(|one| one.owner.as_deref() == Some(user));
-        self.users.retain(|one| one.user.as_deref() == Some(user));
+            .retain(|entry| entry.owner.as_deref() == Some(user));
+        self.users
+            .retain(|entry| entry.user.as_deref() == Some(user));
     }
 }
 
@@ -97,7 +99,7 @@ pub fn queue(
 ) -> QueueDocument {
     let mut running: Vec<RunningEntry> = cluster
         .workers()
-        .flat_map(|w| running(cluster, w, wall))
+        .flat_map(|worker| running(cluster, worker, wall))
         .collect();
     running.sort_by(|a, b| a.worker.cmp(&b.worker));
 
@@ -109,27 +111,13 @@ pub fn queue(
 
     let mut holds = crate::leader::holds(cluster, Some(leader));
     holds.retain(|hold| hold.sweep.is_none());
-    // A GPU under a hold counts only while it is in use.
-    let gpus_of = |worker: &WorkerState| {
-        let is_open = |device: &str| {
-            let mut own = holds.iter().filter(|hold| hold.worker == worker.id());
-            !own.any(|hold| hold.covers(&[device]))
-        };
-        let is_used = |device: &str| {
-            let mut places = cluster.places_on(worker);
-            places.any(|(.., place)| place.devices(&worker.info).contains(&device))
-        };
-        let devices = worker.info.slots.iter().map(|slot| slot.device.as_str());
-        let gpus = devices
-            .filter(|device| *device != "cpu")
-            .collect::<BTreeSet<_>>()
-            .into_iter();
-        gpus.filter(|gpu| is_open(gpu) || is_used(gpu)).count() as u32
-    };
 
     let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
     QueueDocument {
-        gpus: cluster.workers().map(gpus_of).sum(),
+        gpus: cluster
+            .workers()
+            .map(|worker| gpu_count(cluster, worker, &holds))
+            .sum(),
         gpus_used: (used * 100.0).round() / 100.0,
         running,
         waiting,
@@ -145,15 +133,42 @@ pub fn queue(
     }
 }
 
+/// The number of GPUs of a worker. A GPU under a hold counts only while it is in use.
+fn gpu_count(cluster: &Cluster, worker: &WorkerState, holds: &[Hold<'_>]) -> u32 {
+    let is_schedulable = |device: &str| {
+        !holds
+            .iter()
+            .any(|hold| hold.worker == worker.id() && hold.covers(&[device]))
+    };
+    let is_used = |device: &str| {
+        cluster
+            .places_on(worker)
+            .any(|(.., place)| place.devices(&worker.info).contains(&device))
+    };
+
+    let gpus: BTreeSet<&str> = worker
+        .info
+        .slots
+        .iter()
+        .map(|slot| slot.device.as_str())
+        .filter(|device| *device != "cpu")
+        .collect();
+    gpus.into_iter()
+        .filter(|gpu| is_schedulable(gpu) || is_used(gpu))
+        .count() as u32
+}
+
 fn gpus(sweep: &Sweep, workers: u16) -> f64 {
     f64::from(gpu_share(&sweep.spec)) * f64::from(workers) / 100.0
 }
 
 fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<RunningEntry> {
-    let entries = cluster.running_on(worker).map(|(id, sweep, place)| {
-        let record = cluster.current(id).and_then(|trial| trial.history.last());
+    let mut entries = Vec::new();
+    for (id, sweep, place) in cluster.running_on(worker) {
+        let trial = cluster.current(id);
+        let record = trial.and_then(|trial| trial.history.last());
         let ms = record.map_or(0, |record| wall.0.saturating_sub(record.started.0));
-        RunningEntry {
+        entries.push(RunningEntry {
             trial: sweep.label_of(id.trial.number),
             owner: sweep.owner().map(str::to_owned),
             worker: worker.info.name.clone(),
@@ -165,15 +180,14 @@ fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<Running
             gpus: gpus(sweep, 1),
             priority: sweep.spec.resources.priority,
             seconds: ms as f64 / 1e3,
-            limit_seconds: cluster
-                .current(id)
+            limit_seconds: trial
                 .and_then(|trial| sweep.time_limit_ms(trial))
                 .map(|ms| ms as f64 / 1e3),
-            progress: cluster.current(id).and_then(|trial| progress(sweep, trial)),
+            progress: trial.and_then(|trial| progress(sweep, trial)),
             command: super::job_command(&sweep.spec),
-        }
-    });
-    entries.collect()
+        });
+    }
+    entries
 }
 
 fn progress(sweep: &Sweep, trial: &Trial) -> Option<String> {
@@ -193,32 +207,34 @@ fn waiting(
     leader: &Leader,
     mut reasons: BTreeMap<SweepId, String>,
 ) -> Vec<WaitingEntry> {
-    let mut line = leader.queue(cluster);
-    for (id, reason) in &mut line {
-        let told = reasons.remove(id);
-        if let Some(told) = told.filter(|_| cluster.sweep(*id).is_some_and(Sweep::is_waiting)) {
-            *reason = told;
+    let mut queue = leader.queue(cluster);
+    for (id, reason) in &mut queue {
+        if let Some(caller_reason) = reasons.remove(id)
+            && cluster.sweep(*id).is_some_and(Sweep::waits_for_workers)
+        {
+            *reason = caller_reason;
         }
     }
 
     // The remaining sweeps wait for something other than their turn, such as the pause after a
     // failure.
-    reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::is_waiting));
-    line.extend(reasons);
-    line.sort_by_key(|(id, _)| cluster.sweep(*id).is_some_and(Sweep::awaits_steps));
+    reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::waits_for_workers));
+    queue.extend(reasons);
+    queue.sort_by_key(|(id, _)| cluster.sweep(*id).is_some_and(Sweep::awaits_steps));
 
-    let mut kept: BTreeMap<SweepId, BTreeSet<String>> = BTreeMap::new();
+    let mut reserved_gpus: BTreeMap<SweepId, BTreeSet<String>> = BTreeMap::new();
     for (slot, sweep) in leader.reserved() {
-        kept.entry(sweep)
+        reserved_gpus
+            .entry(sweep)
             .or_default()
             .extend(gpu_name(cluster, slot));
     }
 
-    let line = line
+    let sweeps = queue
         .into_iter()
         .filter_map(|(id, reason)| Some((cluster.sweep(id)?, reason)));
-    let entries = (1..)
-        .zip(line)
+    (1..)
+        .zip(sweeps)
         .map(|(position, (sweep, reason))| WaitingEntry {
             position,
             sweep: sweep.name.clone(),
@@ -232,13 +248,13 @@ fn waiting(
                 .collect(),
             command: super::job_command(&sweep.spec),
             reason: reason.trim_start_matches("waits: ").to_owned(),
-            kept: kept
+            kept: reserved_gpus
                 .remove(&sweep.id)
                 .unwrap_or_default()
                 .into_iter()
                 .collect(),
-        });
-    entries.collect()
+        })
+        .collect()
 }
 
 fn gpu_name(cluster: &Cluster, slot: SlotId) -> Option<String> {

@@ -9,16 +9,20 @@ impl TrialRow {
     /// What a restart would risk, if the trial is paused to protect its folder.
     pub fn risk_of_restart(&self) -> Option<&str> {
         let reason = self.reason.as_ref()?.strip_prefix(PAUSED_IN_PLACE)?;
-        // The reason's last sentence only names the command, and is dropped.
+        // The reason's last sentence only says which command resumes the trial, so it is dropped.
         Some(reason.rsplit_once(". ")?.0)
     }
 }
 
 impl SweepDocument {
-    /// The trial of a program that runs once, without an objective.
+    /// The only trial, if the sweep just runs a program once, without an objective or parameters.
     pub fn only_trial(&self) -> Option<&TrialRow> {
-        let first = self.trials.first();
-        first.filter(|first| self.objective.metric.is_empty() && first.parameters.is_empty())
+        if !self.objective.metric.is_empty() {
+            return None;
+        }
+        self.trials
+            .first()
+            .filter(|trial| trial.parameters.is_empty())
     }
 
     /// The exit code of the program, if the sweep's only trial has failed.
@@ -26,8 +30,8 @@ impl SweepDocument {
         let trial = self
             .only_trial()
             .filter(|trial| trial.state == TrialStatus::Failed)?;
-        let start = format!("{}: exit code ", Failure::Command);
-        let (_, rest) = trial.reason.as_ref()?.split_once(&start)?;
+        let prefix = format!("{}: exit code ", Failure::Command);
+        let (_, rest) = trial.reason.as_ref()?.split_once(&prefix)?;
         rest.split(|c: char| !c.is_ascii_digit())
             .next()?
             .parse()
@@ -36,7 +40,9 @@ impl SweepDocument {
 
     /// Whether the sweep was edited, so that its spec file is out of date.
     pub fn was_edited(&self) -> bool {
-        self.history.iter().any(|act| act.what.starts_with(EDIT))
+        self.history
+            .iter()
+            .any(|entry| entry.what.starts_with(EDIT))
     }
 
     /// Whether no trial has a value, although a program has run to its end.

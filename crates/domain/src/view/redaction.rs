@@ -28,7 +28,8 @@ pub fn hide_env(parent: &mut Value) -> bool {
     }
 }
 
-/// A canonical spec without the variables of the shell, which nobody may see.
+/// A canonical spec without the environment variables that were captured from the user's shell for
+/// an in-place program. No reader may see these.
 pub fn without_shell(canonical: String) -> String {
     let mut spec: Value = serde_json::from_str(&canonical).unwrap_or_default();
     match spec.pointer_mut("/program/here/shell") {
@@ -60,6 +61,8 @@ pub fn hide_env_of_model(description: &mut Value) -> bool {
 impl TrialDocument {
     pub fn hide_env(&mut self) {
         self.env_hidden = hide_env(&mut self.spec);
-        self.files.take_if(|_| self.env_hidden);
+        if self.env_hidden {
+            self.files = None;
+        }
     }
 }

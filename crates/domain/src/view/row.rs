@@ -41,7 +41,7 @@ pub struct TrialRow {
     /// no requirements, or the answer is not known yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feasible: Option<bool>,
-    /// The sum of the violations, if the trial breaks requirements. Omitted if the sum is infinite.
+    /// By how much the trial misses the requirements that it breaks, summed. Omitted if infinite.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub violation: Option<f64>,
     /// Last values of the metrics that requirements and further objectives use, if they are finite.
@@ -78,10 +78,13 @@ impl TrialRow {
         self.epochs_trained.unwrap_or(0.0).max(self.epochs as f64)
     }
 
-    /// Compares two trials. Trials that meet the requirements, or may do so, come first, ordered by
-    /// value. Infeasible trials follow, ordered by violation (Deb et al. 2002). With several
-    /// objectives, the Pareto front comes first. Trials without a value come last. The lower trial
-    /// number breaks a tie.
+    /// Orders two trials, the better one first. The first difference decides:
+    ///
+    /// 1. A trial with a value comes before a trial without one.
+    /// 2. A trial that meets the requirements, or still may, comes before an infeasible trial.
+    ///    Infeasible trials are ordered by violation (Deb et al. 2002).
+    /// 3. With several objectives, the Pareto front comes first.
+    /// 4. The better value comes first, then the lower trial number.
     pub fn compare(&self, other: &TrialRow, goal: Goal) -> Ordering {
         let is_infeasible = |row: &TrialRow| row.feasible == Some(false);
         let violation = |row: &TrialRow| {
@@ -120,10 +123,16 @@ pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
         // A program without an objective reports no evaluations.
         (_, checkpoint) if trial.observations.is_empty() => {
             let by_steps = sweep.spec.program.iter().any(|program| program.by_steps);
-            let reported = sweep
-                .progress(trial)
-                .map(|one| if by_steps { one.step } else { one.epoch });
-            reported.max(checkpoint.map(|one| one.epoch)).unwrap_or(0)
+            let reported = sweep.progress(trial).map(|progress| {
+                if by_steps {
+                    progress.step
+                } else {
+                    progress.epoch
+                }
+            });
+            reported
+                .max(checkpoint.map(|checkpoint| checkpoint.epoch))
+                .unwrap_or(0)
         }
         _ => trial.epochs(),
     }
@@ -132,7 +141,7 @@ pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
 /// A trial in a list.
 pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
     // External trials have no worker.
-    let worker = trial.history.last().map(|r| r.worker.clone());
+    let worker = trial.history.last().map(|record| record.worker.clone());
     let metrics = sweep.metrics_of(trial.number);
     let values = sweep.objective_values(trial);
     let repeat = sweep.repeat(trial.number);
@@ -160,7 +169,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         feasible: metrics.and_then(TrialMetrics::is_feasible),
         violation: metrics
             .and_then(TrialMetrics::violation)
-            .filter(|v| v.is_finite()),
+            .filter(|violation| violation.is_finite()),
         metrics: finite(sweep.required_metrics(trial.number)),
         at_rungs: at_rungs(sweep, trial),
         values: values
@@ -172,21 +181,32 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
     }
 }
 
+/// The number of steps, for a program that counts steps or has reported no epoch.
 pub(super) fn steps(sweep: &Sweep, trial: &Trial) -> Option<u64> {
     if sweep.spec.program.as_ref()?.by_steps {
         return Some(epochs(sweep, trial));
     }
-    let last = trial.observations.iter().map(|one| one.step).max();
-    last.or(trial.checkpoints.last().map(|one| one.step))
-        .max(sweep.progress(trial).map(|one| one.step))
+
+    let evaluated = trial
+        .observations
+        .iter()
+        .map(|observation| observation.step)
+        .max();
+    let saved = trial.checkpoints.last().map(|checkpoint| checkpoint.step);
+    let reported = sweep.progress(trial).map(|progress| progress.step);
+    evaluated
+        .or(saved)
+        .max(reported)
         .filter(|step| *step > 0 && epochs(sweep, trial) == 0)
 }
 
 fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {
-    let loss = weights::loss(trial).filter(|_| sweep.spec.program.is_some());
-    let note = |cause| {
+    let mut notes: Vec<String> = sweep.not_kept(trial.number);
+    if sweep.spec.program.is_some()
+        && let Some(cause) = weights::loss(trial)
+    {
         let worker = trial.history.last().map_or("", |last| &last.worker);
-        let fate = if sweep.has_delivered(trial) {
+        let whereabouts = if sweep.has_delivered(trial) {
             format!(
                 "what its worker still had is in the artifacts below attempt-{}",
                 trial.attempt.0
@@ -196,10 +216,11 @@ fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {
                 "its files are in the data folder of {worker}, and are stored when a worker starts there"
             )
         };
-        format!("its last attempt was lost ({cause}): {fate}")
-    };
-    let notes = sweep.not_kept(trial.number).into_iter();
-    notes.chain(loss.map(note)).collect()
+        notes.push(format!(
+            "its last attempt was lost ({cause}): {whereabouts}"
+        ));
+    }
+    notes
 }
 
 fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {

@@ -5,28 +5,29 @@ use std::collections::BTreeSet;
 use super::{TrialRow, TrialStatus};
 use crate::search::Goal;
 
-/// Maximum number of trials of each kind in a sample.
-const KIND_MAX: usize = 400;
+/// Maximum number of trials in each of a sample's five groups, such as the best or the newest.
+const GROUP_MAX: usize = 400;
 
 /// Leaves a list of up to 2,000 trials unchanged. From a longer list, keeps only the best, running,
 /// failed and newest trials, and an evenly spaced sample.
 pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
-    if trials.len() <= 5 * KIND_MAX {
+    if trials.len() <= 5 * GROUP_MAX {
         return;
     }
+
     let mut best: Vec<&TrialRow> = trials.iter().collect();
-    best.select_nth_unstable_by(KIND_MAX, |a, b| a.compare(b, goal));
+    best.select_nth_unstable_by(GROUP_MAX, |a, b| a.compare(b, goal));
     let newest = || trials.iter().rev();
     let in_state = |state: TrialStatus| newest().filter(move |trial| trial.state == state);
-    let spread = trials.iter().step_by(trials.len().div_ceil(KIND_MAX));
-    let kept: BTreeSet<u32> = (best.into_iter().take(KIND_MAX))
-        .chain(in_state(TrialStatus::Running).take(KIND_MAX))
-        .chain(in_state(TrialStatus::Failed).take(KIND_MAX))
-        .chain(newest().take(KIND_MAX))
-        .chain(spread)
+    let evenly_spaced = trials.iter().step_by(trials.len().div_ceil(GROUP_MAX));
+    let sampled: BTreeSet<u32> = (best.into_iter().take(GROUP_MAX))
+        .chain(in_state(TrialStatus::Running).take(GROUP_MAX))
+        .chain(in_state(TrialStatus::Failed).take(GROUP_MAX))
+        .chain(newest().take(GROUP_MAX))
+        .chain(evenly_spaced)
         .map(|trial| trial.number)
         .collect();
-    trials.retain(|trial| kept.contains(&trial.number));
+    trials.retain(|trial| sampled.contains(&trial.number));
 }
 
 #[cfg(test)]

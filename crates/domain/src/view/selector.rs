@@ -1,4 +1,5 @@
-//! Resolves names on the command line: a full name, a unique prefix or `last`.
+//! Resolves selectors, by which users name things on the command line: a full name, a unique prefix
+//! or `last`.
 
 mod per_user;
 
@@ -7,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::cluster::{Cluster, DROPPED, Sweep};
 use crate::id::{SweepId, TrialId, WorkerId};
 
-pub use per_user::{Asker, depends_on_user};
+pub use per_user::{Requester, depends_on_user};
 
 /// Why a name matches nothing, or is ambiguous.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -64,8 +65,8 @@ pub enum SelectError {
 }
 
 impl SelectError {
-    /// Whether the selector's text is invalid or ambiguous. False if the text names something that
-    /// does not exist.
+    /// Whether the selector is malformed or ambiguous, as opposed to naming something that does not
+    /// exist.
     pub fn is_wrong_request(&self) -> bool {
         !matches!(
             self,
@@ -87,26 +88,26 @@ pub fn choose<'a>(
     text: &str,
     names: impl Iterator<Item = &'a str>,
 ) -> Result<&'a str, SelectError> {
-    let mut found: Vec<&str> = Vec::new();
+    let mut matches: Vec<&str> = Vec::new();
     for name in names {
         if name == text {
             return Ok(name);
         }
         if !text.is_empty() && name.starts_with(text) {
-            found.push(name);
+            matches.push(name);
         }
     }
 
-    match found.as_slice() {
+    match matches.as_slice() {
         [] => Err(SelectError::None {
             kind,
             text: text.to_owned(),
         }),
-        [one] => Ok(one),
+        [only] => Ok(only),
         [first, second, ..] => Err(SelectError::Many {
             kind,
             text: text.to_owned(),
-            count: found.len(),
+            count: matches.len(),
             first: (*first).to_owned(),
             second: (*second).to_owned(),
         }),
@@ -118,8 +119,8 @@ fn is_users_work(sweep: &Sweep) -> bool {
     !sweep.spec.kind().is_internal()
 }
 
-/// Finds a sweep by name, unique prefix or `last`, which means the fleet's newest sweep. [`Asker`]
-/// finds a user's own newest sweep.
+/// Finds a sweep by name, unique prefix or `last`. Here, `last` is the fleet's newest sweep; for a
+/// user's own newest sweep, see [`Requester`].
 pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     if text == "last"
         && let Some(newest) = cluster.sweeps().rev().find(|sweep| is_users_work(sweep))
@@ -129,7 +130,11 @@ pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     if let Some(id) = cluster.sweep_named(text) {
         return Ok(id);
     }
-    let name = choose("sweep", text, cluster.sweeps().map(|s| s.name.as_str()))?;
+    let name = choose(
+        "sweep",
+        text,
+        cluster.sweeps().map(|sweep| sweep.name.as_str()),
+    )?;
     cluster.sweep_named(name).ok_or_else(|| SelectError::None {
         kind: "sweep",
         text: text.to_owned(),
@@ -166,8 +171,10 @@ pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
         sweep: sweep(cluster, name)?,
         number,
     };
-    let found = cluster.trial(id).map(|_| id);
-    found.ok_or_else(|| missing_trial(cluster, id.sweep, text))
+    match cluster.trial(id) {
+        Some(_) => Ok(id),
+        None => Err(missing_trial(cluster, id.sweep, text)),
+    }
 }
 
 /// The `last` or the `best` trial of a sweep.
@@ -201,9 +208,9 @@ fn missing_trial(cluster: &Cluster, id: SweepId, text: &str) -> SelectError {
 /// trial, which counts as the best.
 fn best_trial(sweep: &Sweep) -> Option<u32> {
     let spec = &sweep.spec;
-    let is_only = !spec.has_objective() && spec.search.is_none() && sweep.next > 0;
+    let has_single_trial = !spec.has_objective() && spec.search.is_none() && sweep.next > 0;
     let best = sweep.best_trial().map(|(_, number)| number);
-    best.or(is_only.then_some(0))
+    best.or(has_single_trial.then_some(0))
 }
 
 /// Finds a checkpoint as `SWEEP/NUMBER@STEP`. Without a step, finds the trial's latest checkpoint,
@@ -236,22 +243,24 @@ pub fn checkpoint(
         return Err(SelectError::Dropped { trial, sweep });
     }
 
-    if let Some(sweep) = sweep.filter(|s| s.spec.program.is_some() && trial.checkpoints.is_empty())
+    if let Some(sweep) = sweep
+        && sweep.spec.program.is_some()
+        && trial.checkpoints.is_empty()
     {
         let trial = sweep.label_of(id.number);
         return Err(SelectError::NothingSaved { trial });
     }
 
     // Without an objective, a program's latest checkpoint counts as its best checkpoint.
-    let has_objective = sweep.is_some_and(|s| s.spec.has_objective());
-    let mut steps = trial.checkpoints.iter().map(|c| c.step);
-    let found = match (step, best && has_objective) {
+    let has_objective = sweep.is_some_and(|sweep| sweep.spec.has_objective());
+    let mut steps = trial.checkpoints.iter().map(|checkpoint| checkpoint.step);
+    let resolved_step = match (step, best && has_objective) {
         (Some(step), _) => steps.find(|other| *other == step),
         (None, false) => steps.next_back(),
         (None, true) => sweep.and_then(|sweep| sweep.best_checkpoint(id.number)),
     };
 
-    match (found, sweep.zip(trial.parent)) {
+    match (resolved_step, sweep.zip(trial.parent)) {
         (Some(step), _) => Ok((id, step)),
         (None, Some((sweep, (parent, start)))) if best && step.is_none() => {
             Err(SelectError::OnlyInherited {
@@ -271,35 +280,41 @@ pub fn checkpoint(
 
 /// Finds a worker by name, unique prefix or id.
 pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
-    if let Some(worker) = cluster.workers().find(|w| w.id().to_string() == text) {
+    if let Some(worker) = cluster
+        .workers()
+        .find(|worker| worker.id().to_string() == text)
+    {
         return Ok(worker.id());
     }
 
-    let names: BTreeSet<&str> = cluster.workers().map(|w| w.info.name.as_str()).collect();
-    let name = worker_name(text, names.into_iter())?;
-    let named: Vec<WorkerId> = cluster
+    let names: BTreeSet<&str> = cluster
         .workers()
-        .filter(|w| w.info.name == name)
-        .map(|w| w.id())
+        .map(|worker| worker.info.name.as_str())
+        .collect();
+    let name = worker_name(text, names.into_iter())?;
+    let ids: Vec<WorkerId> = cluster
+        .workers()
+        .filter(|worker| worker.info.name == name)
+        .map(|worker| worker.id())
         .collect();
 
-    match named[..] {
+    match ids[..] {
         [] => Err(SelectError::None {
             kind: "worker",
             text: text.to_owned(),
         }),
-        [one] => Ok(one),
+        [id] => Ok(id),
         [first, second, ..] => Err(SelectError::SameName {
             name: name.to_owned(),
-            count: named.len(),
+            count: ids.len(),
             first,
             second,
         }),
     }
 }
 
-/// Like [`choose`], but `node1` does not match `node12`, which is another machine. A prefix may
-/// only end inside a number if that is the four-digit suffix of a default name.
+/// Like [`choose`], but a prefix must not end inside a number: `node1` does not match `node12`,
+/// which is another machine. The exception is the four-digit suffix of a default worker name.
 pub fn worker_name<'a>(
     text: &str,
     names: impl Iterator<Item = &'a str>,

@@ -19,21 +19,34 @@ pub struct SpaceDocument {
 pub(super) fn of(cluster: &Cluster, sweep: &Sweep) -> SpaceDocument {
     let trials = sweep.trials();
     let checkpoints = trials.iter().flat_map(|trial| &trial.checkpoints);
-    let mut blobs: Vec<BlobRef> = checkpoints.flat_map(|c| c.blobs().copied()).collect();
+    let mut blobs: Vec<BlobRef> = checkpoints
+        .flat_map(|checkpoint| checkpoint.blobs().copied())
+        .collect();
     let checkpoint_bytes = distinct_bytes(&mut blobs);
-    let artifacts = (0..sweep.next).filter_map(|n| cluster.library().artifacts(sweep.id_of(n)));
-    blobs.extend(artifacts.flat_map(|named| named.values()).map(|a| a.blob));
+
+    let artifacts =
+        (0..sweep.next).filter_map(|number| cluster.library().artifacts(sweep.id_of(number)));
+    blobs.extend(
+        artifacts
+            .flat_map(|by_name| by_name.values())
+            .map(|artifact| artifact.blob),
+    );
     blobs.extend(sweep.all_outputs().flat_map(|set| set.files.blobs()));
     SpaceDocument {
         bytes: distinct_bytes(&mut blobs),
         checkpoint_bytes,
-        trials: trials.iter().filter(|t| !t.checkpoints.is_empty()).count() as u32,
+        trials: trials
+            .iter()
+            .filter(|trial| !trial.checkpoints.is_empty())
+            .count() as u32,
     }
 }
 
 fn distinct_bytes(blobs: &mut Vec<BlobRef>) -> u64 {
     blobs.sort();
     blobs.dedup();
-    let sizes = blobs.iter().map(|blob| blob.bytes);
-    sizes.fold(0, u64::saturating_add)
+    blobs
+        .iter()
+        .map(|blob| blob.bytes)
+        .fold(0, u64::saturating_add)
 }

@@ -13,6 +13,7 @@ use crate::spec::SweepKind;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StepDocument {
     pub predecessors: Vec<RelatedSweep>,
+    /// The downstream steps.
     pub followers: Vec<RelatedSweep>,
     /// Whether the sweep has not started yet, because of its predecessors.
     pub waits: bool,
@@ -34,15 +35,15 @@ pub struct RelatedSweep {
 impl StepDocument {
     /// Why the step waits, such as `waits: prepare-k2f must succeed first`.
     pub fn reason(&self) -> Option<String> {
-        let open = self
+        let unfinished = self
             .predecessors
             .iter()
-            .filter(|one| one.state != SweepStatus::Completed);
-        let name = |one: &RelatedSweep| match one.state {
-            SweepStatus::Paused => format!("{} (paused)", one.sweep),
-            _ => one.sweep.clone(),
+            .filter(|predecessor| predecessor.state != SweepStatus::Completed);
+        let name = |predecessor: &RelatedSweep| match predecessor.state {
+            SweepStatus::Paused => format!("{} (paused)", predecessor.sweep),
+            _ => predecessor.sweep.clone(),
         };
-        let names: Vec<String> = open.map(name).collect();
+        let names: Vec<String> = unfinished.map(name).collect();
         self.waits.then(|| match &self.blocked {
             Some(why) => format!("waits: {why}"),
             None => format!("waits: {} must succeed first", list_names(&names)),
@@ -57,44 +58,43 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
         .filter(|sweep| sweep.awaits_steps())
         .map(|sweep| sweep.id);
 
-    // A predecessor that itself waits is older than its downstream steps, so this loop visits the
-    // predecessor first.
+    // A step is blocked if one of its predecessors is. Predecessors are older than their downstream
+    // steps, so this loop has already visited them.
     let mut blocked: BTreeMap<SweepId, String> = BTreeMap::new();
     for sweep in cluster
         .with_ancestors(waiting)
         .into_iter()
         .filter_map(|id| cluster.sweep(id))
     {
-        let inherited = sweep
-            .awaited()
-            .find_map(|id| why_no_success(cluster.sweep(id)).or_else(|| blocked.get(&id).cloned()));
-        blocked.extend(
-            inherited
-                .or(sweep.obstacle().map(str::to_owned))
-                .map(|why| (sweep.id, why)),
-        );
+        let inherited = sweep.awaited().find_map(|id| {
+            why_cannot_succeed(cluster.sweep(id)).or_else(|| blocked.get(&id).cloned())
+        });
+        if let Some(why) = inherited.or(sweep.obstacle().map(str::to_owned)) {
+            blocked.insert(sweep.id, why);
+        }
     }
 
     let related = |id| {
         cluster.sweep(id).map(|sweep| RelatedSweep {
             sweep: sweep.name.clone(),
             state: (&sweep.state).into(),
-            waiting: sweep.is_waiting(),
+            waiting: sweep.waits_for_workers(),
         })
     };
 
     let document = |sweep: &Sweep| StepDocument {
         predecessors: sweep.predecessors().filter_map(related).collect(),
-        followers: sweep.followers().filter_map(related).collect(),
+        followers: sweep.downstream_steps().filter_map(related).collect(),
         waits: sweep.awaits_steps(),
-        blocked: blocked
-            .get(&sweep.id)
-            .filter(|_| sweep.is_waiting())
-            .cloned(),
+        blocked: if sweep.waits_for_workers() {
+            blocked.get(&sweep.id).cloned()
+        } else {
+            None
+        },
         outdated: sweep
             .predecessors()
             .filter_map(|id| cluster.sweep(id))
-            .any(|other| sweep.is_outdated_by(other)),
+            .any(|predecessor| sweep.is_outdated_by(predecessor)),
         models: sweep
             .inputs()
             .iter()
@@ -106,14 +106,14 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
     let steps = sweeps.iter().filter(|sweep| {
         sweep
             .predecessors()
-            .chain(sweep.followers())
+            .chain(sweep.downstream_steps())
             .next()
             .is_some()
     });
     steps.map(|sweep| (sweep.id, document(sweep))).collect()
 }
 
-fn why_no_success(predecessor: Option<&Sweep>) -> Option<String> {
+fn why_cannot_succeed(predecessor: Option<&Sweep>) -> Option<String> {
     let Some(sweep) = predecessor else {
         return Some("a predecessor was deleted".to_owned());
     };

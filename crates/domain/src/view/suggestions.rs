@@ -18,7 +18,7 @@ pub const SUGGESTIONS_MAX: u32 = 64;
 pub struct SuggestionsDocument {
     pub sweep: String,
     pub suggestions: Vec<SuggestionDocument>,
-    /// Why no trials are created from these suggestions, or why there are no further suggestions.
+    /// Why the sweep will not create these trials, or why there are no further suggestions.
     pub reason: Option<String>,
 }
 
@@ -47,26 +47,28 @@ pub fn suggestions(cluster: &Cluster, id: SweepId, count: u32) -> Option<Suggest
     let sweep = cluster.sweep(id)?;
     let search = sweep.spec.search.as_ref();
     let limit = search.and_then(|search| search.limit.trials);
-    let left = limit.map(|limit| limit.saturating_sub(sweep.sampled));
+    let remaining = limit.map(|limit| limit.saturating_sub(sweep.sampled));
     let population = sweep.scheduler.kind().population();
     let new_members = population.map(|size| size.saturating_sub(sweep.next));
     let requested = count.min(SUGGESTIONS_MAX);
 
     // At the limit, further suggestions are still shown, because a user can raise the limit.
-    let maxima = [left.filter(|left| *left > 0), new_members];
+    let maxima = [remaining.filter(|remaining| *remaining > 0), new_members];
     let count = maxima.into_iter().flatten().fold(requested, u32::min);
     let (explained, exhausted) = explain(cluster, sweep, count);
 
     let reason = if sweep.state.is_terminal() {
         Some(format!("the sweep has ended ({})", sweep.state.name()))
-    } else if let Some(size) = population.filter(|_| new_members < Some(requested)) {
+    } else if let Some(size) = population
+        && new_members < Some(requested)
+    {
         Some(format!(
             "pbt starts {size} trials; further ones are copies of the best and depend on results"
         ))
     } else {
-        exhausted.or_else(|| match (limit?, left?) {
+        exhausted.or_else(|| match (limit?, remaining?) {
             (limit, 0) => Some(format!("the sweep has reached its limit of {limit} trials")),
-            (limit, left) if left < requested => {
+            (limit, remaining) if remaining < requested => {
                 Some(format!("the sweep is limited to {limit} trials"))
             }
             _ => None,

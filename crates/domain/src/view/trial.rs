@@ -10,7 +10,7 @@ use super::{
 use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::id::TrialId;
 use crate::model::outputs::Links;
-use crate::spec::Millis;
+use crate::spec::{Millis, Spec};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointDocument {
@@ -30,6 +30,8 @@ pub struct CheckpointDocument {
 pub struct TrialDocument {
     #[serde(flatten)]
     pub row: TrialRow,
+    /// False if the result may differ from an uninterrupted run, for example after a resume in
+    /// another numerics class.
     pub exact: bool,
     pub attempt_history: Vec<AttemptDocument>,
     pub checkpoints: Vec<CheckpointDocument>,
@@ -64,16 +66,20 @@ pub fn checkpoints(sweep: &Sweep, trial: &Trial) -> Vec<CheckpointDocument> {
     trial
         .checkpoints
         .iter()
-        .map(|c| CheckpointDocument {
-            checkpoint: format!("{label}@{}", c.step),
+        .map(|checkpoint| CheckpointDocument {
+            checkpoint: format!("{label}@{}", checkpoint.step),
             trial: label.clone(),
-            step: c.step,
-            epoch: c.epoch,
-            value: c.value,
-            bytes: c.blobs().map(|b| b.bytes).sum(),
-            written: time_text(c.written),
-            manifest: c.manifest.map(|m| m.digest.hex()),
-            chunks: c.chunks.iter().map(|b| b.digest.hex()).collect(),
+            step: checkpoint.step,
+            epoch: checkpoint.epoch,
+            value: checkpoint.value,
+            bytes: checkpoint.blobs().map(|blob| blob.bytes).sum(),
+            written: time_text(checkpoint.written),
+            manifest: checkpoint.manifest.map(|manifest| manifest.digest.hex()),
+            chunks: checkpoint
+                .chunks
+                .iter()
+                .map(|blob| blob.digest.hex())
+                .collect(),
         })
         .collect()
 }
@@ -94,25 +100,31 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         env_hidden: false,
         attempt_history: attempts::attempts(sweep, &trial),
         checkpoints: checkpoints(sweep, &trial),
-        spec: spec.map_or(serde_json::Value::Null, |mut spec| {
-            spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
-            if trial.state == TrialState::Running {
-                spec.limits.time = sweep.time_limit_ms(&trial).map(Millis);
-            }
-            // Refits and registered models reuse this spec. They need the rows, but not the
-            // pipeline steps that produced the rows.
-            if spec.program.is_none() {
-                *spec.step = Default::default();
-            }
-            spec.resolved()
+        spec: spec.map_or(serde_json::Value::Null, |spec| {
+            shown_spec(sweep, &trial, spec)
         }),
-        dataset: sweep.dataset.map(|d| d.hex()),
+        dataset: sweep.dataset.map(|version| version.hex()),
         command: attempts::last_command(sweep, &trial),
         files: archive.map(|archive| archive.digest.hex()),
         image: program.and_then(|program| program.image_digest.clone()),
         artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
         links: Links::new(),
     })
+}
+
+/// The spec of a trial as its document shows it.
+fn shown_spec(sweep: &Sweep, trial: &Trial, mut spec: Spec) -> serde_json::Value {
+    spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
+    if trial.state == TrialState::Running {
+        spec.limits.time = sweep.time_limit_ms(trial).map(Millis);
+    }
+
+    // The spec is reused to train the model again and to register it. Both need the rows, but not
+    // the pipeline steps that produced the rows.
+    if spec.program.is_none() {
+        *spec.step = Default::default();
+    }
+    spec.resolved()
 }
 
 /// The id of a trial for MLflow clients, which allow no slashes or dots: `digits-k3f/4` becomes

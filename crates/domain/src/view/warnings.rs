@@ -35,9 +35,15 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
     let document = |warning: &Warning| WarningDocument {
         topic: warning.topic.clone(),
         text: warning.text.clone(),
-        trials: warning.trials.iter().map(|n| sweep.label_of(*n)).collect(),
+        trials: warning
+            .trials
+            .iter()
+            .map(|number| sweep.label_of(*number))
+            .collect(),
     };
 
+    // The warning about parallel overhead advises fewer workers or virtual shards. It is dropped
+    // once an edit has left at most one shard per worker.
     let spec = &sweep.spec;
     let has_followed_advice =
         sweep.is_edited() && spec.virtual_shards() <= u32::from(spec.resources.workers);

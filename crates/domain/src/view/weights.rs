@@ -4,8 +4,8 @@ use crate::cluster::{Cluster, DROPPED, Sweep, Trial, TrialState};
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::spec::{ModelSpec, TrialValue};
 
-/// Kept files with these endings are not weights. Any other file may be.
-const OTHER_ENDINGS: [&str; 14] = [
+/// Artifacts with these endings are not weights. Any other artifact may be.
+const NON_WEIGHT_EXTENSIONS: [&str; 14] = [
     ".csv", ".html", ".jpg", ".jsonl", ".log", ".md", ".out", ".pdf", ".png", ".py", ".svg",
     ".tsv", ".yaml", ".yml",
 ];
@@ -19,26 +19,30 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         return None;
     }
 
-    let trial = sweep.trial(sweep.best_trial()?.1)?;
+    let (_, number) = sweep.best_trial()?;
+    let trial = sweep.trial(number)?;
     let files = super::artifacts_of(cluster, sweep.id_of(trial.number), &Default::default());
     let has_packed = sweep
         .outputs(trial.number)
         .iter()
         .any(|set| set.files.packed.is_some());
-    let has_file = has_packed || files.iter().any(|file| may_be_weights(&file.name));
-    let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
+    let may_have_weights_file = has_packed || files.iter().any(|file| may_be_weights(&file.name));
+    let has_lost_files = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
 
-    // If a program was stopped or has checkpoints, its files may be incomplete or from any other
-    // epoch.
-    let is_dropped = sweep.has_dropped_checkpoints(trial.number);
-    let are_files_final =
-        trial.state == TrialState::Completed && trial.checkpoints.is_empty() && !is_dropped;
-    if has_checkpoint_of_value(sweep, &trial) || (has_file && are_files_final && !has_lost) {
+    // Artifacts count as the final weights only if the program completed without checkpoints.
+    // Otherwise they may be incomplete, or from another epoch.
+    let has_dropped_checkpoints = sweep.has_dropped_checkpoints(trial.number);
+    let are_files_final = trial.state == TrialState::Completed
+        && trial.checkpoints.is_empty()
+        && !has_dropped_checkpoints;
+    if has_checkpoint_of_value(sweep, &trial)
+        || (may_have_weights_file && are_files_final && !has_lost_files)
+    {
         return None;
     }
 
     let mut why = match (loss(&trial), sweep.not_kept(trial.number).first()) {
-        _ if is_dropped => format!("its checkpoints were {DROPPED}, which got worse later"),
+        _ if has_dropped_checkpoints => format!("its checkpoints were {DROPPED}, which got worse later"),
         (Some(cause), _) => format!("it was lost before the upload had ended ({cause})"),
         (_, Some(note)) => note.clone(),
         _ if !is_program => "checkpoint.keep has left them out, or they were deleted".to_owned(),
@@ -46,7 +50,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         _ if trial.state == TrialState::Completed => {
             "no checkpoint was saved, and no file with weights was kept".to_owned()
         }
-        _ if has_file => "it was stopped, and has no checkpoint".to_owned(),
+        _ if may_have_weights_file => "it was stopped, and has no checkpoint".to_owned(),
         _ => "it was stopped before its program saved one; save after each epoch, and name the file in checkpoint.files"
             .to_owned(),
     };
@@ -54,7 +58,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     if let Some(last) = trial.last_checkpoint() {
         why += &format!("; its last checkpoint is of epoch {}", last.epoch);
     }
-    if has_file {
+    if may_have_weights_file {
         why += "; its kept files may have the weights, or those of another epoch";
     }
 
@@ -70,18 +74,23 @@ pub(super) fn loss(trial: &Trial) -> Option<LostCause> {
 }
 
 fn has_checkpoint_of_value(sweep: &Sweep, trial: &Trial) -> bool {
-    // A mean belongs to no single evaluation.
+    // A mean belongs to no single evaluation, so any checkpoint will do.
     let is_mean = sweep.spec.objective.trial_value() == TrialValue::Mean
         || sweep.spec.is_mean_over_instances();
     let value = sweep.value_of(trial);
-    let evaluations = trial.observations.iter().filter(|o| Some(o.value) == value);
+    let evaluations = trial
+        .observations
+        .iter()
+        .filter(|observation| Some(observation.value) == value);
     trial
         .checkpoints
         .iter()
         .any(|checkpoint| match checkpoint.value {
             _ if is_mean => true,
-            Some(own) => Some(own) == value,
-            None => evaluations.clone().any(|o| o.epoch == checkpoint.epoch),
+            Some(saved_value) => Some(saved_value) == value,
+            None => evaluations
+                .clone()
+                .any(|observation| observation.epoch == checkpoint.epoch),
         })
 }
 
@@ -90,5 +99,9 @@ fn may_be_weights(name: &str) -> bool {
     let is_log = file.contains("tfevents") || (file.ends_with(".txt") && !file.contains("model"));
     let is_settings =
         file.ends_with(".json") && !file.contains("model") && !file.contains("weights");
-    !is_log && !is_settings && !OTHER_ENDINGS.iter().any(|ending| file.ends_with(ending))
+    !is_log
+        && !is_settings
+        && !NON_WEIGHT_EXTENSIONS
+            .iter()
+            .any(|extension| file.ends_with(extension))
 }

@@ -104,7 +104,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("evict", evict),
         ("close", Command::Close(cordon)),
         ("reopen", Command::Reopen { worker, device }),
-        ("keep-closed", Command::KeepClosed { from, to, name }),
+        ("keep-closed", Command::InheritCordons { from, to, name }),
         ("excuse", Command::Excuse { id, reason }),
         ("resume-attempt", Command::ResumeAttempt { members, at }),
         ("postpone-event", postponed),

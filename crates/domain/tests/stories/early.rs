@@ -27,7 +27,7 @@ fn with_an_early_trial() -> Story {
         .cluster
         .sweep(SweepId(0))
         .unwrap()
-        .promoted_early()
+        .speculative_trials()
         .clone();
     assert_eq!(early.into_iter().collect::<Vec<_>>(), [1]);
     let restored = bonfire_domain::Cluster::decode(&story.cluster.encode()).unwrap();
@@ -165,7 +165,7 @@ fn users_can_stop_and_resume_a_recalled_trial() {
             .cluster
             .sweep(SweepId(0))
             .unwrap()
-            .promoted_early()
+            .speculative_trials()
             .is_empty()
     );
 }

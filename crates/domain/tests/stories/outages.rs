@@ -137,7 +137,7 @@ fn nothing_starts_on_a_silent_worker() {
 #[test]
 fn the_wait_is_shown_and_can_be_ended() {
     let mut story = four_workers(WorkerTimeouts::DEFAULT, "");
-    let give_up = Input::GiveUp {
+    let give_up = Input::StopWaitingForWorker {
         worker: WorkerId(1),
     };
     story.lead(give_up.clone()); // the worker is not silent yet

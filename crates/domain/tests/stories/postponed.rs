@@ -49,7 +49,7 @@ fn check(story: &mut Story, events: &[WorkerEvent], waiting: &[u64], expected: &
     for (sequence, event) in (1..).zip(events.iter().cloned()) {
         let worker = WORKER;
         story.lead(if waiting.contains(&sequence) {
-            Input::EventWaits {
+            Input::EventWithUnconfirmedBlobs {
                 worker,
                 sequence,
                 event,

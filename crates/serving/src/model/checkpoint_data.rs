@@ -12,7 +12,7 @@ use bonfire_domain::model::checkpoint::{
     CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX, ORIGIN_FILE,
 };
 use bonfire_domain::view::CheckpointDocument;
-use bonfire_proto::blobs::signed::{piece_count, piece_range};
+use bonfire_proto::blobs::signed::{store_chunk_count, store_chunk_range};
 use bonfire_proto::client::ClientError;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -94,7 +94,8 @@ pub async fn read_part(
     let mut transfer = client
         .reporter
         .transfer(&format!("reading {}", part.name), "bytes");
-    let of_chunk = |chunk: BlobRef| (0..piece_count(chunk.bytes)).map(move |index| (chunk, index));
+    let of_chunk =
+        |chunk: BlobRef| (0..store_chunk_count(chunk.bytes)).map(move |index| (chunk, index));
     let pieces: Vec<(BlobRef, u64)> = part.chunks.iter().copied().flat_map(of_chunk).collect();
     let mut bytes = 0;
     let mut ahead = pieces.iter();
@@ -106,9 +107,13 @@ pub async fn read_part(
         for &(BlobRef { digest, bytes }, index) in ahead.by_ref().take(free) {
             let blobs = blobs.clone();
             let download = tokio::spawn(async move {
-                match piece_count(bytes) {
+                match store_chunk_count(bytes) {
                     1 => blobs.get(digest, bytes).await,
-                    _ => blobs.get_range(digest, piece_range(bytes, index)).await,
+                    _ => {
+                        blobs
+                            .get_range(digest, store_chunk_range(bytes, index))
+                            .await
+                    }
                 }
             });
             downloads.push_back(AbortOnDropHandle::new(download));
@@ -125,7 +130,7 @@ pub async fn read_part(
             .await
             .map_err(|e| Error::failed(e.to_string()))?
             .map_err(failed)?;
-        if let count @ 2.. = piece_count(chunk.bytes) {
+        if let count @ 2.. = store_chunk_count(chunk.bytes) {
             hash.update(&received);
             if index + 1 == count
                 && Digest(*std::mem::take(&mut hash).finalize().as_bytes()) != chunk.digest

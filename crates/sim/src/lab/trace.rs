@@ -25,7 +25,11 @@ pub enum TraceError {
 ///
 /// # Errors
 /// The first line that is invalid, or a job that gets no GPUs.
-pub fn schedule_trace(csv: &str, machines: u64, interrupts: bool) -> Result<String, TraceError> {
+pub fn schedule_trace(
+    csv: &str,
+    machines: u64,
+    allows_fair_share_preemption: bool,
+) -> Result<String, TraceError> {
     let mut lines = csv.lines();
     if lines.next() != Some(COLUMNS) {
         return Err(TraceError::Columns);
@@ -33,7 +37,7 @@ pub fn schedule_trace(csv: &str, machines: u64, interrupts: bool) -> Result<Stri
     let read = |(line, row)| read_job(row).map_err(|problem| TraceError::Row { line, problem });
     let rows: Result<Vec<(&str, LabJob)>, TraceError> = (2..).zip(lines).map(read).collect();
     let (names, jobs): (Vec<&str>, Vec<LabJob>) = rows?.into_iter().unzip();
-    let runs = run_lab(&jobs, machines, interrupts, u64::MAX);
+    let runs = run_lab(&jobs, machines, allows_fair_share_preemption, u64::MAX);
     let started: BTreeSet<usize> = runs.iter().map(|run| run.job).collect();
     if let Some(job) = (0..jobs.len()).find(|job| !started.contains(job)) {
         let name = names[job].to_owned();

@@ -188,7 +188,7 @@ impl World<'_> {
             self.step_leader(node, Input::Events { worker, events })?;
             self.step_leader(
                 node,
-                Input::EventWaits {
+                Input::EventWithUnconfirmedBlobs {
                     worker,
                     sequence,
                     event,

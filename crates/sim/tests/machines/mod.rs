@@ -438,7 +438,7 @@ fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
     let sweep = room.sweep(job);
     let time = room.time();
     let id = sweep.attempt_of(&sweep.trial(0).unwrap());
-    let input = Input::EventWaits {
+    let input = Input::EventWithUnconfirmedBlobs {
         worker: WorkerId(1),
         sequence: 1,
         event: room.checkpointed(id),

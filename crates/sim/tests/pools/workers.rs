@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bonfire_domain::leader::Input;
 use bonfire_domain::leader::pool::JobState;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
-use bonfire_domain::model::allocation::{Departure, JOB_LABEL, Lifetime};
+use bonfire_domain::model::allocation::{ExitReason, JOB_LABEL, Lifetime};
 use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::AttemptEnd;
@@ -150,7 +150,7 @@ impl World {
         match departure {
             Some(_) if !is_connected => self.end_job(name, JobState::Ended),
             Some(departure) if !is_leaving => {
-                self.totals.idle_ends += u64::from(departure == Departure::Idle);
+                self.totals.idle_ends += u64::from(departure == ExitReason::Idle);
                 self.step_worker(name, SessionInput::Shutdown);
             }
             _ => self.step_worker(name, SessionInput::Tick),

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bonfire_client::{Error, Progress, Reporter, api};
-use bonfire_proto::backoff::Pauses;
+use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_web::{Client, Problem, Response, proxy_login_hint, reason, variable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use url::Url;
@@ -27,7 +27,8 @@ pub use self::access::{credentials, header_problem};
 const ATTEMPTS_MAX: u32 = 6;
 /// The same before the server has answered at all, when the address is probably wrong.
 const FIRST_ATTEMPTS_MAX: u32 = 3;
-const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
+const PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(16));
 /// If a server asks for a shorter pause, this one is made.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// If a server asks for a longer pause, the download fails.

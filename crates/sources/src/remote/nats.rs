@@ -8,7 +8,7 @@ use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
 use async_nats::jetstream::stream::{RetentionPolicy, Stream};
 use async_nats::jetstream::{self, Context};
 use bonfire_client::Error;
-use bonfire_proto::backoff::Pauses;
+use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_web::{Trust, certificate_problem, variable};
 use tokio_stream::StreamExt;
 
@@ -33,7 +33,8 @@ const BATCH_MAX: usize = 1_000;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts in a row without any message.
 const ATTEMPTS_MAX: u32 = 5;
-const PAUSES: Pauses = Pauses::new(Duration::from_millis(400), Duration::from_millis(3_200));
+const PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(400), Duration::from_millis(3_200));
 
 pub async fn fetch(
     remote: &Remote,

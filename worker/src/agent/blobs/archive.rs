@@ -1,8 +1,9 @@
 //! Moves the files of a program's checkpoint between a folder and the fleet.
 //!
-//! The chunks of a checkpoint part, concatenated, form a tar archive. That archive never exists on
-//! a disk: a large file is cut into chunks of its own, which are read from and written to the file
-//! directly. So a file has the same chunks under any name and in any checkpoint.
+//! Each part of a checkpoint is stored as chunks which, concatenated, form a tar archive. That
+//! archive never exists on a disk: a large file is cut into chunks of its own, which are read from
+//! and written to the file directly. So a file has the same chunks under any name and in any
+//! checkpoint.
 
 mod layout;
 pub mod restore;
@@ -17,11 +18,11 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_runtime::protocol::frames::UploadedFolder;
 
-use self::layout::{Chunk, Layout, Piece, ranges_of};
+use self::layout::{Chunk, FileEntry, Fragment, Layout, ranges_of};
 use super::fetcher::{BlobFetcher, FetchError};
 
-/// Number of bytes that are read at a time. This many bytes stay in the CPU cache until they are
-/// hashed.
+/// Number of bytes that are read at a time. Small enough that the bytes are still in the CPU cache
+/// when they are hashed.
 const READ_BYTES: usize = 256 << 10;
 
 /// Uploads the content of a folder, and returns the chunks.
@@ -33,7 +34,8 @@ pub async fn upload(fetcher: &BlobFetcher, folder: PathBuf) -> Result<Vec<BlobRe
     fetcher.transfer_all(layout.chunks, upload_chunk).await
 }
 
-/// Uploads one worker's share of an archive. `is_last`: whether the archive ends with this share.
+/// Uploads one worker's share of an archive to which several workers contribute. `is_last`: whether
+/// the archive ends with this share.
 ///
 /// # Errors
 /// As for [`upload`].
@@ -48,52 +50,61 @@ pub async fn upload_share(
         .await?;
 
     on_disk(move || {
-        let known: BTreeMap<_, _> = layout
-            .chunks
-            .iter()
-            .zip(&chunks)
-            .filter_map(|(chunk, blob)| match &chunk[..] {
-                [Piece::File(path, range)] => Some(((path, range.start, range.end), blob.digest)),
-                _ => None,
-            })
-            .collect();
-
-        let mut files = BTreeMap::new();
-        for (name, path, bytes) in &layout.files {
-            let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {
-                Some(digest) => Ok(digest.0),
-                None => Ok(read(path, range, |_| Ok(()))?.0),
-            };
-            let digests = ranges_of(*bytes)
-                .map(digest_of)
-                .collect::<io::Result<Vec<_>>>()?;
-            let digest = match digests[..] {
-                [whole] => Digest(whole),
-                _ => Digest::of(digests.as_flattened()),
-            };
-            files.insert(
-                name.clone(),
-                BlobRef {
-                    digest,
-                    bytes: *bytes,
-                },
-            );
-        }
-
+        let files = file_digests(&layout, &chunks)?;
         Ok(UploadedFolder { chunks, files })
     })
     .await
 }
 
+/// The digest and the size of each file of a layout, by name. The digest of a file with several
+/// ranges is the digest of the ranges' digests.
+///
+/// - `chunks`: the uploaded chunks of the layout. Their bytes need not be hashed again.
+fn file_digests(layout: &Layout, chunks: &[BlobRef]) -> io::Result<BTreeMap<PathBuf, BlobRef>> {
+    let uploaded: BTreeMap<_, _> = layout
+        .chunks
+        .iter()
+        .zip(chunks)
+        .filter_map(|(chunk, blob)| match &chunk[..] {
+            [Fragment::File(path, range)] => Some(((path, range.start, range.end), blob.digest)),
+            _ => None,
+        })
+        .collect();
+
+    let mut files = BTreeMap::new();
+    for FileEntry { name, path, bytes } in &layout.files {
+        let digest_of = |range: Range<u64>| match uploaded.get(&(path, range.start, range.end)) {
+            Some(digest) => Ok(digest.0),
+            None => Ok(read(path, range, |_| Ok(()))?.0),
+        };
+        let digests = ranges_of(*bytes)
+            .map(digest_of)
+            .collect::<io::Result<Vec<_>>>()?;
+        let digest = match digests[..] {
+            [whole] => Digest(whole),
+            _ => Digest::of(digests.as_flattened()),
+        };
+        files.insert(
+            name.clone(),
+            BlobRef {
+                digest,
+                bytes: *bytes,
+            },
+        );
+    }
+    Ok(files)
+}
+
 async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, FetchError> {
-    if let [Piece::File(path, range)] = &chunk[..] {
+    if let [Fragment::File(path, range)] = &chunk[..] {
         // A blob is sent under its digest, so hash the range first. The upload follows at once, and
         // finds the bytes in the page cache.
-        let own = (path.clone(), range.clone());
-        let digest = on_disk(move || read(&own.0, own.1, |_| Ok(()))).await?;
+        let owned_path = path.clone();
+        let owned_range = range.clone();
+        let digest = on_disk(move || read(&owned_path, owned_range, |_| Ok(()))).await?;
 
         // If several chunks are identical, only the first is sent.
-        let _turn = fetcher.cache.transfer_lock(digest).lock_owned().await;
+        let _guard = fetcher.cache.transfer_lock(digest).lock_owned().await;
         fetcher.upload_range(digest, path, range.clone()).await?;
         return Ok(BlobRef {
             digest,
@@ -101,19 +112,24 @@ async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, Fet
         });
     }
 
-    let join = move || {
-        let mut all = Vec::new();
-        for piece in chunk {
-            match piece {
-                Piece::Bytes(bytes) => all.extend_from_slice(&bytes),
-                Piece::File(path, range) => {
-                    _ = read(&path, range, |bytes| io::Write::write_all(&mut all, bytes))?
-                }
+    let content = on_disk(move || concatenate(chunk)).await?;
+    fetcher.upload_bytes(content).await
+}
+
+/// Reads all fragments of a chunk into memory.
+fn concatenate(chunk: Chunk) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    for fragment in chunk {
+        match fragment {
+            Fragment::Bytes(bytes) => content.extend_from_slice(&bytes),
+            Fragment::File(path, range) => {
+                read(&path, range, |bytes| {
+                    io::Write::write_all(&mut content, bytes)
+                })?;
             }
         }
-        Ok(all)
-    };
-    fetcher.upload_bytes(on_disk(join).await?).await
+    }
+    Ok(content)
 }
 
 /// Passes a range of a file to `consume`, and returns its digest.

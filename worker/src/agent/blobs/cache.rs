@@ -20,7 +20,7 @@ pub use space::share_for_rows;
 
 /// How long a disk counts as full after a failed write. This is longer than the pause before the
 /// next attempt.
-const FULL_FOR: Duration = Duration::from_secs(5);
+const DISK_FULL_TIME: Duration = Duration::from_secs(5);
 
 /// A folder of blobs, each named by its digest. Cheap to clone.
 #[derive(Clone)]
@@ -37,18 +37,26 @@ struct Inner {
 #[derive(Default)]
 struct CacheState {
     pins: BTreeMap<Digest, u32>,
-    /// The sizes of the pinned blobs for which space was claimed.
+    /// The sizes of the pinned blobs for which [`Cache::claim`] has set space aside.
     claimed: BTreeMap<Digest, u64>,
     /// Bytes that attempts may use for temporary files with rows.
     reserved: u64,
     /// Blobs whose digest this process has checked.
     verified: BTreeSet<Digest>,
     /// Bytes added since the last scan of the folder.
-    added: u64,
+    added_bytes: u64,
     /// When a write last failed because the disk was full and nothing could be deleted.
     full_since: Option<Instant>,
     /// Locks, so that two tasks never transfer the same blob at the same time.
     transfers: BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>,
+}
+
+/// A file or folder in the cache. The order of the fields is the order of eviction.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CacheEntry {
+    last_used: SystemTime,
+    bytes: u64,
+    path: PathBuf,
 }
 
 /// Keeps blobs in the cache until it is dropped.
@@ -60,9 +68,9 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// Pins these blobs instead of the current ones.
+    /// Pins these blobs instead of the current blobs.
     pub fn replace(&mut self, digests: impl IntoIterator<Item = Digest>) {
-        *self = self.cache.pin(digests); // the old ones are released after this
+        *self = self.cache.pin(digests); // the old blobs are released after this
     }
 }
 
@@ -72,7 +80,7 @@ impl Cache {
     /// # Errors
     /// The folder cannot be created.
     pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Cache> {
-        // Programs find their data through links in other folders.
+        // The path must be absolute, because symlinks in other folders point to the cached data.
         let dir = std::path::absolute(dir)?;
         fs::create_dir_all(&dir)?;
         let inner = Inner {
@@ -86,7 +94,7 @@ impl Cache {
     }
 
     /// Creates a cache with the same size limit in another folder. The caller creates that folder.
-    pub fn another(&self, dir: PathBuf) -> Cache {
+    pub fn in_folder(&self, dir: PathBuf) -> Cache {
         Cache {
             inner: Arc::new(Inner {
                 dir,
@@ -156,11 +164,11 @@ impl Cache {
         self.delete_chunks(blob.digest);
         let mut state = self.lock();
         state.verified.insert(blob.digest);
-        state.added = state.added.saturating_add(blob.bytes);
+        state.added_bytes = state.added_bytes.saturating_add(blob.bytes);
 
-        let is_scan_due = state.added > self.inner.bytes_max / 16;
+        let is_scan_due = state.added_bytes > self.inner.bytes_max / 16;
         if is_scan_due {
-            state.added = 0;
+            state.added_bytes = 0;
         }
         drop(state);
 
@@ -187,7 +195,7 @@ impl Cache {
     ///
     /// - `is_local`: whether the full disk is on this machine. If so, and no blob can be deleted,
     ///   the disk counts as full for a while.
-    pub fn make_room(&self, is_local: bool) {
+    pub fn evict_unpinned(&self, is_local: bool) {
         match self.shrink_to(0) {
             Ok(0) if is_local => self.lock().full_since = Some(Instant::now()),
             Ok(_) => {}
@@ -199,11 +207,11 @@ impl Cache {
     pub fn is_disk_full(&self) -> bool {
         self.lock()
             .full_since
-            .is_some_and(|since| since.elapsed() < FULL_FOR)
+            .is_some_and(|since| since.elapsed() < DISK_FULL_TIME)
     }
 
-    /// Lists the blobs that are not pinned and have not been used for `age`. For an idle derived
-    /// entry, lists the blob from which the entry was made.
+    /// Lists the blobs that are not pinned and have not been used for `age`. If an idle entry was
+    /// derived from a blob, such as an unpacked folder, that blob is listed instead.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -219,10 +227,12 @@ impl Cache {
                 .elapsed()
                 .is_ok_and(|unused| unused >= age);
             let path = entry.path();
-            let digest = digest_of(&path)
-                .filter(|_| is_old)
-                .filter(|digest| !self.lock().pins.contains_key(digest));
-            idle.extend(digest.map(|digest| source_of(&path).unwrap_or(digest)));
+            if is_old
+                && let Some(digest) = digest_of(&path)
+                && !self.lock().pins.contains_key(&digest)
+            {
+                idle.push(source_of(&path).unwrap_or(digest));
+            }
         }
         Ok(idle)
     }
@@ -254,25 +264,29 @@ impl Cache {
     /// Deletes the least recently used blobs until at most `bytes_max` bytes are left. Pinned blobs
     /// stay. Returns the number of deleted bytes.
     fn shrink_to(&self, bytes_max: u64) -> io::Result<u64> {
-        let mut files: Vec<(SystemTime, u64, PathBuf)> = Vec::new();
+        let mut entries = Vec::new();
         for entry in fs::read_dir(&self.inner.dir)? {
             let entry = entry?;
             let Ok(metadata) = entry.metadata() else {
                 continue; // a download has just renamed the file
             };
             let path = entry.path();
-            files.push((metadata.modified()?, size_of_entry(&path, &metadata), path));
+            entries.push(CacheEntry {
+                last_used: metadata.modified()?,
+                bytes: size_of_entry(&path, &metadata),
+                path,
+            });
         }
 
-        files.sort();
-        let mut bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
+        entries.sort();
+        let mut bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
         let bytes_before = bytes;
-        for (_, size, path) in files {
+        for entry in entries {
             if bytes <= bytes_max {
                 break;
             }
-            if self.evict(&path) {
-                bytes -= size;
+            if self.evict(&entry.path) {
+                bytes -= entry.bytes;
             }
         }
 
@@ -350,11 +364,11 @@ mod tests {
         // Deletes all but the pinned blob and its incomplete copy.
         let part = cache.path(blobs[0].digest).with_extension("part");
         fs::write(&part, b"half").unwrap();
-        cache.make_room(true);
+        cache.evict_unpinned(true);
         assert!(part.exists() && !cache.is_disk_full());
-        cache.make_room(false);
+        cache.evict_unpinned(false);
         assert!(!cache.is_disk_full(), "it is another machine's disk");
-        cache.make_room(true);
+        cache.evict_unpinned(true);
         assert!(cache.is_disk_full());
         fs::remove_file(part).unwrap();
         let path = cache.path(blobs[0].digest);

@@ -57,11 +57,11 @@ pub struct BlobFetcher {
     seed: u64,
     /// The bytes of files that all clones have uploaded.
     pub sent_bytes: Arc<AtomicU64>,
-    /// The bytes that the task which owns this clone still has to upload, if the task has set this
-    /// counter.
+    /// The bytes that are still to be uploaded. A task that wants this count gives its clone a
+    /// counter of its own.
     pub left_bytes: Arc<AtomicU64>,
-    /// The attempt on whose behalf uploads claim their blobs. The claim is needed because the
-    /// worker keeps no copies of these blobs.
+    /// The coordinator keeps uploaded blobs for this attempt until a checkpoint uses them. That is
+    /// needed because the worker keeps no copies of these blobs.
     pub claimant: Option<AttemptId>,
     on_progress: Option<Arc<dyn Fn(u64) + Send + Sync>>,
 }
@@ -121,17 +121,9 @@ impl BlobFetcher {
             match result {
                 Err(error) if error.is_temporary() => {
                     if let ClientError::Full { is_local, .. } = error {
-                        self.make_room(is_local).await;
+                        self.evict_unpinned(is_local).await;
                     }
-                    let error = match &error {
-                        ClientError::Full { is_local: true, .. } => None, // `disk.rs` warns of that
-                        ClientError::Unreachable { .. } => {
-                            let is_due = started.elapsed() >= UNREACHABLE_LOGGED_AFTER;
-                            is_due.then(|| remedy::for_coordinator(&error.to_string()))
-                        }
-                        _ => Some(error.to_string()),
-                    };
-                    if let Some(error) = error.filter(|_| !is_logged) {
+                    if !is_logged && let Some(error) = retry_warning(&error, started) {
                         tracing::warn!(%error, "a call to the coordinator failed; trying again");
                         is_logged = true;
                     }
@@ -155,8 +147,9 @@ impl BlobFetcher {
 
     /// Downloads a blob into the cache, unless it is already there.
     ///
-    /// `recheck`: verify the digest of a cached file even if it was verified before. With this
-    /// check, a small file need not be synced to disk after its download.
+    /// `recheck`: verify the digest of a cached file even if it was verified before. A small file
+    /// is then not synced to disk after its download, because the check would find damage from a
+    /// crash.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if there is no intact copy; [`FetchError::Disk`].
@@ -218,10 +211,10 @@ impl BlobFetcher {
 
     /// Deletes cached blobs, because a disk is full. `is_local`: whether the full disk is this
     /// machine's rather than the coordinator's.
-    pub async fn make_room(&self, is_local: bool) {
+    pub async fn evict_unpinned(&self, is_local: bool) {
         let cache = self.cache.clone();
         // Fails only while the worker is shutting down.
-        let _ = tokio::task::spawn_blocking(move || cache.make_room(is_local)).await;
+        let _ = tokio::task::spawn_blocking(move || cache.evict_unpinned(is_local)).await;
     }
 
     /// Regularly deletes cached blobs that the coordinator does not use any more. Also shrinks the
@@ -233,8 +226,11 @@ impl BlobFetcher {
             tokio::time::sleep(CLEANUP_INTERVAL).await;
             let cache = self.cache.clone();
             let clean = move || cache.shrink().and_then(|_| cache.idle(IDLE_MIN));
-            let idle = tokio::task::spawn_blocking(clean).await;
-            let idle = idle.ok().and_then(Result::ok).unwrap_or_default();
+            let idle = tokio::task::spawn_blocking(clean)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or_default();
 
             for blobs in idle.chunks(UNUSED_QUERY_BLOBS_MAX) {
                 let Some(coordinator) = current_coordinator(&mut upstream).await else {
@@ -272,16 +268,17 @@ impl BlobFetcher {
                 .upstream
                 .borrow()
                 .as_ref()
-                .map_or(1, |c| c.blobs.transfers_max());
+                .map_or(1, |coordinator| coordinator.blobs.transfers_max());
             for (index, blob) in blobs.by_ref().take(limit.saturating_sub(running.len())) {
                 let transfer = transfer(self.clone(), blob);
                 running.spawn(async move { Ok((index, transfer.await?)) });
             }
 
-            match running.join_next().await {
-                Some(result) => results.extend([result.unwrap_or(Err(FetchError::ShuttingDown))?]),
-                None => return Ok(results.into_values().collect()),
-            }
+            let Some(joined) = running.join_next().await else {
+                return Ok(results.into_values().collect());
+            };
+            let (index, result) = joined.unwrap_or(Err(FetchError::ShuttingDown))?;
+            results.insert(index, result);
         }
     }
 
@@ -301,14 +298,14 @@ impl BlobFetcher {
         path: &Path,
         range: Range<u64>,
     ) -> Result<(), FetchError> {
-        let count = self.upload_counter();
+        let count_progress = self.upload_counter();
         let put = self.call(|coordinator| {
-            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
+            let blobs = coordinator.blobs.with_progress(Arc::clone(&count_progress));
             let range = range.clone();
             async move { blobs.put_range(digest, path, range).await }
         });
         put.await?;
-        count(range.end - range.start);
+        count_progress(range.end - range.start);
         // The bytes may have waited in network buffers, so the response also counts as progress.
         self.sent_bytes.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -316,38 +313,52 @@ impl BlobFetcher {
 
     /// Like [`BlobFetcher::upload`], for bytes in memory.
     pub async fn upload_bytes(&self, content: Vec<u8>) -> Result<BlobRef, FetchError> {
-        let count = self.upload_counter();
+        let count_progress = self.upload_counter();
         let bytes = content.len() as u64;
         let content = bytes::Bytes::from(content);
         let put = self.call(|coordinator| {
-            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
+            let blobs = coordinator.blobs.with_progress(Arc::clone(&count_progress));
             let content = content.clone();
             async move { blobs.put(content).await }
         });
         let digest = put.await?;
-        count(bytes);
+        count_progress(bytes);
         Ok(BlobRef { digest, bytes })
     }
 
     /// Returns a callback that updates the byte counters from the offset that the upload of one
     /// blob has reached.
     fn upload_counter(&self) -> Arc<dyn Fn(u64) + Send + Sync> {
-        let sent = Arc::clone(&self.sent_bytes);
-        let left = Arc::clone(&self.left_bytes);
-        let reached = AtomicU64::new(0);
+        let sent_bytes = Arc::clone(&self.sent_bytes);
+        let remaining_bytes = Arc::clone(&self.left_bytes);
+        let highest_position = AtomicU64::new(0);
         let on_progress = self.on_progress.clone();
+
         // Bytes that are sent again do not count as progress.
         Arc::new(move |position| {
-            let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
-            sent.fetch_add(new, Ordering::Relaxed);
+            let new_bytes =
+                position.saturating_sub(highest_position.fetch_max(position, Ordering::Relaxed));
+            sent_bytes.fetch_add(new_bytes, Ordering::Relaxed);
             if let Some(on_progress) = &on_progress {
                 on_progress(position);
             }
-            left.fetch_sub(new.min(left.load(Ordering::Relaxed)), Ordering::Relaxed);
+            remaining_bytes.fetch_sub(
+                new_bytes.min(remaining_bytes.load(Ordering::Relaxed)),
+                Ordering::Relaxed,
+            );
         })
     }
 }
 
+/// The text to log for a temporary error of a call that began at `started`, if any.
+fn retry_warning(error: &ClientError, started: Instant) -> Option<String> {
+    match error {
+        ClientError::Full { is_local: true, .. } => None, // `watch.rs` warns of a full disk
+        ClientError::Unreachable { .. } if started.elapsed() < UNREACHABLE_LOGGED_AFTER => None,
+        ClientError::Unreachable { .. } => Some(remedy::for_coordinator(&error.to_string())),
+        _ => Some(error.to_string()),
+    }
+}
 /// Classifies the error of a call as a lost blob or a local disk failure, where one of these
 /// applies.
 fn blob_error(digest: Digest, error: FetchError) -> FetchError {

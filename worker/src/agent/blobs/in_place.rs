@@ -1,5 +1,5 @@
-//! Reads the files of an in-place dataset from their original location. Each read checks that the
-//! file has not changed since it was added.
+//! Reads the files of an in-place dataset, whose files stay in their original location instead of
+//! being copied to the fleet. Each read checks that the file has not changed since it was added.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::fetcher::{BlobFetcher, FetchError};
 
 pub struct DatasetLocation {
-    /// A folder or an address.
+    /// An absolute path of a folder, or a URL in a bucket.
     pub root: String,
     pub fence: Fence,
     /// A blob of the dataset's index. Cached ranges are deleted together with that blob.
@@ -19,13 +19,13 @@ pub struct DatasetLocation {
 }
 
 #[derive(Clone)]
-pub struct PlacedFile {
+pub struct InPlaceFile {
     pub place: Arc<DatasetLocation>,
     pub path: String,
     pub pack: Pack,
 }
 
-impl PlacedFile {
+impl InPlaceFile {
     /// Reads a range of the file. Waits while the bucket is unreachable.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl PlacedFile {
     ) -> Result<Bytes, FetchError> {
         let address = &format!("{}/{}", self.place.root, self.path);
         let pack = self.pack;
-        let found = if address.starts_with('/') {
+        let unchanged_bytes = if address.starts_with('/') {
             let place = Arc::clone(&self.place);
             let path = address.clone();
             let read = tokio::task::spawn_blocking(move || {
@@ -53,23 +53,22 @@ impl PlacedFile {
             let read = fetcher.call(|coordinator| async move {
                 coordinator.blobs.get_in_place(address, range.clone()).await
             });
-            let (bytes, version) = read.await.map_err(refusal)?;
+            let (bytes, version) = read.await.map_err(blame_dataset)?;
             let is_same =
                 Pack::in_place(address, pack.data_bytes, stamp(version.as_bytes())) == pack;
             (is_same && bytes.len() as u64 == range.end - range.start).then_some(bytes)
         };
 
-        let text = || {
-            format!(
+        unchanged_bytes.ok_or_else(|| {
+            FetchError::InPlace(format!(
                 "{address} has changed since it was added in place: add the files again, and start a new sweep with that version"
-            )
-        };
-        found.ok_or_else(|| FetchError::InPlace(text()))
+            ))
+        })
     }
 }
 
 /// Treats a request that the coordinator refuses as a fault of the dataset, not of this worker.
-pub fn refusal(error: FetchError) -> FetchError {
+pub fn blame_dataset(error: FetchError) -> FetchError {
     match error {
         FetchError::Call(error) => FetchError::InPlace(error.to_string()),
         other => other,

@@ -1,7 +1,9 @@
-//! Reads byte ranges from the packs that store a dataset's original files, for programs with
-//! `data.stream`. Only a "piece", a larger range around the requested bytes, is downloaded. Each
-//! piece is downloaded once for all programs on this worker, and verified before any program gets
-//! it.
+//! Reads byte ranges from packs, for programs with `data.stream`. A pack is a blob that stores
+//! original files of a dataset, with a checksum for each chunk of its data.
+//!
+//! Only a "fetch range", a larger range around the requested bytes, is downloaded.
+//! Each fetch range is downloaded once for all programs on this worker, and verified before any
+//! program gets its bytes.
 
 mod store;
 
@@ -17,16 +19,16 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use self::store::{Next, Store};
+use self::store::{NextStep, RangeStore};
 use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
-use super::in_place::PlacedFile;
+use super::in_place::InPlaceFile;
 
-/// Pieces are split into blocks at multiples of this size. The size is a multiple of the chunk size
-/// that a checksum covers.
+/// Fetch ranges are split into blocks at multiples of this size. The size is a multiple of the
+/// chunk size that a checksum covers.
 const BLOCK_BYTES: u64 = 1 << 20;
 /// Maximum number of concurrent downloads from an object store, where each request has a high
-/// latency. With pieces of 256 KiB and a latency of 30 ms, this allows 2 GB/s.
+/// latency. With ranges of 256 KiB and a latency of 30 ms, this allows 2 GB/s.
 const STORE_DOWNLOADS_MAX: u32 = 256;
 /// Maximum number of concurrent reads from a shared disk. Each read takes a thread.
 const DISK_READS_MAX: u32 = 32;
@@ -35,11 +37,11 @@ const DISK_READS_MAX: u32 = 32;
 const COORDINATOR_DOWNLOADS_MAX: u32 = 8;
 
 /// The download state that all attempts on a worker share.
-pub struct Pieces {
+pub struct RangeCache {
     fetcher: BlobFetcher,
-    store: Arc<Store>,
+    store: Arc<RangeStore>,
     downloads: Semaphore,
-    /// Held while a whole pack is in memory.
+    /// Held while a whole pack is in memory, so that there is only one at a time.
     whole_pack: tokio::sync::Mutex<()>,
 }
 
@@ -48,12 +50,12 @@ pub trait Packs: Send + Sync {
     fn pack(&self, number: usize) -> Pack;
 
     /// The file of an in-place dataset behind this pack, or `None` if the fleet stores the pack.
-    fn in_place(&self, number: usize) -> Option<PlacedFile>;
+    fn in_place(&self, number: usize) -> Option<InPlaceFile>;
 }
 
 /// Reads byte ranges for one attempt.
-pub struct PieceReader {
-    pieces: Arc<Pieces>,
+pub struct RangeReader {
+    shared: Arc<RangeCache>,
     packs: Arc<dyn Packs>,
     downloaded_bytes: AtomicU64,
     _pin: Arc<Mutex<Pin>>,
@@ -61,21 +63,33 @@ pub struct PieceReader {
 
 /// A requested byte range of the data in a pack.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WantedRange {
+pub struct RangeRequest {
     /// The number of the pack.
     pub pack: usize,
     pub range: Range<u64>,
     /// The range to download if `range` is not cached. This range contains `range`.
-    pub piece: Range<u64>,
+    pub fetch_range: Range<u64>,
 }
 
-/// Ranges of a pack, each with its position in the result.
-type Targets = Vec<(Range<u64>, usize)>;
+/// A part of a fetch range that is loaded as a unit.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Block {
+    /// The number of the pack.
+    pack: usize,
+    start: u64,
+    end: u64,
+}
 
-impl Pieces {
-    pub fn new(fetcher: BlobFetcher) -> Pieces {
-        Pieces {
-            store: Arc::new(Store::new(fetcher.cache.clone())),
+/// A range of a pack, and where its bytes go in the result of a read.
+struct Target {
+    range: Range<u64>,
+    offset: usize,
+}
+
+impl RangeCache {
+    pub fn new(fetcher: BlobFetcher) -> RangeCache {
+        RangeCache {
+            store: Arc::new(RangeStore::new(fetcher.cache.clone())),
             fetcher,
             downloads: Semaphore::new(STORE_DOWNLOADS_MAX as usize),
             whole_pack: tokio::sync::Mutex::default(),
@@ -83,11 +97,11 @@ impl Pieces {
     }
 }
 
-impl PieceReader {
-    pub fn new(pieces: Arc<Pieces>, packs: Arc<dyn Packs>) -> PieceReader {
-        PieceReader {
-            _pin: pieces.store.pin_newest(),
-            pieces,
+impl RangeReader {
+    pub fn new(shared: Arc<RangeCache>, packs: Arc<dyn Packs>) -> RangeReader {
+        RangeReader {
+            _pin: shared.store.pin_newest(),
+            shared,
             packs,
             downloaded_bytes: AtomicU64::new(0),
         }
@@ -102,21 +116,28 @@ impl PieceReader {
     ///
     /// # Errors
     /// [`FetchError::Gone`] if the fleet has no intact copy.
-    pub async fn read(self: &Arc<Self>, wanted: Vec<WantedRange>) -> Result<Vec<u8>, FetchError> {
+    pub async fn read(
+        self: &Arc<Self>,
+        requests: Vec<RangeRequest>,
+    ) -> Result<Vec<u8>, FetchError> {
         let this = Arc::clone(self);
         let (mut bytes, blocks) = blocking(move || {
-            let range_of =
-                |one: &WantedRange| (this.packs.pack(one.pack).blob.digest, one.range.clone());
-            let (bytes, missing) = this.pieces.store.read(wanted.iter().map(range_of));
-            (bytes, this.blocks_of(&wanted, &missing))
+            let range_of = |request: &RangeRequest| {
+                (
+                    this.packs.pack(request.pack).blob.digest,
+                    request.range.clone(),
+                )
+            };
+            let (bytes, missing) = this.shared.store.read(requests.iter().map(range_of));
+            (bytes, this.blocks_of(&requests, &missing))
         })
         .await?;
 
         let mut blocks = blocks.into_iter();
         let mut running = JoinSet::new();
         loop {
-            let free = STORE_DOWNLOADS_MAX as usize - running.len();
-            for ((pack, start, end), targets) in blocks.by_ref().take(free) {
+            let free_tasks = STORE_DOWNLOADS_MAX as usize - running.len();
+            for (Block { pack, start, end }, targets) in blocks.by_ref().take(free_tasks) {
                 let this = Arc::clone(self);
                 running.spawn(async move {
                     let block = this.load_block(pack, start..end, true).await?;
@@ -124,28 +145,28 @@ impl PieceReader {
                 });
             }
 
-            let Some(ended) = running.join_next().await else {
+            let Some(result) = running.join_next().await else {
                 return Ok(bytes);
             };
-            let (start, block, targets) = ended.map_err(|_| FetchError::ShuttingDown)??;
-            for (range, at) in targets {
+            let (start, block, targets) = result.map_err(|_| FetchError::ShuttingDown)??;
+            for Target { range, offset } in targets {
                 let part = &block[(range.start - start) as usize..(range.end - start) as usize];
-                bytes[at..][..part.len()].copy_from_slice(part);
+                bytes[offset..][..part.len()].copy_from_slice(part);
             }
         }
     }
 
-    /// Prefetches pieces that will soon be read, in the order in which the requests arrive. An
-    /// error is only reported when the piece is read.
+    /// Prefetches ranges that will soon be read, in the order in which the requests arrive. An
+    /// error is only reported when the range is read.
     pub async fn read_ahead(
         self: Arc<Self>,
-        mut requests: tokio::sync::mpsc::Receiver<Vec<WantedRange>>,
+        mut batches: tokio::sync::mpsc::Receiver<Vec<RangeRequest>>,
     ) {
         let mut running = JoinSet::new();
-        while let Some(wanted) = requests.recv().await {
-            for (pack, start, end) in wanted
+        while let Some(requests) = batches.recv().await {
+            for Block { pack, start, end } in requests
                 .into_iter()
-                .flat_map(|one| self.blocks_of(&[one], &[0]).into_keys())
+                .flat_map(|request| self.blocks_of(&[request], &[0]).into_keys())
             {
                 if running.len() == STORE_DOWNLOADS_MAX as usize {
                     running.join_next().await;
@@ -166,18 +187,10 @@ impl PieceReader {
         let pack = self.packs.pack(number);
         let file = &self.packs.in_place(number);
         let download = |range: Range<u64>| async move {
-            let Some(file) = file else {
-                return self.download_data(pack, range).await;
-            };
-            let permits = if file.place.root.starts_with('/') {
-                STORE_DOWNLOADS_MAX / DISK_READS_MAX
-            } else {
-                1
-            };
-            let _permits = self.pieces.downloads.acquire_many(permits).await;
-            self.downloaded_bytes
-                .fetch_add(range.end - range.start, Ordering::Relaxed);
-            file.read(&self.pieces.fetcher, range).await
+            match file {
+                Some(file) => self.read_in_place(file, range).await,
+                None => self.download_data(pack, range).await,
+            }
         };
 
         let source = file
@@ -187,28 +200,59 @@ impl PieceReader {
             .await
     }
 
-    /// The blocks that contain the entries of `wanted` with the indices `numbers`, keyed by pack,
-    /// start and end. Blocks consist of whole chunks.
+    async fn read_in_place(
+        &self,
+        file: &InPlaceFile,
+        range: Range<u64>,
+    ) -> Result<Bytes, FetchError> {
+        let permits = if file.place.root.starts_with('/') {
+            STORE_DOWNLOADS_MAX / DISK_READS_MAX
+        } else {
+            1
+        };
+        let _permits = self.shared.downloads.acquire_many(permits).await;
+        self.downloaded_bytes
+            .fetch_add(range.end - range.start, Ordering::Relaxed);
+        file.read(&self.shared.fetcher, range).await
+    }
+
+    /// The blocks that contain the entries of `requests` with these ascending `indices`. Blocks
+    /// consist of whole chunks.
     fn blocks_of(
         &self,
-        wanted: &[WantedRange],
-        numbers: &[usize],
-    ) -> BTreeMap<(usize, u64, u64), Targets> {
-        let mut blocks = BTreeMap::<_, Targets>::new();
-        let mut numbers = numbers.iter().peekable();
+        requests: &[RangeRequest],
+        indices: &[usize],
+    ) -> BTreeMap<Block, Vec<Target>> {
+        let mut blocks = BTreeMap::<Block, Vec<Target>>::new();
+        let mut indices = indices.iter().peekable();
         let mut position = 0;
-        for (number, WantedRange { pack, range, piece }) in wanted.iter().enumerate() {
-            if numbers.next_if_eq(&&number).is_some() {
-                let piece = span(self.packs.pack(*pack), piece).checked_range();
+        for (
+            index,
+            RangeRequest {
+                pack,
+                range,
+                fetch_range,
+            },
+        ) in requests.iter().enumerate()
+        {
+            if indices.next_if_eq(&&index).is_some() {
+                let fetch_range = span(self.packs.pack(*pack), fetch_range).checked_range();
                 for block in range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES) {
-                    let start = piece.start.max(block * BLOCK_BYTES);
-                    let end = piece.end.min((block + 1) * BLOCK_BYTES);
+                    let start = fetch_range.start.max(block * BLOCK_BYTES);
+                    let end = fetch_range.end.min((block + 1) * BLOCK_BYTES);
                     let part = range.start.max(start)..range.end.min(end);
-                    let at = position + (part.start - range.start) as usize;
+                    let offset = position + (part.start - range.start) as usize;
                     blocks
-                        .entry((*pack, start, end))
+                        .entry(Block {
+                            pack: *pack,
+                            start,
+                            end,
+                        })
                         .or_default()
-                        .push((part, at));
+                        .push(Target {
+                            range: part,
+                            offset,
+                        });
                 }
             }
             position += (range.end - range.start) as usize;
@@ -224,7 +268,7 @@ impl PieceReader {
     async fn load<F>(
         &self,
         [blob, source]: [Digest; 2],
-        mut rest: Range<u64>,
+        mut remaining: Range<u64>,
         needs_bytes: bool,
         download: impl Fn(Range<u64>) -> F,
     ) -> Result<Vec<u8>, FetchError>
@@ -233,24 +277,24 @@ impl PieceReader {
     {
         let mut bytes = Vec::new();
         loop {
-            if rest.is_empty() {
+            if remaining.is_empty() {
                 return Ok(bytes);
             }
-            match self.pieces.store.next(blob, rest.clone()) {
-                Next::Read(part) if !needs_bytes => rest.start = part.end,
-                Next::Read(part) => {
-                    let store = Arc::clone(&self.pieces.store);
+            match self.shared.store.next(blob, remaining.clone()) {
+                NextStep::Read(part) if !needs_bytes => remaining.start = part.end,
+                NextStep::Read(part) => {
+                    let store = Arc::clone(&self.shared.store);
                     let read = move || store.read(std::iter::once((blob, part)));
                     let (part, missing) = blocking(read).await?;
                     if missing.is_empty() {
-                        rest.start += part.len() as u64;
+                        remaining.start += part.len() as u64;
                         bytes.extend_from_slice(&part);
                     }
                 }
-                Next::Wait(mut ended) => _ = ended.changed().await,
-                Next::Download(claim) => {
+                NextStep::Wait(mut download_end) => _ = download_end.changed().await,
+                NextStep::Download(claim) => {
                     let part = download(claim.range.clone()).await?;
-                    rest.start = claim.range.end;
+                    remaining.start = claim.range.end;
                     if needs_bytes {
                         bytes.extend_from_slice(&part);
                     }
@@ -272,11 +316,12 @@ impl PieceReader {
             download,
         );
         let checksums = PackChecksums::new(&pack, checksums.await?);
+
         let span = span(pack, &range);
         let is_intact = move |bytes: &[u8]| {
             checksums
                 .as_ref()
-                .is_some_and(|all| all.check(&span, bytes).is_some())
+                .is_some_and(|checksums| checksums.check(&span, bytes).is_some())
         };
         self.download(pack, range, is_intact).await
     }
@@ -287,19 +332,21 @@ impl PieceReader {
         range: Range<u64>,
         is_intact: impl Fn(&[u8]) -> bool,
     ) -> Result<Bytes, FetchError> {
-        let pieces = &*self.pieces;
+        let shared = &*self.shared;
         let digest = pack.blob.digest;
         let range = &range;
         self.downloaded_bytes
             .fetch_add(range.end - range.start, Ordering::Relaxed);
 
-        let fetched = pieces.fetcher.call(|coordinator| async move {
-            let permits = if coordinator.blobs.has_store() {
+        let fetched = shared.fetcher.call(|coordinator| async move {
+            // All downloads share one semaphore, so a download from the coordinator takes more
+            // permits.
+            let permits = if coordinator.blobs.has_object_store() {
                 1
             } else {
                 STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX
             };
-            let _permits = pieces.downloads.acquire_many(permits).await;
+            let _permits = shared.downloads.acquire_many(permits).await;
             coordinator
                 .blobs
                 .get_small_range(digest, range.clone())
@@ -314,8 +361,8 @@ impl PieceReader {
 
         // The digest of the whole pack shows whether the stored copy is damaged. Reading the whole
         // pack also lets the coordinator notice the damage.
-        let _only_one = pieces.whole_pack.lock().await;
-        let whole = pieces.fetcher.read(digest, pack.blob.bytes).await?;
+        let _guard = shared.whole_pack.lock().await;
+        let whole = shared.fetcher.read(digest, pack.blob.bytes).await?;
         let part = whole.get(range.start as usize..range.end as usize);
         part.map(Bytes::copy_from_slice)
             .ok_or_else(|| FetchError::Gone {

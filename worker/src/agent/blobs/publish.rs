@@ -19,7 +19,7 @@ use super::remove;
 
 /// The path at which the cache may hold the folder of a program's checkpoint. The folder is pinned
 /// by the digest of the manifest.
-pub fn kept_files(cache: &Cache, manifest: Digest) -> PathBuf {
+pub fn cached_checkpoint_dir(cache: &Cache, manifest: Digest) -> PathBuf {
     cache.derived_path(manifest, manifest)
 }
 
@@ -50,9 +50,9 @@ pub async fn upload(
     };
     fetcher.transfer_all(files.clone(), upload).await?;
 
-    // The cache may delete blobs that are not reported yet, and the coordinator deletes such blobs
-    // an hour after their upload. So all files stay in the checkpoint's folder until the upload is
-    // complete.
+    // A blob that is not reported yet is safe nowhere else: the cache may evict it, and the
+    // coordinator deletes it an hour after its upload. So all files stay in the checkpoint's folder
+    // until the upload is complete.
     for blob in files {
         let moved = fetcher.cache.insert(blob, &path(&blob));
         moved.map_err(|source| FetchError::Disk {
@@ -66,7 +66,7 @@ pub async fn upload(
         // If this fails, a restart on this worker downloads the files.
         let _ = Cache::insert_folder(
             &written.dir,
-            &kept_files(&fetcher.cache, manifest.digest),
+            &cached_checkpoint_dir(&fetcher.cache, manifest.digest),
             bytes,
         );
     }
@@ -75,8 +75,8 @@ pub async fn upload(
     Ok(checkpoint(&written))
 }
 
-/// Uploads the chunks of a [`Draft`], and writes the manifest into the draft's folder. Returns the
-/// manifest and the chunks.
+/// Uploads the chunks of a [`Draft`], a program's checkpoint whose manifest lists no chunks yet.
+/// Writes the completed manifest into the draft's folder. Returns the manifest and the chunks.
 async fn upload_draft(
     fetcher: &BlobFetcher,
     folder: PathBuf,
@@ -131,13 +131,13 @@ pub async fn upload_again(
     manifest: Option<Digest>,
 ) -> Result<(), FetchError> {
     if let Some(manifest) = manifest {
-        let _turn = fetcher.cache.transfer_lock(manifest).lock_owned().await;
+        let _guard = fetcher.cache.transfer_lock(manifest).lock_owned().await;
         // After an error, the chunks count as missing.
-        let sent = upload_parts(fetcher, &kept_files(&fetcher.cache, manifest))
+        let uploaded = upload_parts(fetcher, &cached_checkpoint_dir(&fetcher.cache, manifest))
             .await
             .unwrap_or_default()
             .concat();
-        chunks.retain(|digest| sent.iter().all(|chunk| chunk.digest != *digest));
+        chunks.retain(|digest| uploaded.iter().all(|chunk| chunk.digest != *digest));
     }
 
     for digest in chunks {

@@ -29,7 +29,8 @@ use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::{archive, on_cache};
 
-/// Maximum number of connections that are served at a time. An executor has up to 16 for each fold.
+/// Maximum number of connections that are served at a time. An executor opens up to 16 for each
+/// cross-validation fold.
 const CONNECTIONS_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 8_192;
 /// Time between two progress reports during the upload of a folder.
@@ -38,9 +39,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a connection could not be accepted, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two passes of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after
-/// an hour.
-const KEEP_PAUSE: Duration = Duration::from_secs(600);
+/// Time between two passes of [`Transfers::refresh_uploads`]. Coordinators delete unused blobs
+/// after an hour.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 /// If the disk has fewer free bytes than this, blobs are buffered in memory until their upload.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
@@ -54,21 +55,26 @@ struct Transfers {
     fetcher: BlobFetcher,
     secret: u128,
     spool: PathBuf,
-    gone: Arc<Mutex<BTreeSet<Digest>>>,
-    /// The uploaded blobs, each with its pin if the blob is also in the cache.
-    uploaded: Mutex<Vec<(Digest, Option<Pin>)>>,
+    lost_blobs: Arc<Mutex<BTreeSet<Digest>>>,
+    uploaded: Mutex<Vec<UploadedBlob>>,
+}
+
+struct UploadedBlob {
+    digest: Digest,
+    /// Present if the blob is also in the cache.
+    _pin: Option<Pin>,
 }
 
 impl BlobServer {
     /// - `spool`: a folder for temporary files.
-    /// - `gone`: receives the blobs of which the fleet has no intact copy.
+    /// - `lost_blobs`: receives the blobs of which the fleet has no intact copy.
     ///
     /// # Errors
     /// The socket cannot be opened.
     pub fn start(
         fetcher: BlobFetcher,
         spool: PathBuf,
-        gone: Arc<Mutex<BTreeSet<Digest>>>,
+        lost_blobs: Arc<Mutex<BTreeSet<Digest>>>,
     ) -> io::Result<BlobServer> {
         let name = format!("bonfire-blobs-{:016x}", machine::random()?);
         let secret = (u128::from(machine::random()?) << 64) | u128::from(machine::random()?);
@@ -79,7 +85,7 @@ impl BlobServer {
             fetcher,
             secret,
             spool,
-            gone,
+            lost_blobs,
             uploaded: Mutex::default(),
         };
         let task = tokio::spawn(serve(
@@ -95,19 +101,25 @@ impl BlobServer {
 
 async fn serve(listener: UnixListener, transfers: Arc<Transfers>) {
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(&transfers).keep_uploads());
+    tasks.spawn(Arc::clone(&transfers).refresh_uploads());
     loop {
         tokio::select! {
-                    _ = tasks.join_next() => {}
-                    accepted = listener.accept(), if tasks.len() <= CONNECTIONS_MAX => match accepted {
-                        Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| peer.uid() != nix::unistd::geteuid().as_raw()) => {}
-        Ok((stream, _)) => {
-                            tasks.spawn(Arc::clone(&transfers).answer(stream));
+                            _ = tasks.join_next() => {}
+                            accepted = listener.accept(), if tasks.len() <= CONNECTIONS_MAX => match accepted {
+        Ok((stream, _)) if is_from_other_account(&stream) => {}
+                Ok((stream, _)) => {
+                                    tasks.spawn(Arc::clone(&transfers).answer(stream));
+                                }
+                                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                            },
                         }
-                        Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-                    },
-                }
     }
+}
+
+fn is_from_other_account(stream: &UnixStream) -> bool {
+    stream
+        .peer_cred()
+        .is_ok_and(|peer| peer.uid() != nix::unistd::geteuid().as_raw())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -115,7 +127,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Reads a length, and that many bytes.
-async fn read_part(stream: &mut UnixStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+async fn read_frame(stream: &mut UnixStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     let length = stream.read_u32_le().await? as usize;
     if length > bytes_max {
         return Err(io::ErrorKind::InvalidData.into());
@@ -134,26 +146,28 @@ async fn respond(stream: &mut UnixStream, response: &BlobResponse) -> io::Result
 impl Transfers {
     /// Answers one request. After an error, the connection is closed, which the executor notices.
     async fn answer(self: Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
-        let frame = read_part(&mut stream, REQUEST_BYTES_MAX);
+        let frame = read_frame(&mut stream, REQUEST_BYTES_MAX);
         let frame = tokio::time::timeout(REQUEST_TIMEOUT, frame).await??;
-        let request = postcard::from_bytes::<(u128, BlobRequest)>(&frame).ok();
+        let request = match postcard::from_bytes::<(u128, BlobRequest)>(&frame) {
+            Ok((secret, request)) if secret == self.secret => request,
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        };
 
-        let result = match request.filter(|(secret, _)| *secret == self.secret) {
-            Some((_, BlobRequest::Read { blob, range })) => self.download(blob, range).await,
-            Some((_, BlobRequest::Write)) => self
-                .upload(self.receive(&mut stream).await?)
-                .await
-                .map(|()| Bytes::new()),
-            Some((_, BlobRequest::WriteFolder { path, is_last })) => {
+        let result = match request {
+            BlobRequest::Read { blob, range } => self.download(blob, range).await,
+            BlobRequest::Write => {
+                let received = self.receive(&mut stream).await?;
+                self.upload(received).await.map(|()| Bytes::new())
+            }
+            BlobRequest::WriteFolder { path, is_last } => {
                 self.upload_folder(&mut stream, path, is_last).await?
             }
-            None => return Err(io::ErrorKind::InvalidData.into()),
         };
 
         let response = match &result {
             Ok(bytes) => BlobResponse::Done(bytes.len() as u64),
             Err(error @ FetchError::Gone { digest, .. }) => {
-                lock(&self.gone).insert(*digest);
+                lock(&self.lost_blobs).insert(*digest);
                 BlobResponse::Gone(error.to_string())
             }
             Err(error) => BlobResponse::Failed(error.to_string()),
@@ -171,6 +185,7 @@ impl Transfers {
         is_last: bool,
     ) -> io::Result<Result<Bytes, FetchError>> {
         let mut fetcher = self.fetcher.clone();
+        // The counter runs down from its maximum, so the difference is the number of sent bytes.
         fetcher.left_bytes = Arc::new(AtomicU64::new(u64::MAX));
         let mut upload = std::pin::pin!(archive::upload_share(&fetcher, path, is_last));
         loop {
@@ -178,11 +193,8 @@ impl Transfers {
                 Ok(Ok(uploaded)) => return Ok(Ok(serde_json::to_vec(&uploaded)?.into())),
                 Ok(Err(error)) => return Ok(Err(error)),
                 Err(_) => {
-                    respond(
-                        stream,
-                        &BlobResponse::Sent(u64::MAX - fetcher.left_bytes.load(Ordering::Relaxed)),
-                    )
-                    .await?
+                    let sent_bytes = u64::MAX - fetcher.left_bytes.load(Ordering::Relaxed);
+                    respond(stream, &BlobResponse::Sent(sent_bytes)).await?;
                 }
             }
         }
@@ -211,7 +223,7 @@ impl Transfers {
     }
 
     /// Receives a blob into a file, or into memory if the disk is nearly full.
-    async fn receive(&self, stream: &mut UnixStream) -> io::Result<Received> {
+    async fn receive(&self, stream: &mut UnixStream) -> io::Result<ReceivedBlob> {
         let path = TemporaryPath(
             self.spool
                 .join(format!("upload-{:016x}", machine::random()?)),
@@ -221,15 +233,14 @@ impl Transfers {
         let mut memory = Vec::new();
 
         loop {
-            let part = read_part(stream, PART_BYTES_MAX).await?;
+            let part = read_frame(stream, PART_BYTES_MAX).await?;
             if part.is_empty() {
                 break;
             }
             hash.update(&part);
-            if file
-                .take_if(|_| free_bytes(&self.spool) < FREE_BYTES_MIN)
-                .is_some()
-            {
+
+            if file.is_some() && free_bytes(&self.spool) < FREE_BYTES_MIN {
+                file = None;
                 memory = tokio::fs::read(&path.0).await?;
                 tokio::fs::remove_file(&path.0).await?;
             }
@@ -245,20 +256,23 @@ impl Transfers {
         let digest = Digest(*hash.finalize().as_bytes());
         let bytes = hash.count();
         Ok(match file {
-            Some(_) => Received::File(BlobRef { digest, bytes }, path),
-            None => Received::Memory(memory.into()),
+            Some(_) => ReceivedBlob::File(BlobRef { digest, bytes }, path),
+            None => ReceivedBlob::Memory(memory.into()),
         })
     }
 
-    async fn upload(&self, received: Received) -> Result<(), FetchError> {
+    async fn upload(&self, received: ReceivedBlob) -> Result<(), FetchError> {
         let uploaded = match &received {
-            Received::Memory(bytes) => {
+            ReceivedBlob::Memory(bytes) => {
                 let put = self
                     .fetcher
                     .call(|coordinator| async move { coordinator.blobs.put(bytes.clone()).await });
-                (put.await?, None)
+                UploadedBlob {
+                    digest: put.await?,
+                    _pin: None,
+                }
             }
-            Received::File(blob, path) => {
+            ReceivedBlob::File(blob, path) => {
                 self.fetcher.upload(blob.digest, &path.0).await?;
                 // The attempt needs this blob next, so cache it. A blob that does not fit into the
                 // cache is downloaded when it is needed.
@@ -268,7 +282,10 @@ impl Transfers {
                     let pin = cache.claim(&[blob])?;
                     cache.insert(blob, &path).ok().map(|()| pin)
                 });
-                (blob.digest, pin.await.ok().flatten())
+                UploadedBlob {
+                    digest: blob.digest,
+                    _pin: pin.await.ok().flatten(),
+                }
             }
         };
         lock(&self.uploaded).push(uploaded);
@@ -276,11 +293,14 @@ impl Transfers {
     }
 
     /// Regularly queries the uploaded blobs, so that the coordinator does not delete them as unused
-    /// during a long preparation. Never returns.
-    async fn keep_uploads(self: Arc<Self>) -> io::Result<()> {
+    /// while a dataset is still being prepared. Never returns.
+    async fn refresh_uploads(self: Arc<Self>) -> io::Result<()> {
         loop {
-            tokio::time::sleep(KEEP_PAUSE).await;
-            let digests: Vec<Digest> = lock(&self.uploaded).iter().map(|blob| blob.0).collect();
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            let digests: Vec<Digest> = lock(&self.uploaded)
+                .iter()
+                .map(|blob| blob.digest)
+                .collect();
             for digest in digests {
                 let size = self
                     .fetcher
@@ -293,7 +313,7 @@ impl Transfers {
     }
 }
 
-enum Received {
+enum ReceivedBlob {
     File(BlobRef, TemporaryPath),
     Memory(Bytes),
 }
@@ -303,6 +323,6 @@ struct TemporaryPath(PathBuf);
 
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0); // it may have been moved into the cache
+        let _ = std::fs::remove_file(&self.0); // the file may have been moved into the cache
     }
 }

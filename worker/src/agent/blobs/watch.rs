@@ -21,9 +21,10 @@ const PROBE_BYTES: usize = 4_096;
 pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Option<String>>) {
     let dir = std::path::absolute(&dir).unwrap_or(dir);
     while !problem.is_closed() {
-        let checked = dir.clone();
+        let dir_to_check = dir.clone();
         let cache = cache.clone();
-        let Ok(result) = tokio::task::spawn_blocking(move || check(&checked, &cache)).await else {
+        let Ok(result) = tokio::task::spawn_blocking(move || check(&dir_to_check, &cache)).await
+        else {
             return; // the worker is shutting down
         };
 
@@ -50,7 +51,7 @@ pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Optio
 fn check(dir: &Path, cache: &Cache) -> io::Result<()> {
     match probe(dir) {
         Err(error) if is_full(&error) => {
-            cache.make_room(false);
+            cache.evict_unpinned(false);
             probe(dir)?;
         }
         // Attempts create the folders that they need.
@@ -82,7 +83,7 @@ mod tests {
         let cache = Cache::open(&dir.path().join("cache"), 1_000).unwrap();
         check(dir.path(), &cache).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
-        cache.make_room(true);
+        cache.evict_unpinned(true);
         assert!(is_full(&check(dir.path(), &cache).unwrap_err()));
     }
 }

@@ -21,13 +21,13 @@ use crate::config::CheckConfig;
 /// The maximum interval between checks while they fail, so that a repair is noticed soon.
 const FAILING_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// How long to wait for killed processes to exit.
-const KILL_MAX: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many bytes from the end of the check's output are used as the failure reason.
 const OUTPUT_BYTES_MAX: usize = 600;
 
 /// A shell script that runs its argument, and kills its process group when its standard input
 /// closes. This way no check outlives a killed worker.
-const GUARD: &str = r#"exec 3<&0 2>&1
+const GUARD_SCRIPT: &str = r#"exec 3<&0 2>&1
 (read -r _ <&3; kill -s KILL 0) >/dev/null 2>&1 &
 guard=$!
 /bin/sh -c "$1" </dev/null 3<&-
@@ -37,8 +37,8 @@ exit "$status""#;
 
 pub(super) struct Check {
     state: watch::Sender<HealthCheckState>,
-    /// A folder that does not exist. The check's processes are marked with it, as a program's
-    /// processes are marked with the attempt's folder.
+    /// The mark by which the check's processes are found and killed: the path of a folder that does
+    /// not exist, in their environment. A program's processes have the attempt's folder there.
     mark: PathBuf,
     task: AbortOnDropHandle<()>,
 }
@@ -47,10 +47,11 @@ pub(super) struct Check {
 struct HealthCheckState {
     /// Why the last check has failed.
     problem: Option<String>,
-    /// `asked` is the number of the latest request. `answered` is the number of the latest request
-    /// that was made before a finished check started.
-    asked: u64,
-    answered: u64,
+    /// How many checks have been requested.
+    requested: u64,
+    /// The value that `requested` had when the last finished check started. Requests up to this
+    /// number are answered.
+    completed: u64,
 }
 
 impl Check {
@@ -58,11 +59,11 @@ impl Check {
     pub fn start(config: &CheckConfig, spool: &Path) -> Option<Check> {
         let command = config.command.clone()?;
         let state = watch::Sender::new(HealthCheckState {
-            asked: 1,
+            requested: 1,
             ..HealthCheckState::default()
         });
         let mark = spool.join("check");
-        let checks = repeat(command, config.clone(), mark.clone(), state.clone());
+        let checks = check_periodically(command, config.clone(), mark.clone(), state.clone());
         let task = AbortOnDropHandle::new(tokio::spawn(checks));
         Some(Check { state, mark, task })
     }
@@ -71,29 +72,31 @@ impl Check {
         let state = self.state.borrow();
         match &state.problem {
             Some(problem) => Some((HealthConditionKind::Broken, problem.clone())),
-            None => (state.answered < state.asked).then(|| {
-                (
-                    HealthConditionKind::Checking,
-                    "its check is running".to_owned(),
-                )
-            }),
+            None if state.completed < state.requested => Some((
+                HealthConditionKind::Checking,
+                "its check is running".to_owned(),
+            )),
+            None => None,
         }
     }
 
     /// Requests a check that starts after this call. Does nothing while the check is failing,
     /// because a failing check is repeated anyway.
-    pub fn ask(&self) {
-        self.state
-            .send_modify(|state| state.asked += u64::from(state.problem.is_none()));
+    pub fn request(&self) {
+        self.state.send_modify(|state| {
+            if state.problem.is_none() {
+                state.requested += 1;
+            }
+        });
     }
 
     /// Waits for all checks requested so far. Returns the reason if the machine fails the check.
     pub async fn result(&self) -> Option<String> {
         let mut state = self.state.subscribe();
-        let asked = state.borrow().asked;
-        let is_known =
-            |state: &HealthCheckState| state.problem.is_some() || state.answered >= asked;
-        state.wait_for(is_known).await.ok()?.problem.clone()
+        let requested = state.borrow().requested;
+        let has_result =
+            |state: &HealthCheckState| state.problem.is_some() || state.completed >= requested;
+        state.wait_for(has_result).await.ok()?.problem.clone()
     }
 
     pub fn stop(&self) {
@@ -102,7 +105,7 @@ impl Check {
     }
 }
 
-async fn repeat(
+async fn check_periodically(
     command: String,
     config: CheckConfig,
     mark: PathBuf,
@@ -111,8 +114,9 @@ async fn repeat(
     let mut requests = state.subscribe();
     let mut is_stuck = false;
     loop {
-        let asked = state.borrow().asked;
-        // Processes that hang in a driver cannot be killed, and must not pile up.
+        let requested = state.borrow().requested;
+        // Start no new check while processes of the last one are left. Processes that hang in a
+        // driver cannot be killed, and must not pile up.
         let problem = if is_stuck {
             Some("the processes of its last check cannot be killed".to_owned())
         } else {
@@ -128,10 +132,15 @@ async fn repeat(
         };
         state.send_modify(|state| {
             state.problem = problem;
-            state.answered = asked;
+            state.completed = requested;
         });
 
-        let request = async { requests.wait_for(|state| state.asked > asked).await.is_ok() };
+        let request = async {
+            requests
+                .wait_for(|state| state.requested > requested)
+                .await
+                .is_ok()
+        };
         let _ = tokio::time::timeout(pause, request).await;
     }
 }
@@ -139,7 +148,7 @@ async fn repeat(
 /// Runs the command once. Returns the reason if it fails.
 async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Option<String>> {
     let mut child = Command::new("/bin/sh")
-        .args(["-c", GUARD, "sh", command])
+        .args(["-c", GUARD_SCRIPT, "sh", command])
         .env_remove("BONFIRE_TOKEN")
         .env(METRICS, mark.join("none"))
         .stdin(Stdio::piped())
@@ -156,7 +165,7 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
         tokio::select! {
             status = child.wait() => status,
             () = async {
-                read_end(&mut stdout, &mut output).await;
+                read_tail(&mut stdout, &mut output).await;
                 std::future::pending::<()>().await;
             } => Err(io::ErrorKind::BrokenPipe.into()),
         }
@@ -167,7 +176,7 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // it may be empty
     }
 
-    let what = match status {
+    let summary = match status {
         Ok(status) => match status? {
             status if status.success() => return Ok(None),
             status => format!("its check has failed ({status})"),
@@ -177,12 +186,12 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
 
     // A process in the background would keep the pipe open.
     kill_all(mark.to_owned()).await;
-    let _ = tokio::time::timeout(KILL_MAX, read_end(&mut stdout, &mut output)).await;
-    Ok(Some(reason(what, &output)))
+    let _ = tokio::time::timeout(KILL_TIMEOUT, read_tail(&mut stdout, &mut output)).await;
+    Ok(Some(reason(summary, &output)))
 }
 
 /// Reads until the pipe closes, and keeps only the last `OUTPUT_BYTES_MAX` bytes.
-async fn read_end(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
+async fn read_tail(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
     let Some(pipe) = pipe else { return };
     let mut buffer = vec![0; 8_192];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
@@ -201,20 +210,20 @@ async fn kill_all(mark: PathBuf) -> bool {
         kill_leftovers(&mark);
         sender.send(marked(&mark).is_empty()).is_ok()
     });
-    started.is_ok() && tokio::time::timeout(KILL_MAX, is_done).await == Ok(Ok(true))
+    started.is_ok() && tokio::time::timeout(KILL_TIMEOUT, is_done).await == Ok(Ok(true))
 }
 
-/// The failure reason: `what` and the check's output, as one line without control characters.
-fn reason(what: String, output: &[u8]) -> String {
+/// The failure reason: `summary` and the check's output, as one line without control characters.
+fn reason(summary: String, output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let words: Vec<&str> = output
         .split(|letter: char| letter.is_whitespace() || letter.is_control())
         .filter(|word| !word.is_empty())
         .collect();
     if words.is_empty() {
-        what
+        summary
     } else {
-        format!("{what}: {}", words.join(" "))
+        format!("{summary}: {}", words.join(" "))
     }
 }
 

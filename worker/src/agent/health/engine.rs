@@ -16,34 +16,40 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::lock;
 
-/// Time between two checks: while the engine answers, and while it does not.
+/// Time between two checks while the engine answers.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two checks while the engine does not answer.
 const FAILING_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct EngineWatch {
     /// The parent of the attempts' folders.
     spools: PathBuf,
     /// Whether a trial has needed the engine.
-    is_wanted: AtomicBool,
+    is_needed: AtomicBool,
     problem: Mutex<Option<String>>,
-    /// When the last check began, and its result. Locked during a check.
-    last: tokio::sync::Mutex<Option<(Instant, Result<Engine, String>)>>,
+    /// The last check. Locked while a check runs.
+    last: tokio::sync::Mutex<Option<EngineCheck>>,
+}
+
+struct EngineCheck {
+    began: Instant,
+    result: Result<Engine, String>,
 }
 
 impl EngineWatch {
     pub fn start(spools: &Path) -> (Arc<EngineWatch>, AbortOnDropHandle<()>) {
         let watch = Arc::new(EngineWatch {
             spools: spools.to_owned(),
-            is_wanted: AtomicBool::new(false),
+            is_needed: AtomicBool::new(false),
             problem: Mutex::default(),
             last: tokio::sync::Mutex::default(),
         });
-        let task = tokio::spawn(Arc::clone(&watch).repeat());
+        let task = tokio::spawn(Arc::clone(&watch).check_periodically());
         (watch, AbortOnDropHandle::new(task))
     }
 
-    pub fn is_wanted(&self) -> bool {
-        self.is_wanted.load(Ordering::Relaxed)
+    pub fn is_needed(&self) -> bool {
+        self.is_needed.load(Ordering::Relaxed)
     }
 
     pub fn problem(&self) -> Option<String> {
@@ -52,57 +58,67 @@ impl EngineWatch {
 
     /// Checks the engine now. If the last check has failed, returns that error at once.
     pub async fn get(&self) -> Result<Engine, String> {
-        self.is_wanted.store(true, Ordering::Relaxed);
+        self.is_needed.store(true, Ordering::Relaxed);
         match self.problem() {
             Some(problem) => Err(problem),
-            None => self.look().await,
+            None => self.check().await,
         }
     }
 
-    async fn repeat(self: Arc<Self>) {
+    async fn check_periodically(self: Arc<Self>) {
         // An earlier worker in this data folder has used images, so it may have left containers.
         if self.spools.with_file_name("images").exists() {
-            let _ = self.look().await;
+            let _ = self.check().await;
         }
-        let mut looked = Instant::now();
+        let mut last_check = Instant::now();
         loop {
             tokio::time::sleep(FAILING_INTERVAL).await;
-            if self.is_wanted() && (self.problem().is_some() || looked.elapsed() >= INTERVAL) {
-                let _ = self.look().await;
-                looked = Instant::now();
+            if self.is_needed() && (self.problem().is_some() || last_check.elapsed() >= INTERVAL) {
+                let _ = self.check().await;
+                last_check = Instant::now();
             }
         }
     }
 
-    async fn look(&self) -> Result<Engine, String> {
-        let asked = Instant::now();
+    async fn check(&self) -> Result<Engine, String> {
+        let requested_at = Instant::now();
         let mut last = self.last.lock().await;
         // Callers that have waited for the lock share the result of one check.
-        if let Some((_, result)) = last.as_ref().filter(|(began, _)| *began >= asked) {
-            return result.clone();
+        if let Some(last) = last.as_ref()
+            && last.began >= requested_at
+        {
+            return last.result.clone();
         }
 
-        let known = last.as_ref().and_then(|(_, result)| result.clone().ok());
+        let connected = last.as_ref().and_then(|last| last.result.clone().ok());
         let began = Instant::now();
         let spools = self.spools.clone();
         let (sender, answer) = oneshot::channel();
         // Not `spawn_blocking`, because the worker would wait for that task when it exits. If the
         // thread cannot start, the channel closes.
-        let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
+        let _ = std::thread::Builder::new()
+            .spawn(move || sender.send(connect_and_clean(connected, &spools)).is_ok());
         let result = answer
             .await
             .unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
 
-        *lock(&self.problem) = result.clone().err().filter(|_| self.is_wanted());
-        *last = Some((began, result.clone()));
+        *lock(&self.problem) = if self.is_needed() {
+            result.clone().err()
+        } else {
+            None
+        };
+        *last = Some(EngineCheck {
+            began,
+            result: result.clone(),
+        });
         result
     }
 }
 
-/// Connects to the engine unless it is `known`, and removes the containers of attempts that have
-/// ended.
-fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
-    let engine = known.map_or_else(Engine::connect, Ok)?;
+/// Connects to the engine, unless `connected` holds a connection. Then removes the containers of
+/// attempts that have ended.
+fn connect_and_clean(connected: Option<Engine>, spools: &Path) -> Result<Engine, String> {
+    let engine = connected.map_or_else(Engine::connect, Ok)?;
     let runtime = engine.runtime;
     let owner = Owner::of(spools);
     if !runtime.is_detached() {

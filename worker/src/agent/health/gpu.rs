@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::messages::order::HealthConditionKind;
 
-use crate::gpus::Answer;
+use crate::gpus::DriverAnswer;
 
-/// The percentage of a GPU's memory that other processes may use, and the environment variable that
-/// overrides it.
+/// The percentage of a GPU's memory that other processes may use.
 const USED_PERCENT_MAX: u64 = 25;
+/// The environment variable that overrides [`USED_PERCENT_MAX`].
 const USED_VARIABLE: &str = "BONFIRE_GPU_USED_PERCENT";
 /// Time for the driver, or the daemon of a container, to release the memory of a trial that has
 /// ended.
@@ -23,8 +23,8 @@ pub(super) enum GpuOccupancy {
     Freed(Instant),
 }
 
-/// Reads the limit from the environment. An invalid value is only logged, because `bonfire run`
-/// would keep waiting for a worker that has refused to start.
+/// Reads the limit from the environment. An invalid value is logged and ignored. If the worker
+/// refused to start instead, `bonfire run` would keep waiting for it.
 pub(super) fn used_percent_max() -> u64 {
     let Ok(text) = std::env::var(USED_VARIABLE) else {
         return USED_PERCENT_MAX;
@@ -39,12 +39,12 @@ pub(super) fn used_percent_max() -> u64 {
 /// The health condition of a GPU, if it has one. `answer` is the driver's latest answer; `None`
 /// before the first.
 pub(super) fn decide_health_condition(
-    answer: Option<&Answer>,
-    usage: GpuOccupancy,
+    answer: Option<&DriverAnswer>,
+    occupancy: GpuOccupancy,
     used_percent_max: u64,
 ) -> Option<(HealthConditionKind, String)> {
     let checking = |text: &str| Some((HealthConditionKind::Checking, text.to_owned()));
-    let Some(Answer { asked, reading }) = answer else {
+    let Some(DriverAnswer { asked, reading }) = answer else {
         return checking("the driver is being asked");
     };
 
@@ -63,12 +63,12 @@ pub(super) fn decide_health_condition(
         return None;
     }
 
-    match usage {
+    match occupancy {
         GpuOccupancy::Running => None,
         // This reading was requested while the trial was still running. A new reading is on its
         // way, and no trial starts before it arrives.
-        GpuOccupancy::Freed(at) if *asked < at => None,
-        GpuOccupancy::Freed(at) if *asked < at + RELEASE_MAX => {
+        GpuOccupancy::Freed(freed_at) if *asked < freed_at => None,
+        GpuOccupancy::Freed(freed_at) if *asked < freed_at + RELEASE_MAX => {
             checking("the memory of its last trial is being released")
         }
         GpuOccupancy::Freed(_) | GpuOccupancy::Unused => {
@@ -91,24 +91,24 @@ mod tests {
     #[test]
     fn only_memory_that_no_trial_explains_sets_a_gpu_aside() {
         let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let kind = |reading, usage, percent| {
-            let asked = at(20);
-            decide_health_condition(Some(&Answer { asked, reading }), usage, percent)
+        let freed_at = |seconds| start + Duration::from_secs(seconds);
+        let kind = |reading, occupancy, percent| {
+            let asked = freed_at(20);
+            decide_health_condition(Some(&DriverAnswer { asked, reading }), occupancy, percent)
                 .map(|(kind, _)| kind)
         };
 
         // Of 100 bytes: used, and used by processes of the worker.
-        for (used, own, usage, percent, expected) in [
+        for (used, own, occupancy, percent, expected) in [
             (25, 0, GpuOccupancy::Unused, 25, None),
             (26, 0, GpuOccupancy::Unused, 25, Some(Occupied)),
             (100, 0, GpuOccupancy::Unused, 100, None),
             (90, 70, GpuOccupancy::Unused, 25, None),
             (90, 0, GpuOccupancy::Running, 25, None),
-            (90, 0, GpuOccupancy::Freed(at(21)), 25, None),
-            (90, 0, GpuOccupancy::Freed(at(11)), 25, Some(Checking)),
-            (90, 0, GpuOccupancy::Freed(at(10)), 25, Some(Occupied)),
-            (1, 0, GpuOccupancy::Freed(at(19)), 25, None),
+            (90, 0, GpuOccupancy::Freed(freed_at(21)), 25, None),
+            (90, 0, GpuOccupancy::Freed(freed_at(11)), 25, Some(Checking)),
+            (90, 0, GpuOccupancy::Freed(freed_at(10)), 25, Some(Occupied)),
+            (1, 0, GpuOccupancy::Freed(freed_at(19)), 25, None),
         ] {
             let reading = Reading {
                 memory_used_bytes: Some(used),
@@ -116,8 +116,8 @@ mod tests {
                 memory_bytes: Some(100),
                 ..Reading::default()
             };
-            let found = kind(Ok(reading), usage, percent);
-            assert_eq!(found, expected, "{used} {own} {usage:?}");
+            let found = kind(Ok(reading), occupancy, percent);
+            assert_eq!(found, expected, "{used} {own} {occupancy:?}");
         }
 
         assert_eq!(kind(Ok(Reading::default()), GpuOccupancy::Unused, 25), None);

@@ -25,10 +25,11 @@ pub(super) struct SharedMemory {
     /// has removed those files.
     new_bytes_max: u64,
     /// The names that existed before the running trials began.
-    kept: BTreeSet<OsString>,
+    existing_names: BTreeSet<OsString>,
     is_in_use: bool,
     /// Whether a program has ended without a chance to clean up.
     has_leftovers: bool,
+    /// Whether the new files took more than `new_bytes_max` after a failure.
     pub is_crowded: bool,
     /// The thread that deletes files.
     removal: Option<std::thread::JoinHandle<()>>,
@@ -37,7 +38,7 @@ pub(super) struct SharedMemory {
 impl SharedMemory {
     pub fn new(folder: PathBuf, new_bytes_max: u64) -> SharedMemory {
         SharedMemory {
-            kept: removable_names(&folder),
+            existing_names: removable_names(&folder),
             folder,
             new_bytes_max,
             is_in_use: false,
@@ -53,7 +54,7 @@ impl SharedMemory {
     /// - `end`: how an attempt has ended, if one has.
     pub fn note(&mut self, is_in_use: bool, end: Option<&AttemptEnd>) {
         self.is_in_use = is_in_use;
-        // Files that a completed program leaves may be a cache for later trials.
+        // A completed program causes no removal, because its files may be a cache for later trials.
         self.has_leftovers |= end.is_some_and(|end| *end != AttemptEnd::Reached);
         if self.has_leftovers && !is_in_use {
             self.remove_new();
@@ -69,15 +70,16 @@ impl SharedMemory {
     pub fn prepare_start(&mut self) -> bool {
         self.removal.take_if(|thread| thread.is_finished());
         if self.removal.is_none() && !self.is_in_use {
-            self.kept = removable_names(&self.folder);
+            self.existing_names = removable_names(&self.folder);
         }
         self.removal.is_none()
     }
 
     fn new_paths(&self) -> Vec<PathBuf> {
-        let all = removable_names(&self.folder);
-        let new = all.difference(&self.kept);
-        new.map(|name| self.folder.join(name)).collect()
+        removable_names(&self.folder)
+            .difference(&self.existing_names)
+            .map(|name| self.folder.join(name))
+            .collect()
     }
 
     /// Removes the new files. They are first moved away immediately, so that the next trial does
@@ -87,6 +89,7 @@ impl SharedMemory {
         if paths.is_empty() {
             return;
         }
+
         tracing::info!(
             "removing what trials have left in {}",
             self.folder.display()

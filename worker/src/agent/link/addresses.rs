@@ -15,7 +15,7 @@ pub struct CoordinatorAddresses {
     known: KnownAddresses,
     /// The file that saves `known` for the next start of the worker.
     path: PathBuf,
-    /// See [`WorkerConfig`].
+    /// A file with a coordinator's address. If the file can be read, only that address is tried.
     address_file: Option<PathBuf>,
 }
 
@@ -30,10 +30,11 @@ impl CoordinatorAddresses {
         let path = config.data_dir.join(FILE);
         let stored = fs::read(&path)
             .ok()
-            .and_then(|bytes| serde_json::from_slice::<KnownAddresses>(&bytes).ok());
-        // Ignore the file if the configured addresses have changed: the worker may now be meant for
-        // another fleet.
-        let stored = stored.filter(|stored| stored.configured == config.coordinators);
+            .and_then(|bytes| serde_json::from_slice::<KnownAddresses>(&bytes).ok())
+            // Ignore the file if the configured addresses have changed: the worker may now be meant
+            // for another fleet.
+            .filter(|stored| stored.configured == config.coordinators);
+
         CoordinatorAddresses {
             known: KnownAddresses {
                 configured: config.coordinators.clone(),
@@ -70,8 +71,8 @@ impl CoordinatorAddresses {
     }
 
     fn store(&self) -> io::Result<()> {
-        let part = self.path.with_extension("part");
-        fs::write(&part, serde_json::to_vec(&self.known)?)?;
-        fs::rename(part, &self.path)
+        let temporary = self.path.with_extension("part");
+        fs::write(&temporary, serde_json::to_vec(&self.known)?)?;
+        fs::rename(temporary, &self.path)
     }
 }

@@ -1,5 +1,5 @@
-//! A queue of events for the coordinator. An event leaves the queue only after the coordinator has
-//! stored the metrics that were reported before the event.
+//! A queue of events for the coordinator. An event about a checkpoint or an attempt's end waits
+//! until the coordinator has stored the attempt's earlier metrics. Later events wait behind it.
 //!
 //! Otherwise a trial could be completed while its last metrics are only on a worker that may be
 //! lost.
@@ -24,8 +24,15 @@ pub struct EventQueue {
 struct QueuedEvent {
     sequence: u64,
     event: WorkerEvent,
-    /// The attempt and number of the report that must be stored first.
-    after: Option<(AttemptId, u64)>,
+    /// The batch that the coordinator must store before this event is sent.
+    awaited_batch: Option<BatchId>,
+}
+
+/// A batch of an attempt's metrics and log lines.
+#[derive(Clone, Copy, Debug)]
+struct BatchId {
+    attempt: AttemptId,
+    sequence: u64,
 }
 
 impl EventQueue {
@@ -47,15 +54,19 @@ impl EventQueue {
                 event,
                 WorkerEvent::Checkpointed { .. } | WorkerEvent::Ended { .. }
             );
-            let after = event.attempt().filter(|_| needs_metrics);
-            let after = after.and_then(|id| Some((id, reports.last_sequence(id)?)));
+            let awaited_batch = match event.attempt() {
+                Some(attempt) if needs_metrics => reports
+                    .last_sequence(attempt)
+                    .map(|sequence| BatchId { attempt, sequence }),
+                _ => None,
+            };
 
             self.waiting.insert(
                 index,
                 QueuedEvent {
                     sequence,
                     event,
-                    after,
+                    awaited_batch,
                 },
             );
         }
@@ -64,12 +75,17 @@ impl EventQueue {
     /// Removes and returns the events that can be sent now. The session resends events that get
     /// lost.
     pub fn release(&mut self, reports: &Reports) -> Vec<(u64, WorkerEvent)> {
-        let ready = self.waiting.iter().take_while(|queued| {
+        let is_ready = |queued: &&QueuedEvent| {
             queued
-                .after
-                .is_none_or(|(id, last)| reports.is_stored(id, last))
-        });
-        let count = ready.take(EVENTS_MAX).count();
+                .awaited_batch
+                .is_none_or(|report| reports.is_stored(report.attempt, report.sequence))
+        };
+        let count = self
+            .waiting
+            .iter()
+            .take_while(is_ready)
+            .take(EVENTS_MAX)
+            .count();
         self.waiting
             .drain(..count)
             .map(|queued| (queued.sequence, queued.event))

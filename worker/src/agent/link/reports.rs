@@ -12,7 +12,8 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// Memory that a point or line needs in addition to its text.
 const ENTRY_BYTES: u64 = 64;
 
-/// The complete batches that are not stored yet, and each attempt's incomplete batch.
+/// The batches that the coordinator has not stored yet. Each attempt has at most one *open* batch,
+/// to which entries are added. Only *closed* batches are sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reports {
     attempts: BTreeMap<AttemptId, AttemptBatches>,
@@ -111,7 +112,7 @@ impl Reports {
         Some(open)
     }
 
-    /// Completes all batches, so that they can be sent.
+    /// Closes all open batches, so that they can be sent.
     pub fn close_batches(&mut self) {
         while let Some(id) = self.open.keys().next().copied() {
             self.close_batch(id);
@@ -138,11 +139,15 @@ impl Reports {
     }
 
     /// The first unstored batch at or after `position`, and the position after that batch.
-    /// Positions count all complete batches.
+    /// A position counts all batches that were ever closed, including those removed since.
     pub fn next_from(&self, position: u64) -> Option<(u64, ReportBatch)> {
         let skip = usize::try_from(position.saturating_sub(self.removed)).ok()?;
-        let mut rest = self.closed.iter().enumerate().skip(skip);
-        let (index, closed) = rest.find(|(_, closed)| !closed.is_stored)?;
+        let (index, closed) = self
+            .closed
+            .iter()
+            .enumerate()
+            .skip(skip)
+            .find(|(_, closed)| !closed.is_stored)?;
         Some((self.removed + index as u64 + 1, closed.batch.clone()))
     }
 
@@ -152,6 +157,7 @@ impl Reports {
             return;
         };
         attempt.stored = attempt.stored.max(sequence.min(attempt.last));
+
         // The batches of an attempt are in ascending order, so the search can end early.
         for closed in &mut self.closed {
             let is_same = (closed.batch.trial, closed.batch.attempt) == (id.trial, id.attempt);

@@ -11,16 +11,23 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Host, Loader};
 use crate::agent::outputs::tidy_folder;
 use crate::agent::proxy::Proxy;
-use crate::agent::rights::Rights;
+use crate::agent::run_as::RunAs;
 
 /// The folder that holds the accounts' folders, inside the worker's data folder. Only root can
 /// change its direct entries.
 pub const ACCOUNTS: &str = "accounts";
 
+/// The loaders of this worker: one for its own data folder, and one for each account.
 pub struct Loaders {
+    /// The loader that runs with the worker's own permissions.
     pub own: Loader,
-    /// The loader of each account, with the background task that maintains the account's folder.
-    of_accounts: BTreeMap<String, (Loader, AbortOnDropHandle<()>)>,
+    by_account: BTreeMap<String, AccountLoader>,
+}
+
+struct AccountLoader {
+    loader: Loader,
+    /// Maintains the account's folder.
+    _maintenance_task: AbortOnDropHandle<()>,
 }
 
 impl Loaders {
@@ -29,9 +36,9 @@ impl Loaders {
     pub fn new(own: Loader, has_unsent: bool) -> Loaders {
         let mut loaders = Loaders {
             own,
-            of_accounts: BTreeMap::new(),
+            by_account: BTreeMap::new(),
         };
-        for entry in std::fs::read_dir(loaders.parent())
+        for entry in std::fs::read_dir(loaders.accounts_folder())
             .into_iter()
             .flatten()
             .flatten()
@@ -44,9 +51,11 @@ impl Loaders {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Loader> {
-        std::iter::once(&self.own).chain(self.of_accounts.values().map(|(loader, _)| loader))
+        std::iter::once(&self.own).chain(self.by_account.values().map(|account| &account.loader))
     }
 
+    /// The loader for a program that runs under `account`, or without an account.
+    ///
     /// # Errors
     /// The reason why the program must not run on this worker.
     pub fn for_program(
@@ -63,8 +72,10 @@ impl Loaders {
             (Some(_), true) if has_image => {
                 Err("containers cannot run under an account".to_owned())
             }
-            (Some(name), true) => match self.of_accounts.get(name) {
-                Some((loader, _)) if !loader.rights.has_failed() => Ok(loader.clone()),
+            (Some(name), true) => match self.by_account.get(name) {
+                Some(AccountLoader { loader, .. }) if !loader.run_as.has_failed() => {
+                    Ok(loader.clone())
+                }
                 _ => self
                     .open(name, false)
                     .map_err(|error| format!("cannot use the account {name}: {error}")),
@@ -75,13 +86,13 @@ impl Loaders {
     /// The loader of the attempt with this spool folder. `None` if the attempt's account cannot be
     /// used any more.
     pub fn for_spool(&self, spool: Option<&Path>) -> Option<&Loader> {
-        match spool.filter(|spool| spool.starts_with(self.parent())) {
+        match spool.filter(|spool| spool.starts_with(self.accounts_folder())) {
             Some(spool) => self.all().find(|loader| spool.starts_with(loader.spool())),
             None => Some(&self.own),
         }
     }
 
-    fn parent(&self) -> PathBuf {
+    fn accounts_folder(&self) -> PathBuf {
         self.own.spool().with_file_name(ACCOUNTS)
     }
 
@@ -91,9 +102,9 @@ impl Loaders {
         }
 
         let own = &self.own;
-        let data = self.parent().join(name);
+        let data = self.accounts_folder().join(name);
         let folder = data.clone();
-        let rights = Rights::of(name.to_owned(), data.clone(), move || {
+        let run_as = RunAs::account(name.to_owned(), data.clone(), move || {
             if !has_unsent {
                 tidy_folder(&folder);
             }
@@ -104,24 +115,29 @@ impl Loaders {
         });
 
         let mut fetcher = own.fetcher.clone();
-        fetcher.cache = fetcher.cache.another(data.join("cache"));
+        fetcher.cache = fetcher.cache.in_folder(data.join("cache"));
         let host = Host {
             spool: data.join("spool"),
             outputs: own.host.outputs.of_account(data, fetcher.clone()),
-            proxy: Some(Proxy::start(fetcher.upstream.clone(), &rights)?),
+            proxy: Some(Proxy::start(fetcher.upstream.clone(), &run_as)?),
             ..own.host.clone()
         };
 
-        let keep = host.outputs.clone().keep();
-        let clean = fetcher.clone().delete_unused();
-        let task = AbortOnDropHandle::new(rights.spawn(async { _ = tokio::join!(keep, clean) }));
+        let store_outputs = host.outputs.clone().poll_forever();
+        let clean_cache = fetcher.clone().delete_unused();
+        let task = AbortOnDropHandle::new(
+            run_as.spawn(async { _ = tokio::join!(store_outputs, clean_cache) }),
+        );
 
         let loader = Loader {
-            rights,
+            run_as,
             ..Loader::new(fetcher, host, own.agent.clone())
         };
-        self.of_accounts
-            .insert(name.to_owned(), (loader.clone(), task));
+        let account = AccountLoader {
+            loader: loader.clone(),
+            _maintenance_task: task,
+        };
+        self.by_account.insert(name.to_owned(), account);
         Ok(loader)
     }
 }

@@ -14,10 +14,12 @@ use super::Loader;
 use crate::agent::blobs::archive::restore::unpack;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
-use crate::agent::blobs::publish::kept_files;
+use crate::agent::blobs::publish::cached_checkpoint_dir;
 use crate::agent::blobs::remove;
 
 impl Loader {
+    /// Downloads the checkpoint, if the attempt continues from one.
+    ///
     /// The files of a program are unpacked into the attempt's folder. The chunks of a built-in
     /// model stay in the cache.
     pub(super) async fn load_checkpoint(
@@ -47,8 +49,8 @@ impl Loader {
         // Attempts that resume from this checkpoint at the same time take turns, so that only the
         // first attempt fills the cache.
         let lock = self.fetcher.cache.transfer_lock(blob.digest);
-        let (_turn, is_first) = match lock.try_lock() {
-            Ok(turn) => (turn, true),
+        let (_guard, is_first_attempt) = match lock.try_lock() {
+            Ok(guard) => (guard, true),
             Err(_) => (lock.lock().await, false),
         };
 
@@ -58,7 +60,7 @@ impl Loader {
             .await
             .map_err(from_error)?;
         let manifest = CheckpointManifest::parse(&json)
-            .map_err(|e| damaged(format!("its manifest is invalid: {e}")))?;
+            .map_err(|error| damaged(format!("its manifest is invalid: {error}")))?;
 
         let mut files = Vec::new();
         if !is_program {
@@ -67,7 +69,7 @@ impl Loader {
                     .cache
                     .pin(manifest.chunks().iter().map(|blob| blob.digest)),
             );
-            self.fill_cache(&manifest, is_first)
+            self.fill_cache(&manifest, is_first_attempt)
                 .await
                 .map_err(from_error)?;
             files.extend(
@@ -90,7 +92,7 @@ impl Loader {
     async fn fill_cache(
         &self,
         manifest: &CheckpointManifest,
-        is_first: bool,
+        is_first_attempt: bool,
     ) -> Result<(), FetchError> {
         let chunks: Vec<_> = manifest.chunks().into_iter().collect();
         let stage = Arc::new(self.progress.begin(
@@ -100,7 +102,7 @@ impl Loader {
         let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
             let count = stage.counter();
             async move {
-                if is_first || !fetcher.has_intact(blob, false).await {
+                if is_first_attempt || !fetcher.has_intact(blob, false).await {
                     fetcher
                         .with_progress(count.clone())
                         .fetch(blob, true)
@@ -124,23 +126,21 @@ impl Loader {
             manifest.parts.iter().map(|part| part.bytes).sum(),
         ));
         let _pin = self.fetcher.cache.pin([blob.digest]);
-        let kept = kept_files(&self.fetcher.cache, blob.digest);
+        let cached_files = cached_checkpoint_dir(&self.fetcher.cache, blob.digest);
         let folders = [UNPACKED, UNPACKED_BESIDE].map(|name| self.spool_of(order).join(name));
         for folder in &folders {
             remove(folder).await;
         }
 
-        let parts = manifest
+        let parts: Vec<_> = manifest
             .parts
             .iter()
             .filter(|part| part.name.starts_with(PARTS[0]))
-            .map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()));
-        unpack(
-            &self.fetcher,
-            &parts.into_iter().collect::<Vec<_>>(),
-            &kept,
-            &|| Arc::new(stage.counter()),
-        )
+            .map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()))
+            .collect();
+        unpack(&self.fetcher, &parts, &cached_files, &|| {
+            Arc::new(stage.counter())
+        })
         .await
     }
 }

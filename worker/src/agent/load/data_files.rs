@@ -1,4 +1,5 @@
-//! Provides the `data.files` of a program: as a folder, or with `data.stream` through the proxy.
+//! Provides the `data.files` of a program: as a folder, or with `data.stream` through the worker's
+//! local proxy, from which the program reads files on demand.
 
 mod folder;
 mod in_place;
@@ -21,9 +22,9 @@ use self::folder::{FolderUse, FolderUsers};
 use super::{Loader, LoaderRequest, from_data_error};
 use crate::agent::blobs::cache::Cache;
 use crate::agent::blobs::fetcher::BlobFetcher;
-use crate::agent::blobs::in_place::{DatasetLocation, refusal};
+use crate::agent::blobs::in_place::{DatasetLocation, blame_dataset};
 use crate::agent::blobs::on_cache;
-use crate::agent::blobs::pieces::{PieceReader, Pieces};
+use crate::agent::blobs::pieces::{RangeCache, RangeReader};
 use crate::agent::proxy::files::{FileStream, Source, Tree, Warn};
 
 /// The program can read its files until this value is dropped.
@@ -34,7 +35,7 @@ pub enum DataFiles {
 
 /// The state for data files that the attempts on this worker share.
 pub(super) struct SharedFiles {
-    pieces: Arc<Pieces>,
+    pieces: Arc<RangeCache>,
     /// The file trees in use, by the key of their sources.
     trees: Mutex<BTreeMap<Digest, Weak<Tree>>>,
     folders: FolderUsers,
@@ -44,17 +45,24 @@ pub(super) struct SharedFiles {
 struct Sources {
     /// This key is the same for all specs that give their programs the same files.
     key: Digest,
-    /// Each entry's subfolder (empty if it has none), its file tree, and its location if the
-    /// dataset is in place.
-    trees: Vec<(String, FileTree, Option<Arc<DatasetLocation>>)>,
+    trees: Vec<SourceTree>,
     /// All blobs that the fleet stores for these entries.
     blobs: Vec<DatasetFile>,
+}
+
+/// An entry of `data.files`.
+struct SourceTree {
+    /// The entry's subfolder. Empty if the entry has none.
+    folder: String,
+    tree: FileTree,
+    /// Set if the dataset is in place: its files stay at their source, and were not uploaded.
+    place: Option<Arc<DatasetLocation>>,
 }
 
 impl SharedFiles {
     pub(super) fn new(fetcher: BlobFetcher) -> SharedFiles {
         SharedFiles {
-            pieces: Arc::new(Pieces::new(fetcher)),
+            pieces: Arc::new(RangeCache::new(fetcher)),
             trees: Mutex::default(),
             folders: FolderUsers::default(),
         }
@@ -73,21 +81,26 @@ impl Loader {
         if program.data_files.is_empty() {
             return Ok(None);
         }
+
         let sources = self.sources(program).await?;
         // If several attempts start together, only the first does the work.
-        let turn = self.fetcher.cache.transfer_lock(sources.key);
-        let turn = turn.lock_owned().await;
+        let guard = self
+            .fetcher
+            .cache
+            .transfer_lock(sources.key)
+            .lock_owned()
+            .await;
 
         if !program.streams {
-            let used = self
-                .use_data_folder(order, &sources, Arc::new(turn))
+            let folder_use = self
+                .use_data_folder(order, &sources, Arc::new(guard))
                 .await?;
-            local.data_folder = Some(used.path());
-            return Ok(Some(DataFiles::Folder { _use: used }));
+            local.data_folder = Some(folder_use.path());
+            return Ok(Some(DataFiles::Folder { _use: folder_use }));
         }
 
         let tree = self.tree(&sources).await?;
-        let reader = PieceReader::new(Arc::clone(&self.files.pieces), tree.clone());
+        let reader = RangeReader::new(Arc::clone(&self.files.pieces), tree.clone());
         let capacity = on_cache(&self.fetcher.cache, Cache::capacity).await?;
         let stream = Arc::new(FileStream::new(tree, reader, capacity, self.warner(order)));
         let address = self
@@ -95,7 +108,9 @@ impl Loader {
             .proxy
             .as_ref()
             .map(|proxy| proxy.add_stream(&stream));
-        local.data_address = address.transpose().map_err(|e| failed(Failure::Io, e))?;
+        local.data_address = address
+            .transpose()
+            .map_err(|error| failed(Failure::Io, error))?;
         Ok(Some(DataFiles::Stream { _stream: stream }))
     }
 
@@ -116,7 +131,11 @@ impl Loader {
                 serde_json::from_str::<DatasetManifest>(&text).map_err(|_| unusable())?;
             let tree = manifest.tree.ok_or_else(unusable)?;
             let place = self.place(&manifest.source, &tree).await?;
-            trees.push((source.folder.to_owned(), tree, place));
+            trees.push(SourceTree {
+                folder: source.folder.to_owned(),
+                tree,
+                place,
+            });
             key.extend(source.folder.bytes().chain([b'/']).chain(version.0));
             blobs.extend(files);
         }
@@ -142,13 +161,15 @@ impl Loader {
             return Ok(None);
         };
 
-        let listed = self
+        let allowed_places = self
             .fetcher
-            .call(|coordinator| async move { coordinator.blobs.check_place(source).await })
+            .call(
+                |coordinator| async move { coordinator.blobs.check_in_place_source(source).await },
+            )
             .await
-            .map_err(refusal)
+            .map_err(blame_dataset)
             .map_err(from_data_error)?;
-        let fence = on_cache(&self.fetcher.cache, |_| Fence::new(listed)).await?;
+        let fence = on_cache(&self.fetcher.cache, |_| Fence::new(allowed_places)).await?;
         Ok(Some(Arc::new(DatasetLocation { root, fence, index })))
     }
 
@@ -173,7 +194,12 @@ impl Loader {
 
     async fn indexes(&self, sources: &Sources) -> Result<Vec<Source>, AttemptEnd> {
         let mut indexes = Vec::new();
-        for (folder, tree, place) in &sources.trees {
+        for SourceTree {
+            folder,
+            tree,
+            place,
+        } in &sources.trees
+        {
             let parts: Vec<_> = tree
                 .index
                 .iter()
@@ -184,10 +210,12 @@ impl Loader {
                 .fetch_files(parts, &mut pins)
                 .await
                 .map_err(from_data_error)?;
+
             let read = move |_: &Cache| -> Result<Index, AttemptEnd> {
                 let mut index = Index::default();
                 for part in parts {
-                    let bytes = std::fs::read(part.path).map_err(|e| failed(Failure::Io, e))?;
+                    let bytes =
+                        std::fs::read(part.path).map_err(|error| failed(Failure::Io, error))?;
                     index.add_part(&bytes).map_err(damaged_dataset)?;
                 }
                 Ok(index)
@@ -202,6 +230,7 @@ impl Loader {
         Ok(indexes)
     }
 
+    /// Returns a callback that logs a warning, and shows it on the attempt's sweep.
     pub(super) fn warner(&self, order: &StartOrder) -> Warn {
         let agent = self.agent.clone();
         let slot = order.slot;

@@ -29,11 +29,11 @@ impl Loader {
 
     /// How many members of an attempt on this worker have a lower rank than this member.
     pub(super) fn members_before(&self, order: &StartOrder) -> usize {
-        let here = order
+        order
             .members
             .iter()
-            .filter(|member| member.slot.worker == self.host.worker);
-        here.filter(|member| member.number < order.id.attempt.member())
+            .filter(|member| member.slot.worker == self.host.worker)
+            .filter(|member| member.number < order.id.attempt.member())
             .count()
     }
 
@@ -51,7 +51,10 @@ impl Loader {
         let name = format!("{TRIAL_PREFIX}{trial}-{}", self.members_before(order));
         let path = self.host.spool.join(name);
         let lock = {
-            let mut locks = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self
+                .folder_locks
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(path.clone()).or_default())
         };
@@ -62,18 +65,17 @@ impl Loader {
             trial: Some(order.label.clone()),
             has_finished: false,
         };
-        let record = self.host.outputs.record(
-            writer,
-            &self.spool_of(order),
-            // If the program runs in place, the trial's folder only has copies of the files that
-            // `keep` names, and the files of checkpoints.
-            if program.here.is_some() {
-                Some(vec!["**".to_owned()])
-            } else {
-                program.keep.clone()
-            },
-            program.secrets.clone(),
-        );
+        // A program that runs in place works outside the trial's folder. That folder only gets the
+        // files of checkpoints, and copies of the files that `keep` names. So keep all of them.
+        let keep = if program.here.is_some() {
+            Some(vec!["**".to_owned()])
+        } else {
+            program.keep.clone()
+        };
+        let record =
+            self.host
+                .outputs
+                .record(writer, &self.spool_of(order), keep, program.secrets.clone());
         let folder = AttemptFolders::new(&path, record);
         LockedTrialFolder { folder, lock }.prepare().await
     }

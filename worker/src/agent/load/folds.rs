@@ -1,5 +1,5 @@
-//! Warns if folds by group have no validation rows of a class, or if a split by time has no
-//! training rows of a class.
+//! Warns if a split leaves out a class. With folds by group, a fold may have no validation rows of
+//! the class. With a split by time, the class may have no training rows.
 
 use bonfire_domain::dataset::{OutputShape, PreparedManifest};
 use bonfire_domain::spec::{Split, SplitBy};
@@ -34,16 +34,16 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
     let lacking = classes
         .iter()
         .enumerate()
-        .map(|(class, name)| (folds_without(&training, class), name));
-    let (without, name) = lacking.max_by_key(|(without, _)| without.len())?;
+        .map(|(class, name)| (folds_without_class(&training, class), name));
+    let (lacking_folds, name) = lacking.max_by_key(|(lacking_folds, _)| lacking_folds.len())?;
 
     let folds = manifests.len();
-    let which = match without.as_slice() {
+    let which = match lacking_folds.as_slice() {
         [] => return None,
         [only] => format!("fold {only} of {folds} has"),
         [others @ .., last] => format!("folds {} and {last} of {folds} have", others.join(", ")),
     };
-    let advice = match folds - without.len() {
+    let advice = match folds - lacking_folds.len() {
         _ if !split.stratify => "set data.split.stratify: true".to_owned(),
         0 | 1 => "add other groups with that class".to_owned(),
         enough => format!("too few groups have it; set data.split.folds: {enough}"),
@@ -53,16 +53,18 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
     ))
 }
 
-/// The numbers of the folds, from 1, that train on all rows of a class.
+/// The numbers, from 1, of the folds that have no validation rows of a class, because they train on
+/// all its rows.
 ///
 /// - `training`: for each fold, the training rows of each class.
-fn folds_without(training: &[&[u64]], class: usize) -> Vec<String> {
+fn folds_without_class(training: &[&[u64]], class: usize) -> Vec<String> {
     let rows = training.iter().filter_map(|counts| counts.get(class));
     // Each row is a training row in all folds but one. A class without training rows occurs only
     // among the test rows.
-    let all = rows.clone().sum::<u64>() / (training.len() as u64 - 1);
-    let without = (1_u32..)
+    let total = rows.clone().sum::<u64>() / (training.len() as u64 - 1);
+    (1_u32..)
         .zip(rows)
-        .filter(|(_, rows)| all > 0 && **rows == all);
-    without.map(|(fold, _)| fold.to_string()).collect()
+        .filter(|(_, rows)| total > 0 && **rows == total)
+        .map(|(fold, _)| fold.to_string())
+        .collect()
 }

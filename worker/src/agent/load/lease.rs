@@ -1,4 +1,5 @@
-//! The worker's side of the leases on preparing data: see [`bonfire_domain::leader::lease`].
+//! The worker's side of the leases on preparing data. A lease gives one worker one part of the
+//! work, so that no part is done twice. See [`bonfire_domain::leader::lease`].
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use bonfire_runtime::machine;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Loader;
-use super::progress::LoadProgress;
+use super::progress::{LoadProgress, StageStatus};
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +34,8 @@ pub(super) struct Lease {
 }
 
 impl Loader {
-    /// Asks for an unclaimed part of a step. Returns `None` if the coordinator grants no leases,
+    /// Asks for an unclaimed part of a step of the preparation. Returns the coordinator's reply,
+    /// with the lease if a part was granted. Returns `None` if the coordinator grants no leases,
     /// for example because its version is too old.
     pub(super) async fn take_lease(
         &self,
@@ -44,7 +46,7 @@ impl Loader {
         let request = LeaseRequest {
             key: preparation.key(),
             dataset: preparation.version,
-            holder: machine::random().map_err(|e| failed(Failure::Io, e))?,
+            holder: machine::random().map_err(|error| failed(Failure::Io, error))?,
             step,
             parts,
             action: LeaseAction::Take,
@@ -99,12 +101,14 @@ impl Drop for Lease {
 /// The polling pause of a worker that waits for other workers. The pause starts short and grows,
 /// since small datasets are prepared within moments.
 #[derive(Default)]
-pub(super) struct Waiting(Duration);
+pub(super) struct PollBackoff {
+    interval: Duration,
+}
 
-impl Waiting {
+impl PollBackoff {
     pub async fn pause(&mut self) {
-        self.0 = (self.0 + PAUSE_MIN).min(PAUSE_MAX);
-        tokio::time::sleep(self.0).await;
+        self.interval = (self.interval + PAUSE_MIN).min(PAUSE_MAX);
+        tokio::time::sleep(self.interval).await;
     }
 }
 
@@ -112,11 +116,16 @@ async fn renew(fetcher: BlobFetcher, request: LeaseRequest, part: u32, progress:
     loop {
         tokio::time::sleep(RENEWAL_INTERVAL).await;
         let rows = match progress.status() {
-            Some((Activity::PreparingRows, done, total)) => (done, total),
+            Some(StageStatus {
+                activity: Activity::PreparingRows,
+                done,
+                total,
+            }) => (done, total),
             _ => (0, 0),
         };
         if progress.stalled_for() < STALL_MAX {
-            // If the lease is lost, the work continues, and is then done twice.
+            // An error is ignored. If the lease is lost, this worker continues, and at worst
+            // another worker does the same part.
             let _ = send(&fetcher, &request, LeaseAction::Renew { part, rows }).await;
         }
     }
@@ -131,7 +140,7 @@ async fn send(
         action,
         ..request.clone()
     };
-    let reply =
-        fetcher.call(|coordinator| async move { coordinator.fleet.lease(request.clone()).await });
-    reply.await
+    fetcher
+        .call(|coordinator| async move { coordinator.fleet.lease(request.clone()).await })
+        .await
 }

@@ -1,5 +1,6 @@
 //! Gets the manifest of prepared data. One worker of the fleet prepares the data while the other
-//! workers wait, unless the work can be divided among them.
+//! workers wait, unless the work can be divided among them. A lease from the coordinator says which
+//! worker does the work. A manifest is *accepted* once the coordinator has recorded it.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,9 +14,9 @@ use bonfire_domain::{Digest, Slot, SweepId};
 use bonfire_runtime::protocol::frames::PrepareOrder;
 use tokio::sync::oneshot;
 
-use super::lease::Waiting;
+use super::lease::PollBackoff;
 use super::pretrained::StoredPieces;
-use super::progress::LoadProgress;
+use super::progress::{LoadProgress, StageStatus};
 use super::{Loader, LoaderRequest, from_data_error, read_manifest};
 
 /// Time between two checks whether the coordinator has accepted prepared data.
@@ -25,9 +26,9 @@ const ACCEPTED_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout grows by one second per this many bytes, because the coordinator may have to verify
 /// the data.
 const CHECKED_BYTES_PER_SECOND: u64 = 50 << 20;
-/// While an attempt waits for another attempt on this worker, it copies that attempt's progress at
-/// this interval.
-const COPY_INTERVAL: Duration = Duration::from_millis(250);
+/// An attempt that waits for another attempt on this worker shows that attempt's progress as its
+/// own. The progress is copied at this interval.
+const PROGRESS_COPY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prepared data that an attempt has requested.
 #[derive(Default)]
@@ -37,9 +38,14 @@ pub(super) struct PreparedData {
     ///
     /// The manifest is only valid for the sweep that requested it last. By the time another sweep
     /// asks, the fleet may have deleted the data.
-    manifest: tokio::sync::Mutex<Option<(SweepId, Arc<String>)>>,
+    manifest: tokio::sync::Mutex<Option<CachedManifest>>,
     /// The progress of the attempt that locked `manifest` last.
     progress: Mutex<LoadProgress>,
+}
+
+struct CachedManifest {
+    sweep: SweepId,
+    json: Arc<String>,
 }
 
 /// What an executor is to prepare.
@@ -68,28 +74,33 @@ impl Loader {
             Arc::clone(prepared.entry(preparation.key()).or_default())
         };
 
-        let shared = || data.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let holder_progress = || data.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let stage = self.progress.begin(Activity::PreparingRows, 0);
         let mut lock = pin!(data.manifest.lock());
         let mut manifest = loop {
-            if let Ok(manifest) = tokio::time::timeout(COPY_INTERVAL, &mut lock).await {
+            if let Ok(manifest) = tokio::time::timeout(PROGRESS_COPY_INTERVAL, &mut lock).await {
                 break manifest;
             }
-            let status = shared().status();
-            stage.set(status.unwrap_or((Activity::PreparingRows, 0, 0)));
+            let status = holder_progress().status();
+            stage.set(status.unwrap_or(StageStatus::new(Activity::PreparingRows, 0, 0)));
         };
         drop(stage);
 
-        if let Some((_, json)) = manifest.as_ref().filter(|(of, _)| Some(*of) == sweep) {
-            return Ok(Arc::clone(json));
+        if let Some(cached) = manifest.as_ref()
+            && Some(cached.sweep) == sweep
+        {
+            return Ok(Arc::clone(&cached.json));
         }
 
-        *shared() = self.progress.clone();
+        *holder_progress() = self.progress.clone();
         let json = match self.fetch_accepted(preparation.key()).await? {
             Some(json) => Arc::new(json),
             None => Arc::new(self.prepare_once(preparation, slot).await?),
         };
-        *manifest = sweep.map(|sweep| (sweep, Arc::clone(&json)));
+        *manifest = sweep.map(|sweep| CachedManifest {
+            sweep,
+            json: Arc::clone(&json),
+        });
         Ok(json)
     }
 
@@ -100,8 +111,8 @@ impl Loader {
         preparation: &Preparation,
         slot: Slot,
     ) -> Result<String, AttemptEnd> {
-        // Prepare the features before taking the lease, because workers that wait for the lease
-        // would not help with the features.
+        // Compute the features of a pretrained network before taking the lease. Other workers can
+        // help with the features, but not while they wait for this lease.
         for source in preparation.sources_of_features() {
             Box::pin(self.prepared_manifest(&source, slot, None)).await?;
         }
@@ -109,8 +120,8 @@ impl Loader {
         let key = preparation.key();
         let mut pieces = StoredPieces::Use;
         let mut may_divide = preparation.fixed_encoding().is_some();
-        let mut joined = None;
-        let mut waiting = Waiting::default();
+        let mut combined_manifest = None;
+        let mut backoff = PollBackoff::default();
         let mut stage = None;
 
         loop {
@@ -122,14 +133,15 @@ impl Loader {
                 Some((reply, lease)) if reply.is_shared && may_divide => {
                     drop((lease, stage.take()));
                     may_divide = false;
-                    joined = self.prepare_together(preparation, slot).await?;
+                    combined_manifest = self.prepare_together(preparation, slot).await?;
                     continue;
                 }
                 Some((reply, None)) => {
                     let begin = || self.progress.begin(Activity::WaitingForRows, 0);
-                    let status = (Activity::WaitingForRows, reply.done, reply.total);
+                    let status =
+                        StageStatus::new(Activity::WaitingForRows, reply.done, reply.total);
                     stage.get_or_insert_with(begin).set(status);
-                    waiting.pause().await;
+                    backoff.pause().await;
                     continue;
                 }
                 Some((_, lease)) => lease,
@@ -137,7 +149,7 @@ impl Loader {
             };
 
             stage = None;
-            let bytes = match joined.take() {
+            let bytes = match combined_manifest.take() {
                 Some(json) => self.report_prepared(key, slot, json).await?,
                 None => self.prepare(preparation, slot, pieces).await?,
             };
@@ -167,10 +179,10 @@ impl Loader {
     }
 
     pub(super) async fn fetch_accepted(&self, key: Digest) -> Result<Option<String>, AttemptEnd> {
-        let manifest = self
-            .fetcher
-            .call(|coordinator| async move { coordinator.fleet.fetch_prepared(key).await });
-        manifest.await.map_err(|e| failed(Failure::Io, e))
+        self.fetcher
+            .call(|coordinator| async move { coordinator.fleet.fetch_prepared(key).await })
+            .await
+            .map_err(|error| failed(Failure::Io, error))
     }
 
     /// Prepares all the data in the slot's executor, uploads the result, and reports it. Returns
@@ -215,12 +227,13 @@ impl Loader {
         let preparation = task.preparation;
         let rows = task.files.iter().map(|file| file.rows).sum();
         let mut pins = Vec::new();
-        let files = if self.claim(&task.files, &mut pins).await? {
-            self.fetch_files(task.files, &mut pins).await
+        let mut files = if self.try_reserve_cache(&task.files, &mut pins).await? {
+            self.fetch_files(task.files, &mut pins)
+                .await
+                .map_err(from_data_error)?
         } else {
-            Ok(Vec::new())
+            Vec::new()
         };
-        let mut files = files.map_err(from_data_error)?;
         let mut features = self
             .load_network(preparation, slot, &mut files, &mut pins)
             .await?;
@@ -231,7 +244,13 @@ impl Loader {
         }
 
         let server = self.start_blob_server(None)?;
-        let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
+        let preparation =
+            serde_json::to_string(preparation).map_err(|error| failed(Failure::Io, error))?;
+        let gpu = if computes_features {
+            self.gpu_at(slot)
+        } else {
+            None
+        };
         let job = Box::new(PrepareOrder {
             key: Digest::of(server.socket.name.as_bytes()),
             preparation,
@@ -239,7 +258,7 @@ impl Loader {
             valid: task.valid,
             features,
             part: task.part,
-            gpu: self.gpu_at(slot).filter(|_| computes_features),
+            gpu,
             files,
             threads: self.host.cores,
             socket: server.socket.clone(),

@@ -13,7 +13,8 @@ use super::{Loader, read_manifest};
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 
-/// Whether the computation of features resumes after the chunks that the fleet has recorded.
+/// Features are computed and stored in chunks, also called pieces. This says whether a computation
+/// skips the chunks that the fleet has already recorded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoredPieces {
     Use,

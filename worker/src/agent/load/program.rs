@@ -5,8 +5,7 @@ use std::path::Path;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::messages::order::{Activity, StartOrder};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::SweepKind;
-use bonfire_domain::spec::{Program, Spec};
+use bonfire_domain::spec::{Program, Spec, SweepKind};
 use bonfire_runtime::protocol::frames::{LocalBlob, LocalProgram};
 use bonfire_runtime::protocol::spool::metrics_file;
 
@@ -37,7 +36,7 @@ impl Loader {
         let data = match order.dataset {
             Some(version) => {
                 let (_, files) = self.dataset(version).await?;
-                if !self.claim(&files, pins).await? {
+                if !self.try_reserve_cache(&files, pins).await? {
                     let remedy = "let the program read its data from where it is stored";
                     self.check_disk(total_bytes(&files), remedy).await?;
                 }
@@ -50,7 +49,7 @@ impl Loader {
 
         let metrics_file = metrics_file(&self.spool_of(order));
         let from = order.from.as_ref();
-        let add = |proxy: &Proxy| {
+        let register = |proxy: &Proxy| {
             proxy.add_trial(
                 &order.label,
                 self.host.worker,
@@ -62,22 +61,23 @@ impl Loader {
                 }),
             )
         };
-        let variables = self.host.proxy.as_ref().map(add).transpose();
-        let mut mlflow_variables = variables
-            .map_err(|e| failed(Failure::Io, e))?
+        let mlflow_variables = self.host.proxy.as_ref().map(register).transpose();
+        let mut variables = mlflow_variables
+            .map_err(|error| failed(Failure::Io, error))?
             .unwrap_or_default();
 
         let host = self.host.address.for_coordinator().await;
-        mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
-        let ports = self.host.ports.map(|ports| ports.to_string());
-        mlflow_variables.extend(ports.map(|ports| ("BONFIRE_PORTS".to_owned(), ports)));
+        variables.push(("BONFIRE_HOST".to_owned(), host));
+        if let Some(ports) = self.host.ports {
+            variables.push(("BONFIRE_PORTS".to_owned(), ports.to_string()));
+        }
         let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
 
         Ok(LocalProgram {
             archive,
             data,
             worker_dir,
-            mlflow_variables,
+            mlflow_variables: variables,
             secrets: program.secrets.clone(),
             account: program.account.clone(),
             image,
@@ -85,7 +85,8 @@ impl Loader {
         })
     }
 
-    /// Rejects a dataset that would fill the disk. A dataset may exceed the limit of the cache.
+    /// Rejects a dataset that would fill the disk. A dataset is allowed to exceed the cache's
+    /// limit, so only the disk's space counts.
     pub(super) async fn check_disk(&self, bytes: u64, remedy: &str) -> Result<(), AttemptEnd> {
         let available = on_cache(&self.fetcher.cache, Cache::available).await?;
         if bytes <= available || available < AVAILABLE_MIN {
@@ -110,8 +111,9 @@ impl Loader {
             return Ok(None);
         };
         pins.push(self.fetcher.cache.pin([blob.digest]));
-        let fetched = self.download(Activity::DownloadingFiles, &[blob]).await;
-        fetched.map_err(|e| failed(Failure::Io, e))?;
+        self.download(Activity::DownloadingFiles, &[blob])
+            .await
+            .map_err(|error| failed(Failure::Io, error))?;
         Ok(Some(self.local_blob(blob)))
     }
 }

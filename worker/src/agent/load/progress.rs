@@ -11,8 +11,24 @@ use bonfire_domain::messages::order::{Activity, Loading};
 /// An attempt reports no progress until it has been loading for this long.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
 
-/// An activity, the amount done, and the total amount (0 if unknown).
-pub type Status = (Activity, u64, u64);
+/// How far an activity has got.
+#[derive(Clone, Copy)]
+pub struct StageStatus {
+    pub activity: Activity,
+    pub done: u64,
+    /// 0 if the total is unknown.
+    pub total: u64,
+}
+
+impl StageStatus {
+    pub fn new(activity: Activity, done: u64, total: u64) -> StageStatus {
+        StageStatus {
+            activity,
+            done,
+            total,
+        }
+    }
+}
 
 /// The progress of one attempt. Cheap to clone.
 #[derive(Clone)]
@@ -21,7 +37,7 @@ pub struct LoadProgress(Arc<Mutex<LoadingState>>);
 struct LoadingState {
     /// The running stages, in the order in which they began. Only the first stage is shown, because
     /// the later stages are parts of it.
-    stages: BTreeMap<u64, Status>,
+    stages: BTreeMap<u64, StageStatus>,
     next_stage: u64,
     began: Instant,
     last_change: Instant,
@@ -45,24 +61,35 @@ impl Default for LoadProgress {
 }
 
 impl LoadProgress {
+    /// Begins a stage.
+    ///
     /// - `total`: in the unit of the activity; 0 if it is not known.
     pub fn begin(&self, activity: Activity, total: u64) -> Stage {
         let mut state = self.lock();
         let number = state.next_stage;
         state.next_stage += 1;
-        state.stages.insert(number, (activity, 0, total));
+        state
+            .stages
+            .insert(number, StageStatus::new(activity, 0, total));
         state.last_change = Instant::now();
         let progress = self.clone();
         Stage { progress, number }
     }
 
-    pub fn status(&self) -> Option<Status> {
+    pub fn status(&self) -> Option<StageStatus> {
         self.lock().stages.values().next().copied()
     }
 
     pub fn report(&self, id: AttemptId) -> Option<Loading> {
-        let is_shown = self.lock().began.elapsed() >= SHOWN_AFTER;
-        let (activity, done, total) = self.status().filter(|_| is_shown)?;
+        if self.lock().began.elapsed() < SHOWN_AFTER {
+            return None;
+        }
+
+        let StageStatus {
+            activity,
+            done,
+            total,
+        } = self.status()?;
         Some(Loading {
             id,
             activity,
@@ -88,15 +115,15 @@ impl LoadProgress {
 
 impl Stage {
     pub fn add(&self, done: u64) {
-        self.change(|status| status.1 += done);
+        self.change(|status| status.done += done);
     }
 
-    pub fn set(&self, status: Status) {
+    pub fn set(&self, status: StageStatus) {
         self.change(|old| *old = status);
     }
 
-    /// Returns a callback that takes the offset which a blob's download has reached, and adds the
-    /// new bytes to this stage.
+    /// Returns a callback for one blob's download. The callback takes the offset that the download
+    /// has reached, and adds the new bytes to this stage.
     pub fn counter(self: &Arc<Self>) -> impl Fn(u64) + Clone + Send + Sync + use<> {
         let stage = Arc::downgrade(self);
         let reached = Arc::new(AtomicU64::new(0));
@@ -108,7 +135,7 @@ impl Stage {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Status)) {
+    fn change(&self, change: impl FnOnce(&mut StageStatus)) {
         let mut state = self.progress.lock();
         state.last_change = Instant::now();
         if let Some(status) = state.stages.get_mut(&self.number) {

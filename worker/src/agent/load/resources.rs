@@ -82,7 +82,7 @@ impl Loader {
         let host = &self.host;
         let device = self.device_of(slot);
         let gpu = host.gpus.iter().find(|gpu| gpu.device == device)?;
-        let mut local = gpu.for_models.clone()?;
+        let mut local = gpu.for_builtin_models.clone()?;
         let mut used = host.slots.to_vec();
         used.retain(|slot| slot.device == device);
         let threads = machine::threads(host.cores, &host.slots, &used);
@@ -97,16 +97,17 @@ impl Loader {
     }
 
     /// The members of an attempt on this machine that see each other's GPUs, including this member.
-    /// A process with a MIG slice sees no other GPU, so if any local member has a slice, each
-    /// member is alone.
+    /// A process with a MIG slice sees no other GPU. So if any local member has a slice, the result
+    /// contains only this member.
     fn local_members<'a>(&self, order: &'a StartOrder) -> Vec<&'a Member> {
-        let members = order.members.iter();
-        let mut local: Vec<&Member> = members
-            .filter(|m| m.slot.worker == self.host.worker)
+        let mut local: Vec<&Member> = order
+            .members
+            .iter()
+            .filter(|member| member.slot.worker == self.host.worker)
             .collect();
         if local
             .iter()
-            .any(|m| is_mig_slice(self.device_of(m.slot.slot)))
+            .any(|member| is_mig_slice(self.device_of(member.slot.slot)))
         {
             local.retain(|member| member.slot.slot == order.slot);
         }
@@ -116,24 +117,34 @@ impl Loader {
     /// The slots of the member whose first slot is `first`. The slots are adjacent, unless the
     /// order lists them in `scattered`.
     fn slots_from(&self, order: &StartOrder, first: Slot, spec: &Spec) -> Vec<SlotInfo> {
-        let all = &self.host.slots;
-        if let Some(named) = order
+        let worker_slots = &self.host.slots;
+        if let Some(listed) = order
             .scattered
             .iter()
-            .find(|named| named.first() == Some(&first))
+            .find(|listed| listed.first() == Some(&first))
         {
-            let slots = named.iter().filter_map(|slot| all.get(usize::from(slot.0)));
-            return slots.cloned().collect();
+            return listed
+                .iter()
+                .filter_map(|slot| worker_slots.get(usize::from(slot.0)))
+                .cloned()
+                .collect();
         }
+
         let first = usize::from(first.0);
-        let count = slots_needed(spec, all, first).unwrap_or(1);
-        all.get(first..first + count).unwrap_or_default().to_vec()
+        let count = slots_needed(spec, worker_slots, first).unwrap_or(1);
+        worker_slots
+            .get(first..first + count)
+            .unwrap_or_default()
+            .to_vec()
     }
 
     /// The GPUs of an attempt, or of one of its members, such as `cuda:0`.
     pub fn gpus_of(&self, order: &StartOrder, spec: &Spec) -> Vec<String> {
-        let slots = self.slots_from(order, order.slot, spec).into_iter();
-        let mut devices: Vec<String> = slots.map(|slot| slot.device).collect();
+        let mut devices: Vec<String> = self
+            .slots_from(order, order.slot, spec)
+            .into_iter()
+            .map(|slot| slot.device)
+            .collect();
         devices.retain(|device| self.host.gpus.iter().any(|gpu| gpu.device == *device));
         devices.dedup();
         devices
@@ -149,17 +160,19 @@ impl Loader {
         let host = &self.host;
         let slots_from = |slot: Slot| self.slots_from(order, slot, spec);
         local.gpus = self.gpus_of(order, spec);
-        let own = host
+        local.gpu_nodes = host
             .gpus
             .iter()
-            .filter(|gpu| local.gpus.contains(&gpu.device));
-        local.gpu_nodes = own.filter_map(gpus::Gpu::numa_node).collect();
+            .filter(|gpu| local.gpus.contains(&gpu.device))
+            .filter_map(gpus::Gpu::numa_node)
+            .collect();
         local.threads = self.cores_of(order, spec);
 
-        // Other programs bring their own CUDA, as PyTorch and images do.
-        if let Some(gpu) = self
-            .gpu_at(order.slot)
-            .filter(|_| spec.build().is_some() && !spec.has_image())
+        // Only a program that the worker builds, outside a container, gets the worker's CUDA
+        // settings. Other programs bring their own CUDA, as PyTorch and images do.
+        if let Some(gpu) = self.gpu_at(order.slot)
+            && spec.build().is_some()
+            && !spec.has_image()
         {
             local.kernel_variables = gpu.variables;
             // Users must not be able to change the worker's cache of compiled kernels.
@@ -186,11 +199,11 @@ impl Loader {
         let mut devices: Vec<&str> = slots.iter().map(|slot| &*slot.device).collect();
         devices.dedup();
         let wants_numbers = spec.resources.gpu_numbers;
-        let (variables, is_fulfilled) =
+        let (variables, is_gpu_naming_as_asked) =
             gpus::current_variables(&devices, &host.gpus, wants_numbers).await;
         local.gpu_variables = variables;
 
-        if is_fulfilled {
+        if is_gpu_naming_as_asked {
             return Ok(());
         }
 
@@ -217,7 +230,11 @@ impl Loader {
         let host = &self.host;
         let worker = self.host.worker;
         let to_u16 = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
-        let mut machines: Vec<WorkerId> = order.members.iter().map(|m| m.slot.worker).collect();
+        let mut machines: Vec<WorkerId> = order
+            .members
+            .iter()
+            .map(|member| member.slot.worker)
+            .collect();
         machines.dedup(); // members on the same machine follow each other
         let local: Vec<u16> = self
             .local_members(order)

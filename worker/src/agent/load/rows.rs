@@ -26,12 +26,19 @@ use crate::agent::blobs::server::BlobServer;
 /// Maximum size of a piece in memory, for all folds together. An attempt has two pieces at a time.
 const PIECE_MEMORY_MAX: u64 = 64 << 20;
 
+/// The maximum size of each fold's piece. The disk is only used if a shuffle window (the rows that
+/// are shuffled together) does not fit into memory.
+struct PieceLimits {
+    memory_bytes: u64,
+    disk_bytes: u64,
+}
+
 /// Which files are downloaded before the attempt begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Download {
     All,
     /// Only the files with validation and test rows.
-    Evaluated,
+    ValidationAndTest,
     None,
 }
 
@@ -43,7 +50,7 @@ impl Download {
         let files = manifests.into_iter().flat_map(|manifest| {
             manifest.files().skip(match self {
                 Download::All => 0,
-                Download::Evaluated => manifest.train.files.len(),
+                Download::ValidationAndTest => manifest.train.files.len(),
                 Download::None => usize::MAX,
             })
         });
@@ -61,7 +68,8 @@ impl Loader {
         version: Digest,
         pins: &mut Vec<Pin>,
     ) -> Result<(Vec<LocalData>, Option<BlobServer>), AttemptEnd> {
-        let spec = with_parameters(spec, order).map_err(|e| failed(Failure::Unusable, e))?;
+        let spec =
+            with_parameters(spec, order).map_err(|error| failed(Failure::Unusable, error))?;
         let preparation = Preparation::of(&spec, version)
             .ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
         let folds = preparation.folds();
@@ -82,24 +90,29 @@ impl Loader {
             check_memory(&manifests, machine::memory())?;
         }
 
-        let pretrained = match spec.model.network().filter(|_| spec.model.trains_body()) {
-            Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
-            None => None,
+        let pretrained = match spec.model.network() {
+            Some(network) if spec.model.trains_body() => {
+                Some(self.fetch_network_file(network.weights, pins).await?.path)
+            }
+            _ => None,
         };
 
         let has_lanes = |manifest: &PreparedManifest| Order::of(&spec, manifest).has_lanes();
-        let is_shared = order.members.len() > 1 && manifests.iter().any(has_lanes);
-        let download = if is_shared && !self.has_all_files(&manifests).await? {
+        let members_divide_rows = order.members.len() > 1 && manifests.iter().any(has_lanes);
+        let download = if members_divide_rows && !self.has_all_files(&manifests).await? {
             Download::None
         } else {
             self.decide_download(&manifests, pins).await?
         };
-        let mut server = None;
 
+        let mut server = None;
         let mut remote = None;
         if download != Download::All {
-            let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
-            let cached = if is_shared {
+            let PieceLimits {
+                memory_bytes,
+                disk_bytes,
+            } = self.piece_limits(&spec, &manifests, pins).await?;
+            let cached = if members_divide_rows {
                 self.claim_chunks(&manifests, pins).await?
             } else {
                 Vec::new()
@@ -131,7 +144,11 @@ impl Loader {
     /// Whether nothing is left to download, as on the worker that has prepared the rows.
     async fn has_all_files(&self, manifests: &[PreparedManifest]) -> Result<bool, AttemptEnd> {
         let files = Download::All.files(manifests);
-        let has_all = move |cache: &Cache| files.iter().all(|f| cache.path(f.blob.digest).exists());
+        let has_all = move |cache: &Cache| {
+            files
+                .iter()
+                .all(|file| cache.path(file.blob.digest).exists())
+        };
         on_cache(&self.fetcher.cache, has_all).await
     }
 
@@ -144,13 +161,13 @@ impl Loader {
     ) -> Result<Vec<LocalBlob>, AttemptEnd> {
         // The validation and test rows gain most from caching, because a member reads the same ones
         // in each epoch.
-        for download in [Download::All, Download::Evaluated] {
+        for download in [Download::All, Download::ValidationAndTest] {
             let files = download.files(manifests);
-            if self.claim(&files, pins).await? {
+            if self.try_reserve_cache(&files, pins).await? {
                 let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
                 let local = blobs.iter().map(|blob| self.local_blob(*blob)).collect();
                 on_cache(&self.fetcher.cache, move |cache| {
-                    cache.expect_chunks(&blobs)
+                    cache.create_chunk_files(&blobs)
                 })
                 .await?;
                 return Ok(local);
@@ -166,12 +183,12 @@ impl Loader {
     ) -> Result<Download, AttemptEnd> {
         let cache = &self.fetcher.cache;
         let all = Download::All.files(manifests);
-        if self.claim(&all, pins).await? {
+        if self.try_reserve_cache(&all, pins).await? {
             return Ok(Download::All);
         }
 
-        // Without checksums, reading a piece means downloading whole files. That is so slow that
-        // exceeding the cache limit is the better choice.
+        // Without checksums, reading a piece means downloading whole files. That is so slow that it
+        // is better to download all rows now, beyond the cache's limit, if the disk has space.
         if manifests
             .iter()
             .any(|manifest| manifest.checksums.is_empty())
@@ -182,23 +199,22 @@ impl Loader {
 
         // Each evaluation reads the validation and test rows again, so cache them if most of the
         // space remains for the pieces.
-        let evaluated = Download::Evaluated.files(manifests);
+        let evaluated = Download::ValidationAndTest.files(manifests);
         let is_small = total_bytes(&evaluated) <= on_cache(cache, Cache::capacity).await? / 4;
-        if is_small && self.claim(&evaluated, pins).await? {
-            Ok(Download::Evaluated)
+        if is_small && self.try_reserve_cache(&evaluated, pins).await? {
+            Ok(Download::ValidationAndTest)
         } else {
             Ok(Download::None)
         }
     }
 
-    /// The maximum size of each fold's piece in memory, and on disk. The disk is only used if a
-    /// shuffle window does not fit into memory.
+    /// Decides how large pieces may be, and reserves their disk space.
     async fn piece_limits(
         &self,
         spec: &Spec,
         manifests: &[PreparedManifest],
         pins: &mut Vec<Pin>,
-    ) -> Result<(u64, u64), AttemptEnd> {
+    ) -> Result<PieceLimits, AttemptEnd> {
         let folds = manifests.len().max(1) as u64;
         let allowed = spec.resources.memory.map_or(u64::MAX, |bytes| bytes / 8);
         let memory = PIECE_MEMORY_MAX.min(allowed) / folds;
@@ -207,13 +223,19 @@ impl Loader {
         };
         let window = manifests.iter().map(window_bytes).max().unwrap_or(0);
         if window <= memory || spec.model.is_trees() {
-            return Ok((memory, 0));
+            return Ok(PieceLimits {
+                memory_bytes: memory,
+                disk_bytes: 0,
+            });
         }
 
         let reserve = move |cache: &Cache| cache.reserve(2 * folds * window);
         let (reserved, pin) = on_cache(&self.fetcher.cache, reserve).await?;
         pins.push(pin);
-        Ok((memory, reserved / (2 * folds)))
+        Ok(PieceLimits {
+            memory_bytes: memory,
+            disk_bytes: reserved / (2 * folds),
+        })
     }
 
     /// Downloads files of a fold. If the fleet has lost any of them, the data is prepared again,
@@ -226,9 +248,16 @@ impl Loader {
         slot: Slot,
         pins: &mut Vec<Pin>,
     ) -> Result<Vec<LocalBlob>, AttemptEnd> {
-        let gone = || self.gone.lock().unwrap_or_else(PoisonError::into_inner);
+        let missing_blobs = || {
+            self.missing_blobs
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         let files = download.files([manifest]);
-        if !manifest.blobs().any(|blob| gone().contains(&blob.digest)) {
+        if !manifest
+            .blobs()
+            .any(|blob| missing_blobs().contains(&blob.digest))
+        {
             match self.fetch_files(files.clone(), pins).await {
                 Err(FetchError::Gone { .. }) => {}
                 fetched => return fetched.map_err(from_data_error),
@@ -237,7 +266,7 @@ impl Loader {
 
         self.prepare(fold, slot, StoredPieces::Ignore).await?;
         for blob in manifest.blobs() {
-            gone().remove(&blob.digest);
+            missing_blobs().remove(&blob.digest);
         }
 
         let fetched = self.fetch_files(files, pins).await;
@@ -260,7 +289,7 @@ fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), Attem
     let width = |encoding: &Encoding| encoding.embedded().map_or(1, Embedded::width) as u64;
     let values = manifests
         .iter()
-        .map(|m| m.train.rows * m.encodings.iter().map(width).sum::<u64>());
+        .map(|manifest| manifest.train.rows * manifest.encodings.iter().map(width).sum::<u64>());
     let bytes = 4 * values.sum::<u64>();
     if bytes <= memory || memory == 0 {
         return Ok(());

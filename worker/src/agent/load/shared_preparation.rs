@@ -9,12 +9,14 @@ use bonfire_domain::messages::order::Activity;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 
 use super::Loader;
-use super::lease::Waiting;
+use super::lease::PollBackoff;
 use super::prepare::Task;
+use super::progress::StageStatus;
 
 impl Loader {
-    /// Returns the manifest as JSON, without reporting it. Returns `None` if the fleet has the data
-    /// by now, or if a single worker must prepare the data.
+    /// Takes part in the preparation. Returns the manifest as JSON, which the caller must still
+    /// report. Returns `None` if the fleet has the data by now, or if a single worker must prepare
+    /// the data.
     pub(super) async fn prepare_together(
         &self,
         preparation: &Preparation,
@@ -22,7 +24,8 @@ impl Loader {
     ) -> Result<Option<String>, AttemptEnd> {
         let whole = self.whole_task(preparation).await?;
         let read = |json: &str| {
-            serde_json::from_str::<DatasetManifest>(json).map_err(|e| failed(Failure::Io, e))
+            serde_json::from_str::<DatasetManifest>(json)
+                .map_err(|error| failed(Failure::Io, error))
         };
         let dataset = read(&whole.dataset)?;
         let valid = whole.valid.as_deref().map(read).transpose()?;
@@ -32,11 +35,14 @@ impl Loader {
 
         let mut results = Vec::new();
         for step in division.steps() {
-            match self.do_step(&whole, &division, *step, &results, slot).await {
-                Ok(Some(of_step)) => results.push(of_step),
-                // Nothing refers to the files of earlier steps, so those files may have been
-                // deleted. If the dataset itself is damaged, the fallback to a single worker
-                // reports that.
+            match self
+                .run_step(&whole, &division, *step, &results, slot)
+                .await
+            {
+                Ok(Some(step_results)) => results.push(step_results),
+                // Damaged data may only mean that the files of an earlier step were deleted, since
+                // nothing refers to them. So fall back to a single worker. If the dataset itself is
+                // damaged, that worker reports it.
                 Ok(None)
                 | Err(AttemptEnd::Failed {
                     failure: Failure::DamagedData,
@@ -47,14 +53,15 @@ impl Loader {
         }
 
         let manifest = division.join(&results).map_err(invalid)?;
-        let json = serde_json::to_string(&manifest);
-        json.map(Some).map_err(|e| failed(Failure::Io, e))
+        serde_json::to_string(&manifest)
+            .map(Some)
+            .map_err(|error| failed(Failure::Io, error))
     }
 
     /// Works on unclaimed parts of `step` until all its parts are done. `results` holds the results
     /// of the earlier steps. Returns the results of the parts, or `None` if the shared preparation
     /// has ended.
-    async fn do_step(
+    async fn run_step(
         &self,
         whole: &Task<'_>,
         division: &Division<'_>,
@@ -70,15 +77,17 @@ impl Loader {
         let parts = division.parts(results).map_err(invalid)? as u32;
         let stage = self.progress.begin(activity, 0);
         let step_number = WHOLE + 1 + results.len() as u32;
-        let mut waiting = Waiting::default();
+        let mut backoff = PollBackoff::default();
 
         loop {
-            let taken = self.take_lease(whole.preparation, step_number, parts);
-            let Some((reply, lease)) = taken.await? else {
+            let Some((reply, lease)) = self
+                .take_lease(whole.preparation, step_number, parts)
+                .await?
+            else {
                 return Ok(None);
             };
             if step != PrepareStep::Split {
-                stage.set((activity, reply.done, reply.total));
+                stage.set(StageStatus::new(activity, reply.done, reply.total));
             }
 
             let lease = match (reply.answer, lease) {
@@ -86,20 +95,22 @@ impl Loader {
                 (LeaseAnswer::Prepared, _) => return Ok(None),
                 (_, Some(lease)) => lease,
                 (_, None) => {
-                    waiting.pause().await;
+                    backoff.pause().await;
                     continue;
                 }
             };
 
             let number = lease.part as usize;
-            let result = self.do_part(whole, division, PendingPart { results, number }, slot);
-            if !lease.finish(result.await?).await {
+            let result = self
+                .run_part(whole, division, PendingPart { results, number }, slot)
+                .await?;
+            if !lease.finish(result).await {
                 return Ok(None);
             }
         }
     }
 
-    async fn do_part(
+    async fn run_part(
         &self,
         whole: &Task<'_>,
         division: &Division<'_>,

@@ -21,7 +21,7 @@ use crate::agent::health::{self, Health};
 use crate::agent::link::addresses::CoordinatorAddresses;
 use crate::agent::link::event_queue::EventQueue;
 use crate::agent::link::{Link, SharedReports};
-use crate::agent::load::{Host, Loader};
+use crate::agent::load::{Host, Loader, Loaders};
 use crate::agent::outputs::OutputStorage;
 use crate::agent::proxy::Proxy;
 use crate::agent::slot::{SlotConfig, Spawner};
@@ -43,22 +43,22 @@ impl Agent {
         has_unsent: bool,
     ) -> Result<(Agent, Inputs), WorkerError> {
         let worker = info.worker;
-        // The owner is replaced only now, so that a start that fails early keeps the worker id that
-        // the coordinator knows.
+        // The id in the lock file is replaced only now. If the start fails earlier, the file
+        // still has the id that the coordinator knows.
         let replaces = folder.replace_owner(worker)?.filter(|id| *id != worker);
 
         let cache = folder.cache.clone();
         let health = Arc::new(health);
         let seed = worker.0;
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
-        let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
-        tracing::info!(worker = %worker, name = info.name, slots = count, numerics = info.numerics, "worker starts");
+        let slot_count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
+        tracing::info!(worker = %worker, name = info.name, slots = slot_count, numerics = info.numerics, "worker starts");
 
         let heartbeat_ms = u64::try_from(config.heartbeat.as_millis()).unwrap_or(u64::MAX);
         let session = Session::new(SessionConfig {
             heartbeat_ms,
             replaces,
-            ..SessionConfig::new(worker, count)
+            ..SessionConfig::new(worker, slot_count)
         });
 
         let clock = Clock::start();
@@ -124,17 +124,18 @@ impl Agent {
             Spawner::start(tokio::runtime::Handle::current()).map_err(WorkerError::Start)?;
         let threads = machine::threads(cores, &slots, &slots[..1]);
         let slot_config = SlotConfig::new(&config.executor, threads);
-        let (order_senders, slot_tasks) = spawner.start_slots(count, &slot_config, &event_sender);
+        let (order_senders, slot_tasks) =
+            spawner.start_slots(slot_count, &slot_config, &event_sender);
 
         let agent = Agent {
             clock,
             session,
             lifetime,
             link,
-            checkpoint_blobs: Vec::new(),
+            checkpoint_pins: Vec::new(),
             supervisors: SlotSupervisors::new(
                 order_senders,
-                crate::agent::load::Loaders::new(loader, has_unsent),
+                Loaders::new(loader, has_unsent),
                 reports.clone(),
                 result_sender,
                 Arc::clone(&health),
@@ -142,7 +143,7 @@ impl Agent {
             ),
             info,
             unsent_file: folder.unsent_file.clone(),
-            written_at: None,
+            written_version: None,
             adopted: BTreeSet::new(),
             reports,
             event_queue: EventQueue::default(),
@@ -152,7 +153,7 @@ impl Agent {
             health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
-            _keeper_task: AbortOnDropHandle::new(tokio::spawn(outputs.keep())),
+            _output_task: AbortOnDropHandle::new(tokio::spawn(outputs.poll_forever())),
             is_connected: false,
             was_connected: false,
             must_exit: false,
@@ -173,11 +174,17 @@ impl Agent {
         tracing::info!("first sending the results that an earlier worker in this folder has left");
         self.joins_again = true;
         self.reports.with(|reports| *reports = unsent.reports);
-        let attempts = unsent.attempts.iter().map(|one| (one.slot, one.id));
+
+        let attempts = unsent
+            .attempts
+            .iter()
+            .map(|attempt| (attempt.slot, attempt.id));
         let now = self.clock.now();
-        self.session.finish_earlier(now, unsent.events, attempts);
+        self.session
+            .finish_earlier_session(now, unsent.events, attempts);
         self.adopted.extend(self.session.status().attempts);
-        self.written_at = Some(self.position());
+        self.written_version = Some(self.results_version());
+
         for attempt in unsent.attempts {
             let inputs = self.supervisors.adopt(attempt);
             self.step_all(inputs);

@@ -25,6 +25,7 @@ pub(super) async fn request_policy(
         .await
 }
 
+/// Tells the coordinator which outputs were uploaded, deleted, or left on the worker.
 pub(super) async fn deliver(
     fetcher: &BlobFetcher,
     delivery: &Delivery,

@@ -40,12 +40,14 @@ pub struct OutputRecord {
     /// A digest of the worker's token. It identifies the fleet, because different fleets use the
     /// same ids.
     pub fleet: String,
-    /// In the folder of a user account, this keyed hash proves that the user has not changed
-    /// `writer` to another trial.
+    /// A keyed hash of `writer`, only in the folder of a user account. The user can edit this
+    /// record, and the hash proves that `writer` was not changed to another trial.
     pub seal: Option<String>,
-    /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
+    /// `keep` in the spec.
     pub keep: Option<Vec<String>>,
+    /// `secrets` in the spec: the names of the secrets.
     pub secrets: Vec<String>,
+    /// A digest of the values of the secrets.
     pub secret_values: String,
     pub has_failed: bool,
     /// Whether some checkpoints may not have reached the fleet. True until the attempt has ended
@@ -55,7 +57,7 @@ pub struct OutputRecord {
     pub is_discarded: bool,
     /// Whether the checkpoints that did not reach the fleet were turned back into files.
     pub is_unpacked: bool,
-    /// When the fleet first refused the files.
+    /// When the fleet first refused the files. The time limit for keeping them counts from then.
     pub since: Option<WallMs>,
 }
 
@@ -107,17 +109,15 @@ impl AttemptFolders {
     /// Reads a trial's folder in `spool`. `None` if the folder has no record.
     pub(super) fn read(trial: &Path) -> Option<AttemptFolders> {
         let record =
-            read_record(&trial.with_extension("json")).filter(|record| !record.spool.is_empty());
-        Some(AttemptFolders::new(trial, record?))
+            read_record(&trial.with_extension("json")).filter(|record| !record.spool.is_empty())?;
+        Some(AttemptFolders::new(trial, record))
     }
 
     /// The folders that are set aside in a data folder.
     pub(super) fn all_aside(data_folder: &Path) -> Vec<AttemptFolders> {
         let read = |aside: PathBuf| {
-            Some(AttemptFolders::at_aside_path(
-                read_record(&aside.join(RECORD_FILE))?,
-                aside,
-            ))
+            let record = read_record(&aside.join(RECORD_FILE))?;
+            Some(AttemptFolders::at_aside_path(record, aside))
         };
         entries(&data_folder.join(SET_ASIDE_FOLDER))
             .filter_map(read)
@@ -195,7 +195,7 @@ impl AttemptFolders {
     ///
     /// Returns the folders that were renamed for deletion, which [`empty_trash`] must still remove.
     pub(super) fn delete(&self, permits: &DeletionPermits) -> io::Result<Vec<PathBuf>> {
-        let mut staying: BTreeSet<PathBuf> = self
+        let mut retained: BTreeSet<PathBuf> = self
             .list()
             .into_iter()
             .filter(|file| !permits.cover(file))
@@ -207,14 +207,16 @@ impl AttemptFolders {
             return self.set_aside().map(|()| Vec::new());
         }
 
-        if !staying.is_empty() {
-            staying.extend(self.links().keys().map(|name| self.work().join(name)));
-            // Keep the top-level files of the attempt's folder, which are metadata, and `work` if
-            // it is a link. The next listing needs both.
+        if !retained.is_empty() {
+            retained.extend(self.links().keys().map(|name| self.work().join(name)));
+            // Keep what the next listing needs: `work` if it is a symlink, and the metadata files
+            // at the top level of the attempt's folder.
             let inner = entries(&self.trial)
                 .filter(|path| !path.is_symlink())
                 .chain(entries(&self.spool).filter(|path| path.is_dir()));
-            inner.for_each(|path| remove_except(&path, &staying));
+            for path in inner {
+                remove_except(&path, &retained);
+            }
             return self.set_aside().map(|()| Vec::new());
         }
 
@@ -226,12 +228,12 @@ impl AttemptFolders {
         let mut trash = Vec::new();
 
         for folder in folders {
-            let to = folder.with_file_name(format!("{TRASH_PREFIX}{}", machine::random()?));
-            // A full disk may have no space for the new name.
-            move_if_present(folder, &to).or_else(|_| remove_all(folder))?;
+            let trashed = folder.with_file_name(format!("{TRASH_PREFIX}{}", machine::random()?));
+            // On a full disk even a rename can fail. Then delete the folder at once.
+            move_if_present(folder, &trashed).or_else(|_| remove_all(folder))?;
             // Only a folder that was set aside contains a record.
-            let _ = fs::remove_file(to.join(RECORD_FILE));
-            trash.push(to);
+            let _ = fs::remove_file(trashed.join(RECORD_FILE));
+            trash.push(trashed);
         }
 
         let _ = fs::remove_file(&self.record_file); // a record without folders does no harm
@@ -250,17 +252,17 @@ pub(super) fn empty_trash(folders: Vec<PathBuf>) {
     }
 }
 
-/// Removes everything at or below `path` except the `staying` files. Errors only leave files
+/// Removes everything at or below `path` except the `retained` files. Errors only leave files
 /// behind.
-fn remove_except(path: &Path, staying: &BTreeSet<PathBuf>) {
+fn remove_except(path: &Path, retained: &BTreeSet<PathBuf>) {
     // The contents of a folder sort right after the folder.
-    match staying
+    let next_retained = retained
         .range(path.to_owned()..)
         .next()
-        .filter(|next| next.starts_with(path))
-    {
+        .filter(|next| next.starts_with(path));
+    match next_retained {
         Some(next) if next == path => {}
-        Some(_) => entries(path).for_each(|inner| remove_except(&inner, staying)),
+        Some(_) => entries(path).for_each(|inner| remove_except(&inner, retained)),
         None => drop(fs::remove_file(path).or_else(|_| remove_all(path))),
     }
 }

@@ -21,9 +21,16 @@ pub enum FullDiskCause {
     OtherFiles,
 }
 
-/// When a program has last filled the disk, and with how many bytes.
+/// The last time that a program has filled the disk.
 #[derive(Clone, Default)]
-pub(super) struct LastFullDisk(Arc<Mutex<Option<(Instant, u64)>>>);
+pub(super) struct LastFullDisk(Arc<Mutex<Option<FullDisk>>>);
+
+#[derive(Clone, Copy)]
+struct FullDisk {
+    time: Instant,
+    /// The size of the program's files.
+    bytes: u64,
+}
 
 impl LastFullDisk {
     /// Finds out whose files have filled the disk, for a program that has failed with `error`.
@@ -38,12 +45,12 @@ impl LastFullDisk {
 
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let earlier_bytes = last
-            .filter(|(at, _)| at.elapsed() < REMEMBER_FOR)
-            .map(|(_, bytes)| bytes);
+            .filter(|last| last.time.elapsed() < REMEMBER_FOR)
+            .map(|last| last.bytes);
 
-        // The error message alone is not enough, because it may be about another disk. But the
-        // threshold is generous, because the cache or the program may have freed some space since
-        // the error.
+        // The error message alone is not enough, because it may be about another disk. So this disk
+        // must be nearly full too. The threshold is generous, because the cache or the program may
+        // have freed some space since the error.
         let was_full = error.contains("No space left on device")
             && (free < total / 20 || earlier_bytes.is_some());
         if free >= FREE_BYTES_MIN && !was_full {
@@ -52,22 +59,22 @@ impl LastFullDisk {
 
         let others = running_folders(spool)
             .filter(|other| other.id().map(|id| id.trial) != folder.id().map(|id| id.trial));
-        // A program that has hardly written anything is not the cause, even if the files that fill
-        // the disk belong to no trial.
+        // The program is the cause only if it has written the most, and at least 0.1 % of the disk.
+        // That minimum matters if the files that fill the disk belong to no trial.
         let other_bytes_max = others
             .map(|other| bytes_of(&other))
             .chain(earlier_bytes)
             .fold(total / 1_000, u64::max);
         let own_bytes = bytes_of(folder);
-        if own_bytes >= other_bytes_max {
-            *last = Some((Instant::now(), own_bytes));
+        if own_bytes < other_bytes_max {
+            return Some(FullDiskCause::OtherFiles);
         }
 
-        Some(if own_bytes < other_bytes_max {
-            FullDiskCause::OtherFiles
-        } else {
-            FullDiskCause::OwnFiles
-        })
+        *last = Some(FullDisk {
+            time: Instant::now(),
+            bytes: own_bytes,
+        });
+        Some(FullDiskCause::OwnFiles)
     }
 }
 

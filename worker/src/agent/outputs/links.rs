@@ -13,16 +13,18 @@ use super::selection::compile_patterns;
 
 impl AttemptFolders {
     pub(super) fn links(&self) -> Links {
-        let Some(sent) = sent_links(&self.spool) else {
+        let Some(initial_links) = sent_links(&self.spool) else {
             return Links::new();
         };
 
         let work = self.work();
         // The working directory's path as the program saw it. Unlike `work`, this path stays the
         // same after the folder is set aside.
-        let seen_work = fs::read_link(work_folder(&self.spool)).unwrap_or_else(|_| work.clone());
+        let original_work =
+            fs::read_link(work_folder(&self.spool)).unwrap_or_else(|_| work.clone());
 
-        // `bonfire.tune` makes links to its caller's files.
+        // `bonfire.tune` makes symlinks to its caller's files. So for a function, symlinks that
+        // lead out of the outputs are skipped.
         let is_function = work.join(FUNCTION_FOLDER).exists();
         let keep = self
             .record
@@ -33,11 +35,12 @@ impl AttemptFolders {
         let read = |path: &Path| {
             let name = path.strip_prefix(&work).ok()?.to_str()?;
             let target = fs::read_link(path).ok()?;
-            let target = match target.strip_prefix(&seen_work) {
-                Ok(within) => relative_target(name, within)?,
+            let target = match target.strip_prefix(&original_work) {
+                Ok(inner_target) => relative_target(name, inner_target)?,
                 Err(_) => target.to_str()?.to_owned(),
             };
-            let is_output = sent.get(name) != Some(&stamp_of(&path.symlink_metadata().ok()?))
+            let is_output = initial_links.get(name)
+                != Some(&stamp_of(&path.symlink_metadata().ok()?))
                 && keep
                     .as_ref()
                     .is_none_or(|keep| keep.matched_path_or_any_parents(name, false).is_ignore())
@@ -54,12 +57,8 @@ impl AttemptFolders {
                 .flatten()
                 .flatten()
                 .collect();
-            if folder != work
-                && is_cache(
-                    &folder,
-                    &entries.iter().map(fs::DirEntry::path).collect::<Vec<_>>(),
-                )
-            {
+            let paths: Vec<_> = entries.iter().map(fs::DirEntry::path).collect();
+            if folder != work && is_cache(&folder, &paths) {
                 continue;
             }
 
@@ -81,9 +80,13 @@ impl AttemptFolders {
 /// The relative path from the link `name` to `target`. Both arguments are relative to the working
 /// directory.
 fn relative_target(name: &str, target: &Path) -> Option<String> {
-    let mut above = Path::new(name).ancestors().skip(1).enumerate();
-    let way = above.find_map(|(levels, folder)| {
+    let mut ancestors = Path::new(name).ancestors().skip(1).enumerate();
+    let path = ancestors.find_map(|(levels, folder)| {
         Some("../".repeat(levels) + target.strip_prefix(folder).ok()?.to_str()?)
     })?;
-    Some(if way.is_empty() { ".".to_owned() } else { way })
+    Some(if path.is_empty() {
+        ".".to_owned()
+    } else {
+        path
+    })
 }

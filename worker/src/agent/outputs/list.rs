@@ -1,5 +1,5 @@
-//! Finds the files that a program has written, and how each file relates to the checkpoints. Links
-//! are never followed.
+//! Finds the files that a program has written, and how each file relates to the checkpoints.
+//! Symlinks are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -22,9 +22,9 @@ pub(super) const UNSTORED: &str = "unstored-checkpoints";
 const RANK_PREFIX: &str = "rank-";
 /// Stands for `..` in the names of artifacts.
 const PARENT: &str = "parent";
-/// The trials of `bonfire.tune` have this folder in their working directory. The caller's folders
-/// are in `MIRROR`, next to the working directory.
+/// The trials of `bonfire.tune` have this folder in their working directory.
 pub(super) const FUNCTION_FOLDER: &str = ".bonfire-function";
+/// The folder next to the working directory that mirrors the folders of `bonfire.tune`'s caller.
 const MIRROR: &str = "mirror";
 /// This folder is next to a shared working directory. `bonfire.save` creates subfolders in it as
 /// barriers, at which the ranks wait for each other.
@@ -84,23 +84,22 @@ impl AttemptFolders {
             |path: &Path| path.parent() == Some(&home) && name_of(path).starts_with('.');
         files.extend(walk(&home, "home/", &is_hidden));
 
-        let links = self.files_of_further_ranks();
-        let inodes: BTreeSet<u64> = files
-            .iter()
-            .filter(|_| !links.is_empty())
-            .filter_map(OutputFile::inode)
-            .collect();
-
-        files.extend(
-            links
-                .into_iter()
-                .filter(|link| link.inode().is_none_or(|inode| !inodes.contains(&inode))),
-        );
+        // Skip each file of another rank that is a hard link to a file already listed.
+        let rank_files = self.files_of_other_ranks();
+        if !rank_files.is_empty() {
+            let inodes: BTreeSet<u64> = files.iter().filter_map(OutputFile::inode).collect();
+            files.extend(
+                rank_files
+                    .into_iter()
+                    .filter(|file| file.inode().is_none_or(|inode| !inodes.contains(&inode))),
+            );
+        }
 
         if self.record.is_cut_short {
-            // Skip copies whose originals are listed. A copy keeps its original's modification
-            // time, but an archive keeps only whole seconds, so a copy may be missed. Identical
-            // files are stored only once anyway.
+            // Add the files of unstored checkpoints, but skip copies whose originals are listed.
+            // A copy is recognised by its original's modification time. An archive keeps only
+            // whole seconds, so a copy may go unrecognised. That is harmless, because identical
+            // files are stored only once.
             let originals = files.iter().filter(|file| {
                 matches!(
                     file.role,
@@ -109,7 +108,7 @@ impl AttemptFolders {
             });
             let versions: BTreeSet<Version> = originals.map(OutputFile::version).collect();
             files.extend(
-                self.waiting_copies()
+                self.unstored_checkpoint_files()
                     .filter(|copy| !versions.contains(&copy.version())),
             );
         }
@@ -133,43 +132,52 @@ impl AttemptFolders {
     /// The working directory.
     pub(super) fn work(&self) -> PathBuf {
         // `bonfire.tune` may move the working directory into the mirror, and leave a link.
-        let link = fs::read_link(work_folder(&self.trial))
-            .ok()
-            .filter(|to| to.starts_with(MIRROR));
-        link.map_or_else(|| work_folder(&self.trial), |to| self.trial.join(to))
+        match fs::read_link(work_folder(&self.trial)) {
+            Ok(target) if target.starts_with(MIRROR) => self.trial.join(target),
+            _ => work_folder(&self.trial),
+        }
     }
 
     /// The new and changed files in the working directory and beside it.
     fn files_in_trial_folder(&self) -> Vec<OutputFile> {
-        let Some(sent) = sent_files(&self.spool) else {
+        let Some(initial_files) = sent_files(&self.spool) else {
             return Vec::new();
         };
 
         let work = self.work();
         let mut files = walk(&work, "", &|_| false);
-        files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.modified)));
+        files.retain(|file| initial_files.get(&file.name) != Some(&(file.bytes, file.modified)));
 
-        // A function that ends cleanly links the files that it has written in the mirror into the
-        // working directory.
-        let is_linked =
-            sent.keys().any(|name| name.starts_with(FUNCTION_FOLDER)) && !self.record.is_cut_short;
+        // When a function of `bonfire.tune` ends cleanly, the files that it has written in the
+        // mirror are linked into the working directory. The mirror is then skipped.
+        let is_mirror_linked = initial_files
+            .keys()
+            .any(|name| name.starts_with(FUNCTION_FOLDER))
+            && !self.record.is_cut_short;
         let lock = guest_lock(&self.trial);
         let barriers = self.trial.join(BARRIER_FOLDER);
-        // The program may use these two names too, so only bonfire's own marker files are skipped.
+        // The program may use the names of `lock` and `barriers` for its own files, so only
+        // bonfire's marker files are skipped.
         let is_marker = |path: &Path| {
             if path.parent() == Some(&barriers) {
                 ["-written", "-copied"]
                     .iter()
-                    .any(|end| name_of(path).ends_with(end))
+                    .any(|suffix| name_of(path).ends_with(suffix))
             } else {
                 path == lock && path.metadata().is_ok_and(|file| file.len() == 0)
             }
         };
-        let is_ours = |path: &Path| {
-            path == work || is_marker(path) || (is_linked && path == self.trial.join(MIRROR))
+        let is_excluded = |path: &Path| {
+            path == work || is_marker(path) || (is_mirror_linked && path == self.trial.join(MIRROR))
         };
-        files.extend(walk(&self.trial, &format!("{PARENT}/"), &is_ours));
+        files.extend(walk(&self.trial, &format!("{PARENT}/"), &is_excluded));
 
+        self.assign_checkpoint_roles(&mut files, &work);
+        files
+    }
+
+    /// Sets the role of each file that is related to a checkpoint. `work` is the working directory.
+    fn assign_checkpoint_roles(&self, files: &mut [OutputFile], work: &Path) {
         let names = checkpoint_names(&self.spool);
         let sources = checkpoint_sources(&self.spool);
         let names: BTreeSet<&str> = names.lines().collect();
@@ -195,22 +203,22 @@ impl AttemptFolders {
         {
             let path = file
                 .path
-                .strip_prefix(&work)
+                .strip_prefix(work)
                 .map(Path::to_owned)
                 .unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
             // A copy elsewhere, such as `best/model.pt`, may have the same version as the
             // checkpoint's source. The program wants that copy to outlast the checkpoint.
-            let is_source = path.ancestors().any(|above| sources.contains(above));
+            let is_source = path.ancestors().any(|ancestor| sources.contains(ancestor));
             // The target of a link such as `best.pt`, and a file saved at the end of training, must
             // also outlast the checkpoint. With `keep`, the spec itself says which files stay.
-            let outlasts = self.record.keep.is_none()
+            let must_outlast_checkpoint = self.record.keep.is_none()
                 && (finals.contains(&file.version())
-                    || path.ancestors().any(|above| linked.contains(above)));
+                    || path.ancestors().any(|ancestor| linked.contains(ancestor)));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
                 // The file is also in a checkpoint, but that checkpoint has a different value, so
                 // the fleet may delete the checkpoint.
                 _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
-                Some(_) if outlasts => OutputRole::Other,
+                Some(_) if must_outlast_checkpoint => OutputRole::Other,
                 Some(Some(step)) => OutputRole::Saved(*step),
                 Some(None) => OutputRole::Shared,
                 None if file.name.split('/').any(|part| names.contains(part)) => {
@@ -219,43 +227,46 @@ impl AttemptFolders {
                 None => OutputRole::Other,
             };
         }
-
-        files
     }
 
     /// The files that ranks other than 0 last passed to a plain `bonfire.save`. Skips ranks that
     /// named the same file as rank 0.
-    fn files_of_further_ranks(&self) -> Vec<OutputFile> {
+    fn files_of_other_ranks(&self) -> Vec<OutputFile> {
         let parts = self.rank_parts();
         let first = parts.get("rank-0").map(|part| &part.place);
-        let others = parts.iter().filter(|(_, part)| Some(&part.place) != first);
-        others
+        parts
+            .iter()
+            .filter(|(_, part)| Some(&part.place) != first)
             .flat_map(|(rank, _)| walk(&self.spool.join(rank), &format!("{rank}/"), &|_| false))
             .collect()
     }
 
     /// The files of checkpoints that had not reached the fleet yet. Includes chunks only if
     /// unpacking has failed.
-    fn waiting_copies(&self) -> impl Iterator<Item = OutputFile> {
-        let files = entries(&self.spool)
+    fn unstored_checkpoint_files(&self) -> impl Iterator<Item = OutputFile> {
+        entries(&self.spool)
             .filter(|path| path.is_dir())
-            .flat_map(|folder| {
-                let prefix = match name_of(&folder).as_str() {
-                    UNSTORED => format!("{UNSTORED}/"),
-                    name if name == SAVES || name == SHARDS || name.starts_with(CHUNKS_PREFIX) => {
-                        format!("{UNSTORED}/{name}/")
-                    }
-                    _ => return Vec::new(),
-                };
-                walk(&folder, &prefix, &|path| {
-                    name_of(path).starts_with(".bonfire-")
-                })
-            });
-        files.filter(|file| file.bytes > 0).map(|file| OutputFile {
-            role: OutputRole::Unsaved,
-            ..file
-        })
+            .flat_map(|folder| checkpoint_files_in(&folder))
+            .filter(|file| file.bytes > 0)
+            .map(|file| OutputFile {
+                role: OutputRole::Unsaved,
+                ..file
+            })
     }
+}
+
+/// The files in a subfolder of the attempt's folder. Empty unless the subfolder holds checkpoints.
+fn checkpoint_files_in(folder: &Path) -> Vec<OutputFile> {
+    let prefix = match name_of(folder).as_str() {
+        UNSTORED => format!("{UNSTORED}/"),
+        name if name == SAVES || name == SHARDS || name.starts_with(CHUNKS_PREFIX) => {
+            format!("{UNSTORED}/{name}/")
+        }
+        _ => return Vec::new(),
+    };
+    walk(folder, &prefix, &|path| {
+        name_of(path).starts_with(".bonfire-")
+    })
 }
 
 /// The regular files below a folder. Each name begins with `prefix`.
@@ -274,23 +285,23 @@ pub(super) fn walk(
             parent_role
         };
 
-        let found = path.symlink_metadata().and_then(|file| {
-            if file.is_dir() {
+        let stamp = path.symlink_metadata().and_then(|metadata| {
+            if metadata.is_dir() {
                 let inner: Vec<PathBuf> = fs::read_dir(&path)?
                     .map(|entry| Ok(entry?.path()))
                     .collect::<io::Result<_>>()?;
                 if role == OutputRole::Other && path != root && is_cache(&path, &inner) {
                     role = OutputRole::Cache;
                 }
-                let wanted = inner
+                let children = inner
                     .into_iter()
                     .filter(|path| !path.ends_with("__pycache__") && !is_skipped(path));
-                pending.extend(wanted.map(|path| (path, role)));
+                pending.extend(children.map(|path| (path, role)));
             }
-            Ok(file.is_file().then(|| stamp_of(&file)))
+            Ok(metadata.is_file().then(|| stamp_of(&metadata)))
         });
 
-        let ((bytes, modified), role) = match found {
+        let ((bytes, modified), role) = match stamp {
             Ok(Some(fingerprint)) => (fingerprint, role),
             Err(error) if error.kind() != io::ErrorKind::NotFound && role == OutputRole::Other => {
                 ((0, 0), OutputRole::Unreadable)
@@ -323,13 +334,13 @@ pub(super) fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
 
 /// The paths in a folder; none if the folder cannot be read.
 pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let found: Vec<PathBuf> = fs::read_dir(folder)
+    let paths: Vec<PathBuf> = fs::read_dir(folder)
         .into_iter()
         .flatten()
         .flatten()
         .map(|entry| entry.path())
         .collect();
-    found.into_iter()
+    paths.into_iter()
 }
 
 pub(super) fn name_of(path: &Path) -> String {

@@ -18,8 +18,14 @@ pub(super) struct Permission(&'static str);
 /// Which files of a folder may be deleted.
 pub(super) enum DeletionPermits {
     Everything(#[expect(dead_code, reason = "it is only a proof")] Permission),
-    /// A file may be deleted only while its size and modification time are the ones listed here.
-    Files(BTreeMap<PathBuf, ((u64, i128), Permission)>),
+    Files(BTreeMap<PathBuf, FilePermit>),
+}
+
+/// Permits deleting a file, but only while the file has this size and modification time.
+pub(super) struct FilePermit {
+    bytes: u64,
+    modified: i128,
+    _permission: Permission,
 }
 
 impl Permission {
@@ -38,8 +44,9 @@ impl Permission {
             OutputRole::Saved(step) if facts.stored_steps.contains(&step) => {
                 Some(Permission("a stored checkpoint has these files"))
             }
-            // The first member reports these checkpoints, and its attempt can only succeed after
-            // the last checkpoint.
+            // A shared checkpoint is written by several members, and reported by the first. That
+            // member's attempt can only succeed after the last checkpoint. So if the attempt has
+            // ended without a failure, the fleet has these checkpoints.
             OutputRole::Shared
                 if !facts.is_running && !facts.is_broken && facts.newest_step.is_some() =>
             {
@@ -59,9 +66,9 @@ impl Permission {
         ))
     }
 
-    /// `is_named`: whether `keep` matches the file, if the spec has `keep`.
-    pub fn by_keep(is_named: Option<bool>) -> Option<Permission> {
-        (is_named == Some(false)).then_some(Permission("does not match keep"))
+    /// `matches_keep`: whether `keep` matches the file, if the spec has `keep`.
+    pub fn by_keep(matches_keep: Option<bool>) -> Option<Permission> {
+        (matches_keep == Some(false)).then_some(Permission("does not match keep"))
     }
 
     /// `is_discarded`: whether the leader has told the attempt to discard its checkpoints. That
@@ -71,15 +78,14 @@ impl Permission {
             .then_some(Permission("belongs to a checkpoint that was given up"))
     }
 
-    /// `is_same_fleet`: whether the fleet that has deleted the sweep is the fleet for which the
-    /// folder was created.
+    /// `is_same_fleet`: whether the folder was created for the fleet that has deleted the sweep.
     pub fn by_deletion(is_same_fleet: bool) -> Option<Permission> {
         is_same_fleet.then_some(Permission("its sweep is deleted"))
     }
 
     pub fn by_time_limit(since: WallMs, now: WallMs, keep_seconds: u64) -> Option<Permission> {
-        let is_over = now.0.saturating_sub(since.0) / 1_000 >= keep_seconds;
-        is_over.then_some(Permission("not stored within limits.output_keep_seconds"))
+        let has_expired = now.0.saturating_sub(since.0) / 1_000 >= keep_seconds;
+        has_expired.then_some(Permission("not stored within limits.output_keep_seconds"))
     }
 
     // The trial has lost in a search.
@@ -99,7 +105,8 @@ impl Permission {
     }
 
     /// Permits deleting a checkpoint that the program had opened but not written. All its files
-    /// must be empty, because an empty file next to other files may be a marker.
+    /// must be empty. A single empty file proves nothing: it may be a marker that the checkpoint
+    /// needs.
     pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a OutputFile>) -> Option<Permission> {
         checkpoint
             .all(|file| file.bytes == 0)
@@ -114,16 +121,21 @@ impl DeletionPermits {
 
     pub fn add(&mut self, file: &OutputFile, permission: Permission) {
         if let DeletionPermits::Files(files) = self {
-            files.insert(file.path.clone(), ((file.bytes, file.modified), permission));
+            let permit = FilePermit {
+                bytes: file.bytes,
+                modified: file.modified,
+                _permission: permission,
+            };
+            files.insert(file.path.clone(), permit);
         }
     }
 
     pub fn cover(&self, file: &OutputFile) -> bool {
         match self {
             DeletionPermits::Everything(_) => true,
-            DeletionPermits::Files(files) => files
-                .get(&file.path)
-                .is_some_and(|(fingerprint, _)| *fingerprint == (file.bytes, file.modified)),
+            DeletionPermits::Files(files) => files.get(&file.path).is_some_and(|permit| {
+                permit.bytes == file.bytes && permit.modified == file.modified
+            }),
         }
     }
 }

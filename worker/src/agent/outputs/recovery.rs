@@ -1,5 +1,6 @@
-//! Takes over a data folder in which no worker runs: the folders of earlier attempts are set aside,
-//! and temporary files are deleted.
+//! Takes over a data folder in which no worker runs. Temporary files are deleted. The folders of
+//! earlier attempts are *set aside*: moved from `spool` to `outputs`, where a worker finds them and
+//! stores their files.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -28,30 +29,30 @@ pub fn tidy_folder(data_folder: &Path) -> bool {
 
     // A program that writes to `../../results` creates a folder in `spool`, so delete only entries
     // with names that the worker itself uses.
-    let is_ours = |path: &PathBuf| {
-        let name = name_of(path);
-        let is_attempt =
-            name.split('-').count() == 3 && name.split('-').all(|part| part.parse::<u32>().is_ok());
-        is_attempt
-            || name == "check"
-            || [TRASH_PREFIX, TRIAL_PREFIX, "preloader-", "unsent"]
-                .iter()
-                .any(|start| name.starts_with(start))
-    };
-
     let trash = entries(&data_folder.join(SET_ASIDE_FOLDER))
         .filter(|path| name_of(path).starts_with(TRASH_PREFIX));
     empty_trash(
         entries(&spool)
-            .filter(is_ours)
+            .filter(|path| is_worker_entry(&name_of(path)))
             .chain(trash)
             .filter(|path| fs::remove_file(path).is_err())
             .collect(),
     );
 
     // `remove_dir` succeeds only for an empty folder.
-    let stays = |folder: PathBuf| fs::remove_dir(&folder).is_err() && folder.exists();
-    stays(spool) | stays(data_folder.join(SET_ASIDE_FOLDER))
+    let remains = |folder: PathBuf| fs::remove_dir(&folder).is_err() && folder.exists();
+    remains(spool) | remains(data_folder.join(SET_ASIDE_FOLDER))
+}
+
+/// Whether the worker itself uses this name for an entry of `spool`.
+fn is_worker_entry(name: &str) -> bool {
+    let is_attempt =
+        name.split('-').count() == 3 && name.split('-').all(|part| part.parse::<u32>().is_ok());
+    is_attempt
+        || name == "check"
+        || [TRASH_PREFIX, TRIAL_PREFIX, "preloader-", "unsent"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// Deletes the outputs of a sweep that are set aside. The data folder must belong to a worker of
@@ -63,9 +64,8 @@ pub fn delete_outputs_of_sweep(data_folder: &Path, sweep: &str) {
             .writer
             .as_ref()
             .and_then(|writer| writer.trial.as_deref()?.rsplit_once('/'));
-        if let Some(permission) =
-            Permission::by_deletion(trial.is_some_and(|(trial_sweep, _)| trial_sweep == sweep))
-        {
+        let is_of_sweep = trial.is_some_and(|(trial_sweep, _)| trial_sweep == sweep);
+        if let Some(permission) = Permission::by_deletion(is_of_sweep) {
             // After an error, the next worker in the folder tries again.
             empty_trash(
                 folder
@@ -98,7 +98,8 @@ pub fn hand_over_outputs(from: &Path, to: &Path) {
 pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
     match AttemptFolders::read(trial) {
         Some(folder) => folder.set_aside(),
-        // Version 0.3.0 writes no record, and a power failure may destroy a record.
+        // The folder has no record of its attempt: version 0.3.0 writes none, and a power failure
+        // may destroy one.
         None if trial.is_dir() => {
             let is_owner = |spool: &PathBuf| {
                 own_trial_folder(spool).is_some_and(|own| own.file_name() == trial.file_name())
@@ -106,14 +107,11 @@ pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
             let spool = trial.parent().into_iter().flat_map(entries).find(is_owner);
             let spool =
                 spool.map_or_else(|| format!("of-{}", name_of(trial)), |spool| name_of(&spool));
-            AttemptFolders::new(
-                trial,
-                OutputRecord {
-                    spool,
-                    ..OutputRecord::default()
-                },
-            )
-            .set_aside()
+            let record = OutputRecord {
+                spool,
+                ..OutputRecord::default()
+            };
+            AttemptFolders::new(trial, record).set_aside()
         }
         None => Ok(()),
     }
@@ -141,6 +139,8 @@ pub(super) fn running_folders(spool: &Path) -> impl Iterator<Item = AttemptFolde
 
 /// The trial folders in `spool`, including folders of which only the record is left.
 fn trial_folders(spool: &Path) -> std::collections::BTreeSet<PathBuf> {
-    let paths = entries(spool).filter(|path| name_of(path).starts_with(TRIAL_PREFIX));
-    paths.map(|path| path.with_extension("")).collect()
+    entries(spool)
+        .filter(|path| name_of(path).starts_with(TRIAL_PREFIX))
+        .map(|path| path.with_extension(""))
+        .collect()
 }

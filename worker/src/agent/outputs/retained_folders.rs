@@ -1,5 +1,6 @@
-//! Polls the folders that are set aside: stores each file as soon as the fleet accepts it, and
-//! deletes what may be deleted.
+//! Polls the folders that are *set aside*: those with outputs that have stayed on the worker after
+//! their attempt. Stores each file as soon as the fleet accepts it, and deletes what may be
+//! deleted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,10 +26,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// if the result may differ.
 pub(super) type StoreTriesByFolder = BTreeMap<PathBuf, LastStoreTry>;
 
-/// The policy under which the worker last tried to store a folder, and when that try failed, if it
-/// did.
+/// The worker's last try to store a folder.
 pub(super) struct LastStoreTry {
+    /// The coordinator's policy at the time of the try.
     policy: Option<OutputPolicy>,
+    /// `None` unless the try has failed.
     failed_at: Option<Instant>,
 }
 
@@ -43,13 +45,16 @@ impl LastStoreTry {
             }
             (old, new) => old.is_some() != new.is_some(),
         };
-        has_changed || self.failed_at.is_some_and(|at| at.elapsed() >= RETRY_DELAY)
+        has_changed
+            || self
+                .failed_at
+                .is_some_and(|failed_at| failed_at.elapsed() >= RETRY_DELAY)
     }
 }
 
 impl OutputStorage {
     /// Polls the folders that are set aside. Never returns.
-    pub async fn keep(self) {
+    pub async fn poll_forever(self) {
         loop {
             let folder_count = self.poll_folders().await;
             tokio::time::sleep(POLL_INTERVAL + POLL_INTERVAL_PER_FOLDER * folder_count).await;
@@ -65,13 +70,15 @@ impl OutputStorage {
     /// progress.
     pub async fn finish(&self, stall_timeout: Duration) {
         self.deletions.close();
-        let mut last = std::pin::pin!(async {
+        let mut last_poll = std::pin::pin!(async {
             self.deletions.wait().await;
             self.poll_folders().await
         });
         loop {
             let sent = self.fetcher.sent_bytes.load(Ordering::Relaxed);
-            if tokio::time::timeout(stall_timeout, &mut last).await.is_ok()
+            if tokio::time::timeout(stall_timeout, &mut last_poll)
+                .await
+                .is_ok()
                 || self.fetcher.sent_bytes.load(Ordering::Relaxed) == sent
             {
                 return;
@@ -83,11 +90,11 @@ impl OutputStorage {
     async fn poll_folders(&self) -> u32 {
         let mut last_tries = self.last_tries.lock().await;
         let data_folder = self.data_folder.clone();
-        let mut earlier = std::mem::take(&mut *last_tries);
+        let mut previous_tries = std::mem::take(&mut *last_tries);
         for folder in blocking(move || AttemptFolders::all_aside(&data_folder)).await {
             let path = folder.aside.clone();
-            let tried = self.poll_folder(folder, earlier.remove(&path)).await;
-            last_tries.insert(path, tried);
+            let last_try = self.poll_folder(folder, previous_tries.remove(&path)).await;
+            last_tries.insert(path, last_try);
         }
         last_tries.len() as u32
     }
@@ -104,15 +111,16 @@ impl OutputStorage {
         let keep_seconds = policy
             .as_ref()
             .map_or(KEEP_SECONDS, |policy| policy.keep_seconds);
-        let expired = folder
+        let expiry_permission = folder
             .record
             .since
             .and_then(|since| Permission::by_time_limit(since, clock::wall(), keep_seconds));
-        let is_first = last.is_none();
+        let is_first_poll = last.is_none();
 
-        if let Some(last) = last.filter(|last| {
-            (expired.is_none() || last.failed_at.is_some()) && !last.is_outdated(policy.as_ref())
-        }) {
+        if let Some(last) = last
+            && (expiry_permission.is_none() || last.failed_at.is_some())
+            && !last.is_outdated(policy.as_ref())
+        {
             return last;
         }
 
@@ -120,19 +128,19 @@ impl OutputStorage {
         let (mut permits, report) = self.store_folder(&mut folder).await;
         // No fleet will ask for the files of an unknown attempt, so they expire here. The files of
         // a known attempt expire in `store_folder`, after a last try to store them.
-        let is_foreign = folder.record.writer.is_none()
+        let is_unknown_attempt = folder.record.writer.is_none()
             || policy
                 .as_ref()
                 .is_some_and(|policy| !matches!(policy.standing, WriterStatus::Known(_)));
-        if is_foreign && !matches!(permits, DeletionPermits::Everything(_)) {
+        if is_unknown_attempt && !matches!(permits, DeletionPermits::Everything(_)) {
             folder.record.since.get_or_insert(clock::wall());
-            permits = expired.map_or(permits, DeletionPermits::Everything);
+            permits = expiry_permission.map_or(permits, DeletionPermits::Everything);
         }
 
         let path = folder.aside.clone();
         blocking(move || empty_trash(super::delete(&folder, &permits))).await;
         self.is_storing.store(false, Ordering::Relaxed);
-        if is_first && is_foreign && path.exists() {
+        if is_first_poll && is_unknown_attempt && path.exists() {
             let days = keep_seconds / 86_400;
             tracing::warn!(path = %path.display(), "a trial that this fleet does not know has left files; they are deleted after {days} days");
         }

@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use bonfire_domain::cluster::check_artifact_name;
-use bonfire_domain::model::outputs::{AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, OutputPolicy};
+use bonfire_domain::model::outputs::{
+    AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, OutputPolicy, WEIGHTS,
+};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::folder::OutputRecord;
@@ -12,7 +14,8 @@ use super::list::{OutputFile, OutputRole};
 use super::permission::Permission;
 
 const MB: u64 = 1_000_000;
-/// How many files and bytes are kept for a trial that has lost in a search.
+/// How many files and bytes are kept even for a trial that has lost in a search. Files beyond this
+/// budget are called *large*.
 const USUAL_BUDGET: StorageBudget = StorageBudget {
     files: 100,
     bytes: 100 * MB,
@@ -55,13 +58,14 @@ struct StorageBudget {
 }
 
 impl StorageBudget {
+    /// Subtracts the file from the budget, if the file fits. Returns whether the file fits.
     fn take(&mut self, file: &OutputFile) -> bool {
-        let rest = self
-            .files
-            .checked_sub(1)
-            .zip(self.bytes.checked_sub(file.bytes));
-        rest.map(|(files, bytes)| *self = StorageBudget { files, bytes })
-            .is_some()
+        if self.files == 0 || self.bytes < file.bytes {
+            return false;
+        }
+        self.files -= 1;
+        self.bytes -= file.bytes;
+        true
     }
 }
 
@@ -80,25 +84,25 @@ impl SelectionRules<'_> {
             .map(|patterns| compile_patterns(patterns, &mut problems));
         // Ignore `keep` if a pattern is invalid: that pattern may have been meant to match the
         // weights.
-        let keep = keep.filter(|_| problems.is_empty());
+        let keep = if problems.is_empty() { keep } else { None };
 
         // Among equally important files the newest come first, because training writes its result
         // at the end.
         files.sort_by_cached_key(|file| {
             (
-                !self.is_rescued(file),
+                !self.is_irreplaceable(file),
                 importance_rank(&file.name),
                 Reverse(file.modified),
             )
         });
         let empty = Permission::empty(files.iter().filter(|file| file.role == OutputRole::Unsaved));
 
-        let after_stored = |limit: StorageBudget| StorageBudget {
+        let remaining_of = |limit: StorageBudget| StorageBudget {
             files: limit.files.saturating_sub(facts.stored_files),
             bytes: limit.bytes.saturating_sub(facts.stored_bytes),
         };
-        let mut usual_budget = after_stored(USUAL_BUDGET);
-        let mut total_budget = after_stored(StorageBudget {
+        let mut usual_budget = remaining_of(USUAL_BUDGET);
+        let mut total_budget = remaining_of(StorageBudget {
             files: FILES_MAX,
             bytes: NAMED_BYTES_MAX,
         });
@@ -110,9 +114,9 @@ impl SelectionRules<'_> {
                 return decision;
             }
 
-            let is_wanted = keep.is_some() || self.is_rescued(file);
-            let is_large = !is_wanted && facts.competes && !usual_budget.take(file);
-            if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
+            let is_requested = keep.is_some() || self.is_irreplaceable(file);
+            let is_large = !is_requested && facts.competes && !usual_budget.take(file);
+            if is_large && let Some(permission) = Permission::beaten(facts) {
                 return OutputDecision::Delete(permission);
             }
 
@@ -124,14 +128,15 @@ impl SelectionRules<'_> {
                         "its name is not valid for an artifact: {problem}"
                     ));
                 }
-                Ok(()) if file.bytes > allowed_bytes && !is_wanted && !self.is_temporary => {
+                Ok(()) if file.bytes > allowed_bytes && !is_requested && !self.is_temporary => {
                     ABOVE_LIMIT
                 }
                 Ok(()) if file.bytes > free_bytes => NO_FREE_SPACE,
                 Ok(()) if !total_budget.take(file) => ABOVE_ALL_LIMITS,
                 Ok(()) => {
-                    allowed_bytes =
-                        allowed_bytes.saturating_sub(if is_wanted { 0 } else { file.bytes });
+                    if !is_requested {
+                        allowed_bytes = allowed_bytes.saturating_sub(file.bytes);
+                    }
                     free_bytes -= file.bytes;
                     return OutputDecision::Store { is_large };
                 }
@@ -154,7 +159,7 @@ impl SelectionRules<'_> {
         let role = file.role;
         let facts = self.facts;
         let patterns = self.record.keep.as_deref().unwrap_or_default();
-        let is_named = keep.map(|keep| {
+        let matches_keep = keep.map(|keep| {
             keep.matched_path_or_any_parents(&file.name, false)
                 .is_ignore()
         });
@@ -172,15 +177,15 @@ impl SelectionRules<'_> {
                 Permission::no_output(role)
             }
             OutputRole::Unsaved if empty.is_some() => empty,
-            _ if is_named == Some(true) => None,
+            _ if matches_keep == Some(true) => None,
             // `keep: []` discards files that may be a checkpoint, except after a crash or a lost
             // worker: then such a file may be the newest complete checkpoint.
             OutputRole::Unsaved | OutputRole::PossiblyBest
                 if keeps_nothing && !self.record.is_cut_short =>
             {
-                Permission::by_keep(is_named)
+                Permission::by_keep(matches_keep)
             }
-            OutputRole::Unreadable if keeps_nothing => Permission::by_keep(is_named),
+            OutputRole::Unreadable if keeps_nothing => Permission::by_keep(matches_keep),
             OutputRole::Shared if facts.is_running => return Some(OutputDecision::Wait),
             // `keep` does not apply to checkpoints, so it never discards a checkpoint that the
             // fleet has not stored.
@@ -189,15 +194,16 @@ impl SelectionRules<'_> {
             }
             OutputRole::PossiblyBest | OutputRole::Unreadable => None,
             OutputRole::Cache | OutputRole::Credentials | OutputRole::Other => {
-                Permission::by_keep(is_named).or(Permission::no_output(role))
+                Permission::by_keep(matches_keep).or(Permission::no_output(role))
             }
         };
         permission.map(OutputDecision::Delete)
     }
 
-    /// Whether a file may be the best weights or, after an error, all that is left of the training.
-    /// Such a file counts as named by `keep`.
-    fn is_rescued(&self, file: &OutputFile) -> bool {
+    /// Whether a file is too valuable for the usual limits, and so counts as named by `keep`. That
+    /// holds for possibly best weights. After a failure it also holds for the files of checkpoints,
+    /// which may be all that is left of the training.
+    fn is_irreplaceable(&self, file: &OutputFile) -> bool {
         let belongs_to_checkpoint = matches!(
             file.role,
             OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved
@@ -208,16 +214,17 @@ impl SelectionRules<'_> {
 
 /// Weights come first, and hidden files last.
 fn importance_rank(name: &str) -> u8 {
-    match name {
-        _ if name
-            .split('.')
-            .skip(1)
-            .any(|ending| bonfire_domain::model::outputs::WEIGHTS.contains(&ending)) =>
-        {
-            0
-        }
-        _ if name.split('/').any(|part| part.starts_with('.')) => 2,
-        _ => 1,
+    let is_weights = name
+        .split('.')
+        .skip(1)
+        .any(|extension| WEIGHTS.contains(&extension));
+    let is_hidden = name.split('/').any(|part| part.starts_with('.'));
+    if is_weights {
+        0
+    } else if is_hidden {
+        2
+    } else {
+        1
     }
 }
 

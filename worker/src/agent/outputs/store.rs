@@ -1,5 +1,6 @@
 //! Stores the outputs of one folder under the fleet's policy, and tells the coordinator about the
-//! files that were not stored.
+//! files that were not stored. The message with the uploaded files and these notes is called a
+//! *delivery*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use super::folder::AttemptFolders;
 use super::list::OutputFile;
 use super::permission::{DeletionPermits, Permission};
 use super::selection::{OutputDecision, SelectionRules};
-use super::upload::{OutputUploader, RefusedFiles};
+use super::upload::{OutputUploader, RefusedFile};
 use super::{OutputStorage, blocking, digest_of_secrets, unstored_checkpoints};
 use crate::agent::blobs::fetcher::FetchError;
 
@@ -35,7 +36,9 @@ const PARTIAL_DELIVERY_INTERVAL: Duration = Duration::from_secs(600);
 /// The files to upload, for the two file sets of a [`Delivery`].
 #[derive(Default)]
 struct FilesToUpload {
+    /// The fleet keeps these files permanently.
     usual: Vec<OutputFile>,
+    /// The fleet keeps these files until a better trial beats this trial.
     large: Vec<OutputFile>,
 }
 
@@ -59,9 +62,9 @@ impl FolderStoreTask<'_> {
         let fetcher = &self.outputs.fetcher;
         let record = &mut self.folder.record;
         record.is_cut_short |= facts.is_broken;
-        let is_given_up = Permission::by_cancel(record.is_discarded, facts).is_some();
-        if record.is_cut_short && !is_given_up && !std::mem::replace(&mut record.is_unpacked, true)
-        {
+        let is_cancelled = Permission::by_cancel(record.is_discarded, facts).is_some();
+        if record.is_cut_short && !is_cancelled && !record.is_unpacked {
+            record.is_unpacked = true;
             unstored_checkpoints::unpack_all(fetcher, self.folder, facts).await;
         }
 
@@ -71,13 +74,8 @@ impl FolderStoreTask<'_> {
             policy.room_bytes = request_policy(fetcher, &self.writer, bytes_to_store(&decisions))
                 .await?
                 .room_bytes;
-            decisions = self
-                .choose(
-                    decisions.into_iter().map(|(file, _)| file).collect(),
-                    &policy,
-                    facts,
-                )
-                .await;
+            let files = decisions.into_iter().map(|(file, _)| file).collect();
+            decisions = self.choose(files, &policy, facts).await;
         }
 
         fetcher
@@ -86,19 +84,19 @@ impl FolderStoreTask<'_> {
 
         let mut sets = FilesToUpload::default();
         let mut deleted = Vec::new();
-        let mut left = Vec::new();
+        let mut refused = Vec::new();
         for (file, decision) in decisions {
             match decision {
                 OutputDecision::Store { is_large: false } => sets.usual.push(file),
                 OutputDecision::Store { is_large: true } => sets.large.push(file),
                 OutputDecision::Delete(permission) => deleted.push((file, permission)),
-                OutputDecision::Leave(reason) => left.push((file, reason)),
+                OutputDecision::Leave(reason) => refused.push(RefusedFile { file, reason }),
                 OutputDecision::Wait => {}
             }
         }
 
         let (mut delivery, uploaded) = self
-            .upload(sets, &policy, facts.entries_left, &mut left)
+            .upload(sets, &policy, facts.entries_left, &mut refused)
             .await?;
 
         let expired =
@@ -106,33 +104,31 @@ impl FolderStoreTask<'_> {
                 Permission::by_time_limit(since, clock::wall(), policy.keep_seconds)
             });
         if let Some(permission) = expired {
-            deleted.extend(left.drain(..).map(|(file, _)| (file, permission)));
+            deleted.extend(refused.drain(..).map(|refusal| (refusal.file, permission)));
         }
 
-        for (reason, files) in group_by_reason(
-            deleted
-                .iter()
-                .map(|(file, permission)| (file, permission.reason())),
-        ) {
-            let note = not_kept_note(
-                reason,
-                &files
-                    .iter()
-                    .map(|file| file.name.clone())
-                    .collect::<Vec<_>>(),
-            );
-            // Only losses are reported in the delivery. The spec has asked for the other deletions,
-            // so they appear only in the trial's log.
+        let reasons = deleted
+            .iter()
+            .map(|(file, permission)| (file, permission.reason()));
+        for (reason, files) in group_by_reason(reasons) {
+            let names: Vec<_> = files.iter().map(|file| file.name.clone()).collect();
+            let note = not_kept_note(reason, &names);
+
+            // The delivery mentions only files that were deleted because the trial was beaten, or
+            // because they expired. The spec has asked for the other deletions, so they appear only
+            // in the trial's log.
             let is_loss = [Permission::beaten(facts), expired]
                 .iter()
                 .flatten()
                 .any(|permission| permission.reason() == reason);
-            delivery.deleted.extend(is_loss.then(|| note.clone()));
+            if is_loss {
+                delivery.deleted.push(note.clone());
+            }
             self.messages.push(note);
         }
 
-        self.note_replaced(&deleted, facts);
-        delivery.left = self.notes_on(&left);
+        self.note_replaced_checkpoints(&deleted, facts);
+        delivery.left = self.notes_on(&refused);
         delivery.parts = self.folder.rank_parts().into_values().collect();
         // Even an empty delivery can be needed: it tells the coordinator that a lost worker had no
         // outputs, or that no files remain on the worker.
@@ -143,17 +139,21 @@ impl FolderStoreTask<'_> {
             self.deliver(&delivery, uploaded).await?;
         }
 
-        deleted
-            .iter()
-            .for_each(|(file, permission)| self.permits.add(file, *permission));
-        if !left.is_empty() {
+        for (file, permission) in &deleted {
+            self.permits.add(file, *permission);
+        }
+        if !refused.is_empty() {
             self.folder.record.since.get_or_insert(clock::wall());
         }
         self.messages.extend(delivery.left);
         Ok(())
     }
 
-    fn note_replaced(&mut self, deleted: &[(OutputFile, Permission)], facts: &AttemptFacts) {
+    fn note_replaced_checkpoints(
+        &mut self,
+        deleted: &[(OutputFile, Permission)],
+        facts: &AttemptFacts,
+    ) {
         let sources = checkpoint_sources(&self.folder.spool);
         let replaced = deleted.iter().filter(|(file, permission)| {
             Permission::by_checkpoint_keep(file.role, facts) == Some(*permission)
@@ -163,7 +163,7 @@ impl FolderStoreTask<'_> {
             .map(|(file, _)| Path::new(&file.name))
             .map(|path| {
                 path.ancestors()
-                    .find(|above| sources.contains(*above))
+                    .find(|ancestor| sources.contains(*ancestor))
                     .unwrap_or(path)
             })
             .collect();
@@ -188,38 +188,41 @@ impl FolderStoreTask<'_> {
 
     /// One note for each reason why files stay on the worker, with the machine and the path of
     /// those files.
-    pub fn notes_on(&self, left: &RefusedFiles) -> Vec<String> {
-        let note = |(reason, files): (&str, Vec<&OutputFile>)| {
-            let paths: Vec<PathBuf> = files
-                .iter()
-                .map(|file| self.folder.path_aside(&file.path))
-                .collect();
-            let mut above = paths[0].ancestors().skip(1);
-            let common = above
-                .find(|above| paths.iter().all(|path| path.starts_with(above)))
-                .unwrap_or(&self.folder.aside);
-            let names: Vec<_> = paths
-                .iter()
-                .filter_map(|path| Some(path.strip_prefix(common).ok()?.display().to_string()))
-                .collect();
-
-            let machine = &self.outputs.machine;
-            let common = common.display();
-            let names = list_names(&names);
-            let risk = if self.outputs.is_temporary {
-                "; the disk of this temporary worker may go with it"
-            } else {
-                ""
-            };
-            format!("not stored ({reason}{risk}), but left in {machine}:{common}: {names}")
-        };
-
-        let groups = group_by_reason(left.iter().map(|(file, reason)| (file, reason.as_str())));
-        groups
+    pub fn notes_on(&self, refused: &[RefusedFile]) -> Vec<String> {
+        let reasons = refused
+            .iter()
+            .map(|refusal| (&refusal.file, refusal.reason.as_str()));
+        group_by_reason(reasons)
             .into_iter()
             .take(NOT_KEPT_NOTES_MAX)
-            .map(note)
+            .map(|(reason, files)| self.refusal_note(reason, &files))
             .collect()
+    }
+
+    fn refusal_note(&self, reason: &str, files: &[&OutputFile]) -> String {
+        let paths: Vec<PathBuf> = files
+            .iter()
+            .map(|file| self.folder.path_aside(&file.path))
+            .collect();
+        let common = paths[0]
+            .ancestors()
+            .skip(1)
+            .find(|ancestor| paths.iter().all(|path| path.starts_with(ancestor)))
+            .unwrap_or(&self.folder.aside);
+        let names: Vec<_> = paths
+            .iter()
+            .filter_map(|path| Some(path.strip_prefix(common).ok()?.display().to_string()))
+            .collect();
+
+        let machine = &self.outputs.machine;
+        let common = common.display();
+        let names = list_names(&names);
+        let risk = if self.outputs.is_temporary {
+            "; the disk of this temporary worker may go with it"
+        } else {
+            ""
+        };
+        format!("not stored ({reason}{risk}), but left in {machine}:{common}: {names}")
     }
 
     async fn choose(
@@ -256,7 +259,7 @@ impl FolderStoreTask<'_> {
         sets: FilesToUpload,
         policy: &OutputPolicy,
         mut entries_left: usize,
-        left: &mut RefusedFiles,
+        refused: &mut Vec<RefusedFile>,
     ) -> Result<(Delivery, Vec<OutputFile>), FetchError> {
         let record = &self.folder.record;
         let uploader = OutputUploader {
@@ -269,10 +272,10 @@ impl FolderStoreTask<'_> {
 
         let mut delivery = Delivery::new(self.writer.clone());
         let mut uploaded = Vec::new();
-        let mut since = Instant::now();
+        let mut last_delivery = Instant::now();
         let folder = self.folder.clone();
-        // A folder with refused files is processed repeatedly. Its links are stored only the first
-        // time.
+        // A folder with refused files is processed repeatedly. Its symlinks are stored only the
+        // first time.
         let is_repeat = folder.record.since.is_some();
         let mut links = if is_repeat {
             Links::new()
@@ -280,35 +283,35 @@ impl FolderStoreTask<'_> {
             blocking(move || folder.links()).await
         };
 
-        let outward: Vec<_> = links
+        let outward_links: Vec<_> = links
             .iter()
             .filter(|(name, target)| link_target(name, target).is_none())
             .map(|(name, _)| name.clone())
             .collect();
-        if !outward.is_empty() {
+        if !outward_links.is_empty() {
             self.messages.push(format!(
                 "these links lead out of the outputs, so only their targets' names are stored: {}",
-                list_names(&outward)
+                list_names(&outward_links)
             ));
         }
 
         for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
-            let single: Vec<OutputFile> = files
+            let single_blob_files: Vec<OutputFile> = files
                 .extract_if(.., |file| file.bytes <= policy.blob_bytes_max)
                 .take(ENTRIES_MAX.min(entries_left))
                 .collect();
-            entries_left -= single.len();
+            entries_left -= single_blob_files.len();
 
-            for file in single {
+            for file in single_blob_files {
                 match uploader
-                    .add_entry(&file, file_set_of(&mut delivery, is_large))
+                    .upload_as_blob(&file, file_set_of(&mut delivery, is_large))
                     .await?
                 {
                     Ok(()) => uploaded.push(file),
-                    Err(reason) => left.push((file, reason)),
+                    Err(reason) => refused.push(RefusedFile { file, reason }),
                 }
 
-                if since.elapsed() > PARTIAL_DELIVERY_INTERVAL {
+                if last_delivery.elapsed() > PARTIAL_DELIVERY_INTERVAL {
                     let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
                     self.deliver(&part, std::mem::take(&mut uploaded)).await?;
                     // The delivery has released the reserved disk space, so reserve it again.
@@ -318,22 +321,24 @@ impl FolderStoreTask<'_> {
                         uploader.fetcher.left_bytes.load(Ordering::Relaxed),
                     )
                     .await?;
-                    since = Instant::now();
+                    last_delivery = Instant::now();
                 }
             }
 
             if !files.is_empty() || !links.is_empty() {
-                let refused = uploader
-                    .add_packed(
+                let not_packed = uploader
+                    .upload_packed(
                         files.clone(),
                         std::mem::take(&mut links),
                         file_set_of(&mut delivery, is_large),
                     )
                     .await?;
-                let paths: BTreeSet<&PathBuf> =
-                    refused.iter().map(|(file, _)| &file.path).collect();
+                let paths: BTreeSet<&PathBuf> = not_packed
+                    .iter()
+                    .map(|refusal| &refusal.file.path)
+                    .collect();
                 uploaded.extend(files.into_iter().filter(|file| !paths.contains(&file.path)));
-                left.extend(refused);
+                refused.extend(not_packed);
             }
         }
 
@@ -346,12 +351,13 @@ impl FolderStoreTask<'_> {
         files: Vec<OutputFile>,
     ) -> Result<(), FetchError> {
         let receipt = deliver(&self.outputs.fetcher, delivery).await?;
-        files
-            .iter()
-            .for_each(|file| self.permits.add(file, Permission::delivered(&receipt)));
+        for file in &files {
+            self.permits.add(file, Permission::delivered(&receipt));
+        }
         Ok(())
     }
 
+    /// The prefix of this member's artifact names.
     fn prefix(&self) -> String {
         match self.writer.id.attempt.member() {
             0 => String::new(),
@@ -380,6 +386,8 @@ fn group_by_reason<'a>(
     files: impl Iterator<Item = (&'a OutputFile, &'a str)>,
 ) -> BTreeMap<&'a str, Vec<&'a OutputFile>> {
     let mut groups: BTreeMap<&str, Vec<&OutputFile>> = BTreeMap::new();
-    files.for_each(|(file, reason)| groups.entry(reason).or_default().push(file));
+    for (file, reason) in files {
+        groups.entry(reason).or_default().push(file);
+    }
     groups
 }

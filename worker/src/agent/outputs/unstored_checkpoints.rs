@@ -17,7 +17,7 @@ use super::folder::AttemptFolders;
 use super::list::{UNSTORED, entries};
 use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
-use crate::agent::blobs::publish::kept_files;
+use crate::agent::blobs::publish::cached_checkpoint_dir;
 
 /// Unpacks all unstored checkpoints of an attempt. A checkpoint that cannot be moved or unpacked
 /// stays in place, and counts as an output under another name.
@@ -27,15 +27,16 @@ pub(super) async fn unpack_all(
     facts: &AttemptFacts,
 ) {
     let spool = folder.spool.clone();
-    // Most entries are not checkpoints.
+    // Try each entry as a draft. Most entries are not drafts, so errors are ignored.
     blocking(move || entries(&spool).for_each(|path| drop(move_draft(&spool, &path)))).await;
     for checkpoint in packed_checkpoints(&folder.spool) {
-        // An uploaded checkpoint no longer has a folder, but may still need unpacking: the
-        // coordinator has ignored the checkpoint if it considered the worker lost.
-        let is_waiting = folder.spool.join(&checkpoint.folder).exists();
-        if (is_waiting || Some(checkpoint.step) > facts.newest_step)
+        // A checkpoint loses its folder when it is uploaded. It must still be unpacked if it is
+        // newer than the fleet's newest checkpoint: the coordinator ignores the checkpoints of a
+        // worker that it considers lost.
+        let awaits_upload = folder.spool.join(&checkpoint.folder).exists();
+        if (awaits_upload || Some(checkpoint.step) > facts.newest_step)
             && let Err(error) = unpack(fetcher, &folder.spool, &checkpoint).await
-            && is_waiting
+            && awaits_upload
         {
             tracing::warn!(step = checkpoint.step, %error, "cannot unpack a checkpoint that was not stored; its chunks are kept");
         }
@@ -49,13 +50,15 @@ fn destination_of(spool: &Path, manifest: &CheckpointManifest) -> io::Result<Pat
         .join(format!("epoch-{}-step-{}", manifest.epoch, manifest.step)))
 }
 
+/// Moves the files of a draft to the unstored checkpoints. A draft is a checkpoint that the
+/// executor has not packed into chunks yet.
 fn move_draft(spool: &Path, folder: &Path) -> io::Result<()> {
-    let to = destination_of(spool, &Draft::read(folder)?.manifest)?;
-    let mut parts = PARTS
-        .iter()
-        .map(|part| folder.join(part))
-        .filter(|part| part.exists());
-    parts.try_for_each(|part| move_into(&part, &to))?;
+    let destination = destination_of(spool, &Draft::read(folder)?.manifest)?;
+    for part in PARTS.iter().map(|part| folder.join(part)) {
+        if part.exists() {
+            move_into(&part, &destination)?;
+        }
+    }
     remove(folder)
 }
 
@@ -67,14 +70,14 @@ async fn unpack(
     let checkpoint_folder = spool.join(&checkpoint.folder);
     let cache = &fetcher.cache;
     let digest = checkpoint.manifest.digest;
-    // The checkpoint's folder holds the manifest of a shared checkpoint, and any chunks that an
-    // earlier version of bonfire has written.
-    let waiting: Vec<_> = entries(&checkpoint_folder)
+    // The checkpoint's folder may hold blobs: the manifest, if several members have written the
+    // checkpoint, and any chunks that an earlier version of bonfire has written.
+    let local_blobs: Vec<_> = entries(&checkpoint_folder)
         .filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?))
         .collect();
-    let _pin = cache.pin(waiting.iter().copied().chain([digest]));
+    let _pin = cache.pin(local_blobs.iter().copied().chain([digest]));
 
-    for digest in waiting {
+    for digest in local_blobs {
         // The cache may have the blob already. Each blob is checked before it is used.
         let _ = fs::hard_link(checkpoint_folder.join(digest.hex()), cache.path(digest));
     }
@@ -92,16 +95,19 @@ async fn unpack(
         .iter()
         .map(|part| (part, partial.as_path()))
         .collect();
-    let unpacked = restore::unpack(fetcher, &parts, &kept_files(cache, digest), &|| {
-        Arc::new(|_| {})
-    })
+    let unpacked = restore::unpack(
+        fetcher,
+        &parts,
+        &cached_checkpoint_dir(cache, digest),
+        &|| Arc::new(|_| {}),
+    )
     .await;
 
-    let to = destination_of(spool, &manifest);
+    let destination = destination_of(spool, &manifest);
     blocking(move || {
         let moved = unpacked
             .map_err(io::Error::other)
-            .and_then(|()| fs::rename(&partial, to?));
+            .and_then(|()| fs::rename(&partial, destination?));
         moved.inspect_err(|_| drop(remove(&partial)))?;
         remove(&checkpoint_folder)
     })

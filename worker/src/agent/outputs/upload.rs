@@ -16,13 +16,17 @@ use super::blocking;
 use super::list::OutputFile;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
-/// Larger files are not searched for secrets: weights would contain a short secret by chance.
-const SEARCHED_BYTES_MAX: u64 = 16 << 20;
+/// Larger files are not searched for secrets, because the bytes of large weights would match a
+/// short secret by chance.
+const SECRET_SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The maximum size of a chunk. Up to three chunks are in memory at a time.
 const CHUNK_BYTES_MAX: u64 = 64 << 20;
 
-/// Files that stay on the worker, each with the reason.
-pub(super) type RefusedFiles = Vec<(OutputFile, String)>;
+/// A file that stays on the worker.
+pub(super) struct RefusedFile {
+    pub file: OutputFile,
+    pub reason: String,
+}
 
 /// Uploads the output files of one attempt, and refuses files that are unreadable or contain a
 /// secret.
@@ -40,7 +44,7 @@ pub(super) struct OutputUploader {
 impl OutputUploader {
     /// Uploads a file as one blob, and adds the blob to `set`. The inner error says why the file
     /// must stay on the worker.
-    pub async fn add_entry(
+    pub async fn upload_as_blob(
         &self,
         file: &OutputFile,
         set: &mut FileSet,
@@ -60,12 +64,12 @@ impl OutputUploader {
 
     /// Uploads files with a manifest, and adds the manifest to the set. Reads the next chunk while
     /// the previous chunk is sent.
-    pub async fn add_packed(
+    pub async fn upload_packed(
         &self,
         files: Vec<OutputFile>,
         links: Links,
         set: &mut FileSet,
-    ) -> Result<RefusedFiles, FetchError> {
+    ) -> Result<Vec<RefusedFile>, FetchError> {
         let (sender, mut full_chunks) = mpsc::channel(1);
         let uploader = self.clone();
         let packing = blocking(move || uploader.pack(files, &sender));
@@ -108,7 +112,7 @@ impl OutputUploader {
         &self,
         files: Vec<OutputFile>,
         full_chunks: &mpsc::Sender<Vec<u8>>,
-    ) -> (Vec<ManifestFile>, RefusedFiles) {
+    ) -> (Vec<ManifestFile>, Vec<RefusedFile>) {
         let chunk_bytes = CHUNK_BYTES_MAX.min(self.blob_bytes_max) as usize;
         let mut chunk = Vec::new();
         let mut position = 0;
@@ -135,7 +139,7 @@ impl OutputUploader {
                     content,
                     offset,
                 }),
-                Err(reason) => refused.push((file, reason)),
+                Err(reason) => refused.push(RefusedFile { file, reason }),
             }
         }
 
@@ -146,28 +150,28 @@ impl OutputUploader {
         (listed, refused)
     }
 
-    /// Passes the bytes of a file to `take`, and returns their digest. No byte of a file with a
+    /// Passes the bytes of a file to `sink`, and returns their digest. No byte of a file with a
     /// secret is passed on.
     fn read(
         &self,
         file: &OutputFile,
-        mut take: impl FnMut(&[u8]) -> io::Result<()>,
+        mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<BlobRef, String> {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
-        let mut opened = File::open(&file.path).map_err(unreadable)?;
+        let mut reader = File::open(&file.path).map_err(unreadable)?;
         let mut hasher = blake3::Hasher::new();
-        let mut piece = Vec::new();
-        while opened
+        let mut buffer = Vec::new();
+        while reader
             .by_ref()
-            .take(SEARCHED_BYTES_MAX)
-            .read_to_end(&mut piece)
+            .take(SECRET_SCAN_BYTES_MAX)
+            .read_to_end(&mut buffer)
             .map_err(unreadable)?
             > 0
         {
             match self.secrets.as_deref() {
-                _ if file.bytes > SEARCHED_BYTES_MAX => {}
+                _ if file.bytes > SECRET_SCAN_BYTES_MAX => {}
                 Some([]) => {}
-                Some(secrets) if !has_secret(&String::from_utf8_lossy(&piece), secrets) => {}
+                Some(secrets) if !has_secret(&String::from_utf8_lossy(&buffer), secrets) => {}
                 Some(_) => return Err("contains a secret".to_owned()),
                 None => {
                     return Err(
@@ -177,11 +181,12 @@ impl OutputUploader {
                 }
             }
 
-            hasher.update(&piece);
-            take(&piece).map_err(unreadable)?;
-            // A worker that is shutting down keeps waiting as long as this counter grows.
+            hasher.update(&buffer);
+            sink(&buffer).map_err(unreadable)?;
+            // This counts as progress: a worker that is shutting down keeps waiting as long as
+            // `sent_bytes` grows.
             self.fetcher.sent_bytes.fetch_add(1, Ordering::Relaxed);
-            piece.clear();
+            buffer.clear();
         }
 
         Ok(BlobRef {

@@ -34,8 +34,9 @@ struct Metric<'a> {
     key: &'a str,
     value: &'a Value,
     timestamp: &'a Value,
-    /// `step` is the step as the program has logged it; `number` is that step counted from 1.
+    /// The step as the program has logged it.
     step: u64,
+    /// The same step, counted from 1.
     number: u64,
 }
 
@@ -71,8 +72,8 @@ impl StepNumbers {
         let (epochs, metrics): (Vec<Metric<'_>>, Vec<_>) =
             metrics.partition(|metric| metric.key == EPOCH);
 
-        // The Trainer of transformers logs how many epochs are done. For an evaluation before the
-        // training, that is 0.
+        // These metrics identify the Trainer of transformers. It logs how many epochs are done, so
+        // its epoch 0 is an evaluation before the training, and not the first epoch.
         if metrics
             .iter()
             .any(|metric| metric.key.ends_with("_samples_per_second"))
@@ -119,13 +120,13 @@ impl StepNumbers {
         // program that counts from 1 continues with the next step.
         let starts_at_zero = step == 0 || step == self.from_step;
         let earlier = if starts_at_zero { self.from_step } else { 0 };
-        let zeros = self.zero_steps.entry(key.to_owned()).or_insert(earlier);
+        let zero_count = self.zero_steps.entry(key.to_owned()).or_insert(earlier);
         let number = match step {
             0 => {
-                *zeros += 1;
-                *zeros
+                *zero_count += 1;
+                *zero_count
             }
-            step => step + u64::from(*zeros > 0),
+            step => step + u64::from(*zero_count > 0),
         };
 
         Some(Metric {
@@ -144,8 +145,8 @@ impl StepNumbers {
         if epoch.fract() != 0.0 {
             self.has_epoch_zero = Some(false);
         }
-        let is_repeated = epoch == 0.0 || epoch as u64 == self.from_epoch;
-        let has_epoch_zero = *self.has_epoch_zero.get_or_insert(is_repeated);
+        let starts_at_zero = epoch == 0.0 || epoch as u64 == self.from_epoch;
+        let has_epoch_zero = *self.has_epoch_zero.get_or_insert(starts_at_zero);
         Some(LoggedEpoch {
             epoch: epoch + f64::from(u8::from(has_epoch_zero)),
             step: metric.step,
@@ -153,14 +154,14 @@ impl StepNumbers {
         })
     }
 
-    /// The epoch for a metric that is logged without an epoch. This is the last logged epoch,
-    /// unless the program's steps seem to count epochs too: such a program may log the epoch after
-    /// its other metrics.
+    /// The epoch for a metric that is logged without an epoch. Usually this is the last logged
+    /// epoch. If the program's steps seem to count epochs, the metric's step is used instead,
+    /// because such a program may log the epoch only after its other metrics.
     fn epoch_from_earlier_calls(&self, metric: &Metric<'_>) -> f64 {
         let steps_are_epochs = |last: &LoggedEpoch| {
             // At step 0, counting batches and counting epochs give the same number.
-            let is_telling = last.step > 0 || metric.number <= last.number + 1;
-            metric.step == 0 || (last.epoch as u64 == last.number && is_telling)
+            let is_conclusive = last.step > 0 || metric.number <= last.number + 1;
+            metric.step == 0 || (last.epoch as u64 == last.number && is_conclusive)
         };
         let last = self.last_epoch.filter(|last| !steps_are_epochs(last));
         last.map_or(metric.number as f64, |last| last.epoch)

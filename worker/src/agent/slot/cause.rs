@@ -78,7 +78,8 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
         (Some(libc::SIGKILL), _) if kernel_oom || memory_max.is_some_and(|max| memory > max) => {
             with_log(Failure::OutOfMemory)
         }
-        // The signal came from a user, a batch system, or a kernel that does not report OOM kills.
+        // No sign of an OOM kill. The signal came from a user, from a batch system, or from a
+        // kernel that does not report its OOM kills.
         (Some(libc::SIGKILL), _) => AttemptEnd::Lost(LostCause::Sigkill),
         // These signals are sent to all processes when a service or a session ends.
         (Some(libc::SIGTERM | libc::SIGINT | libc::SIGHUP), _) => {

@@ -30,10 +30,10 @@ impl Lines {
                 _ => (part, false),
             };
             if !self.skips_rest {
-                let room = LINE_BYTES_MAX - self.partial.len();
+                let free_bytes = LINE_BYTES_MAX - self.partial.len();
                 self.partial
-                    .extend_from_slice(&body[..body.len().min(room)]);
-                self.skips_rest = body.len() > room;
+                    .extend_from_slice(&body[..body.len().min(free_bytes)]);
+                self.skips_rest = body.len() > free_bytes;
             }
             if is_complete {
                 self.finish(time, out);

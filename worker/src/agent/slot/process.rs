@@ -25,8 +25,8 @@ use crate::launch::Launch;
 
 /// Maximum number of bytes that are read from a pipe at once.
 const READ_BYTES: usize = 64 << 10;
-/// Maximum number of reads from the log's pipe at once, in case the process writes all the time.
-/// Enough to empty the pipe's buffer.
+/// Maximum number of consecutive reads from the log's pipe. This many reads empty the pipe's
+/// buffer. The limit is needed because the process may write all the time.
 const LOG_READS_MAX: usize = 16;
 /// How long the pipes are read after the process has exited. Other processes may still have the
 /// pipes open.
@@ -121,25 +121,25 @@ impl Process {
 
         let has_orders = !stdin_buffer.is_empty() && stdin.is_some();
         tokio::select! {
-            biased;
-            count = write(stdin, stdin_buffer), if has_orders => match count {
-                Ok(count) => drop(self.stdin_buffer.drain(..count)),
-                Err(_) => self.stdin = None, // the branch with `wait` handles the end
-            },
-            count = read(stdout, stdout_buffer), if stdout.is_some() => {
-                self.decode_messages(count, &mut output);
-                if !output.messages.is_empty() {
-                    self.read_waiting_log(clock::wall(), &mut output);
+                    biased;
+                    count = write(stdin, stdin_buffer), if has_orders => match count {
+                        Ok(count) => drop(self.stdin_buffer.drain(..count)),
+        Err(_) => self.stdin = None, // the `child.wait()` branch reports the process's exit
+                    },
+                    count = read(stdout, stdout_buffer), if stdout.is_some() => {
+                        self.decode_messages(count, &mut output);
+                        if !output.messages.is_empty() {
+                            self.read_waiting_log(clock::wall(), &mut output);
+                        }
+                    }
+                    count = read(stderr, stderr_buffer), if stderr.is_some() => self.split_log(count, clock::wall(), &mut output),
+                    status = child.wait() => {
+                        self.drain_pipes(clock::wall()).await;
+                        output = std::mem::take(&mut self.drained);
+                        self.lines.finish(clock::wall(), &mut output.logs);
+                        output.exited = Some(status.ok());
+                    }
                 }
-            }
-            count = read(stderr, stderr_buffer), if stderr.is_some() => self.split_log(count, clock::wall(), &mut output),
-            status = child.wait() => {
-                self.drain_pipes(clock::wall()).await;
-                output = std::mem::take(&mut self.drained);
-                self.lines.finish(clock::wall(), &mut output.logs);
-                output.exited = Some(status.ok());
-            }
-        }
 
         output
     }

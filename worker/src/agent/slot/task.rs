@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bonfire_domain::Slot;
-use bonfire_proto::backoff::Pauses;
+use bonfire_proto::backoff::BackoffSchedule;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -14,13 +14,14 @@ use super::{SlotConfig, SlotEvent, SlotEvents, SlotOrder, SlotState, Spawner};
 /// slots start an executor when they get work.
 const WARM_SLOTS: u16 = 4;
 /// A slot that is not warm ends its executor after this long without work. By then, the executor
-/// has ended its preloader.
+/// has ended its preloader, the process from which it forks the trials of a Python function.
 const IDLE_MAX: Duration = Duration::from_secs(65);
 /// Time between two checks of memory and time limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause before a process is started again. The pause doubles each time a process cannot be
 /// started, up to the maximum.
-const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
+const RESTART_PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for a killed process to release its GPU.
 const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
 
@@ -111,7 +112,8 @@ pub async fn run_slot(
                 Some(process) if state.is_single_use => {
                     let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
                 }
-                process => process.into_iter().for_each(Process::kill_in_background),
+                Some(process) => process.kill_in_background(),
+                None => {}
             }
             start_at = Instant::now();
         }

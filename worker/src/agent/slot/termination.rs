@@ -13,16 +13,17 @@ use nix::sys::signal::Signal;
 use super::cause::KillReason;
 use super::{CurrentAttempt, SlotState};
 
-/// How long an executor that must end may go without storing or sending anything before it is
-/// killed. The first limit is for programs, the second for built-in models.
+/// How long a program's executor may go without storing or sending anything, once it must end.
+/// After that, the executor is killed.
 const PROGRAM_SILENT_MAX: Duration = Duration::from_secs(60);
+/// The same for the executor of a built-in model.
 const MODEL_SILENT_MAX: Duration = Duration::from_secs(1);
 
 /// The state that decides how an attempt is ended.
 #[derive(Default)]
-pub(super) struct Ending {
+pub(super) struct Termination {
     has_started: bool,
-    /// The number of things that the executor is storing.
+    /// The number of storing operations that the executor has begun and not finished.
     storing: u32,
     /// Whether the grace period after an order to end is over.
     is_overdue: bool,
@@ -31,8 +32,8 @@ pub(super) struct Ending {
 }
 
 impl CurrentAttempt {
-    fn has_program(&self) -> bool {
-        self.program.is_some() && self.ending.has_started
+    fn has_started_program(&self) -> bool {
+        self.program.is_some() && self.termination.has_started
     }
 
     fn overdue_reason(&self) -> KillReason {
@@ -48,9 +49,9 @@ impl SlotState {
         let Some(current) = &mut self.current else {
             return;
         };
-        current.ending.is_overdue = true;
+        current.termination.is_overdue = true;
         let reason = current.overdue_reason();
-        if !current.has_program() {
+        if !current.has_started_program() {
             self.end_by_force(reason);
         }
     }
@@ -70,8 +71,8 @@ impl SlotState {
 
         // A built-in model's memory belongs to the executor, so only killing the executor frees the
         // memory.
-        let is_storing = current.ending.storing > 0 && reason != KillReason::Memory;
-        if !current.has_program() && !is_storing {
+        let is_storing = current.termination.storing > 0 && reason != KillReason::Memory;
+        if !current.has_started_program() && !is_storing {
             return self.kill(reason);
         }
         if self.kill_reason.is_some() {
@@ -79,38 +80,43 @@ impl SlotState {
         }
 
         current.last_progress = Instant::now();
-        current.ending.lines = process.lines.last();
+        current.termination.lines = process.lines.last();
 
         // A program that has reached its time limit is healthy, so it may save as it does at a
         // pause. The executor kills the program if the program does not end.
-        let save = reason == KillReason::TimeLimit && current.has_program();
-        let program = current.program.iter().filter(|_| !save);
-        let pids: Vec<u32> = program.flat_map(|p| p.processes(process.pid)).collect();
+        let save = reason == KillReason::TimeLimit && current.has_started_program();
+        let pids = match &current.program {
+            Some(program) if !save => program.processes(process.pid),
+            _ => Vec::new(),
+        };
 
         self.kill_reason = Some(reason);
         self.send_order(ExecutorOrder::End { save });
-        pids.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
+        for pid in pids {
+            send(pid, Signal::SIGKILL);
+        }
     }
 
     /// Kills an executor that must end but hangs. Returns whether the limits of the attempt still
     /// apply.
-    pub(super) fn check_ending(&mut self) -> bool {
+    pub(super) fn check_termination(&mut self) -> bool {
         let Some(current) = &mut self.current else {
             return false;
         };
 
-        if current.ending.storing > 0 {
+        if current.termination.storing > 0 {
             current.last_progress = Instant::now();
-            // A program has ended by now, but a model may still train.
+            // A program has already ended when its executor stores. A built-in model may still be
+            // training, so its limits still apply.
             return current.program.is_none();
         }
 
-        let silent_max = if current.has_program() {
+        let silent_max = if current.has_started_program() {
             PROGRAM_SILENT_MAX
         } else {
             MODEL_SILENT_MAX
         };
-        let must_end = self.kill_reason.is_some() || current.ending.is_overdue;
+        let must_end = self.kill_reason.is_some() || current.termination.is_overdue;
         if must_end && current.last_progress.elapsed() > silent_max {
             self.kill_overdue();
         }
@@ -120,19 +126,21 @@ impl SlotState {
 
     /// Must be called for each message of the executor. If the attempt was ended by force, replaces
     /// the end in the message by one that names the reason.
-    pub(super) fn follow_ending(&mut self, message: &mut ExecutorMessage) {
+    pub(super) fn update_termination(&mut self, message: &mut ExecutorMessage) {
         let (Some(current), Some(process)) = (&mut self.current, &self.process) else {
             return;
         };
 
-        let ending = &mut current.ending;
+        let termination = &mut current.termination;
         match message {
-            ExecutorMessage::Started { .. } => ending.has_started = true,
+            ExecutorMessage::Started { .. } => termination.has_started = true,
             ExecutorMessage::Listening { .. } => current.waits_since = Some(Instant::now()),
-            ExecutorMessage::Storing(true) => ending.storing += 1,
-            ExecutorMessage::Storing(false) => ending.storing = ending.storing.saturating_sub(1),
+            ExecutorMessage::Storing(true) => termination.storing += 1,
+            ExecutorMessage::Storing(false) => {
+                termination.storing = termination.storing.saturating_sub(1)
+            }
             // Waiting for disk space does not count as progress.
-            ExecutorMessage::NoSpace if ending.is_overdue => {
+            ExecutorMessage::NoSpace if termination.is_overdue => {
                 let reason = current.overdue_reason();
                 self.end_by_force(reason);
             }
@@ -144,7 +152,7 @@ impl SlotState {
                 // A model may have finished its training while it was storing. A program always
                 // counts as ended by force, whatever its executor has seen.
                 if *end != AttemptEnd::Reached || current.program.is_some() {
-                    let lines = std::mem::take(&mut ending.lines);
+                    let lines = std::mem::take(&mut termination.lines);
                     *end = self.decide_end(None, false, &lines);
                     self.log_end(end);
                     self.must_replace = true;

@@ -41,13 +41,13 @@ fn process_that_was_killed_gets_no_further_attempt() {
     state.current = Some(CurrentAttempt {
         id: AttemptId { trial, attempt },
         limits: Limits::default(),
-        ending: super::termination::Ending::default(),
+        termination: super::termination::Termination::default(),
         started: Instant::now(),
         waits_since: None,
         last_progress: Instant::now(),
         requested_end: None,
         last_busy: Instant::now(),
-        has_others: false,
+        is_multi_worker: false,
         usage: UsageMeter::default(),
         program: None,
     });

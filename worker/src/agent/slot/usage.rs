@@ -18,10 +18,17 @@ pub struct Usage {
     pub pids: Vec<u32>,
 }
 
+/// The processor time that was used until a measurement.
+#[derive(Clone, Copy, Debug)]
+struct CpuSample {
+    time: Instant,
+    /// In clock ticks.
+    ticks: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct UsageMeter {
-    /// The time of the last measurement, and the processor time until then in clock ticks.
-    last: Option<(Instant, u64)>,
+    last: Option<CpuSample>,
     /// The thread that counts memory pages. Counting takes seconds for large processes, so the slot
     /// does not wait for the result.
     counting: Option<JoinHandle<Usage>>,
@@ -47,20 +54,20 @@ impl UsageMeter {
         now: Instant,
         pids: &dyn Fn() -> Vec<u32>,
     ) -> Option<impl FnOnce() -> Usage + use<>> {
-        if self.last.is_some_and(|(time, _)| now - time < INTERVAL) {
+        if self.last.is_some_and(|last| now - last.time < INTERVAL) {
             return None;
         }
 
         let pids = pids();
         let stat = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
         let ticks: u64 = pids.iter().filter_map(|pid| parse_ticks(&stat(pid)?)).sum();
-        let (time, earlier_ticks) = self.last.replace((now, ticks))?;
+        let previous = self.last.replace(CpuSample { time: now, ticks })?;
 
         let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok()??;
-        let seconds = ticks.saturating_sub(earlier_ticks) as f64 / ticks_per_second as f64;
+        let seconds = ticks.saturating_sub(previous.ticks) as f64 / ticks_per_second as f64;
         let bytes = |pid: &u32| memory::share(*pid).or_else(|| memory::used(*pid));
         Some(move || Usage {
-            cpu_percent: (1e3 * seconds / (now - time).as_secs_f64()).round() / 10.0,
+            cpu_percent: (1e3 * seconds / (now - previous.time).as_secs_f64()).round() / 10.0,
             memory_bytes: pids.iter().filter_map(bytes).sum(),
             pids,
         })
@@ -70,8 +77,9 @@ impl UsageMeter {
 /// The processor time of a process and of its children that have ended, from `/proc/PID/stat`.
 fn parse_ticks(stat: &str) -> Option<u64> {
     // The process name, in parentheses, may contain any character.
-    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let (_, fields) = stat.rsplit_once(')')?;
     fields
+        .split_whitespace()
         .skip(11)
         .take(4)
         .map(|ticks| ticks.parse::<u64>().ok())

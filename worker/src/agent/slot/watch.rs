@@ -45,9 +45,11 @@ impl RunningProgram {
         })
     }
 
-    /// Kills the preloader and its forks, and deletes the preloader's folder. Must be called if an
-    /// executor has died during an attempt, because the forks have the environment variables of the
-    /// preloader, and not those of their trial.
+    /// Kills the preloader and its forks, and deletes the preloader's folder. The preloader is the
+    /// Python process from which the trials of a function are forked.
+    ///
+    /// Must be called if an executor has died during an attempt. The forks have the preloader's
+    /// environment variables, so the search for the trial's leftover processes misses them.
     pub fn remove_preloader(&self, executor: u32) {
         let folder = bonfire_runtime::protocol::spool::preloader_folder(&self.spool, executor);
         bonfire_runtime::protocol::leftovers::kill_leftovers(&folder);
@@ -65,7 +67,7 @@ impl RunningProgram {
             descendants(executor)
                 .into_iter()
                 .filter(|pid| !is_spare(*pid))
-                .collect::<Vec<_>>()
+                .collect()
         }
     }
 }
@@ -77,16 +79,17 @@ fn is_spare(pid: u32) -> bool {
 }
 
 impl Limits {
-    /// Raises each time limit to the value in `to`, if that value is higher. Returns whether a
-    /// limit has changed.
-    pub fn raise(&mut self, to: AttemptLimits) -> bool {
+    /// Raises each time limit to the value in `requested`, if that value is higher. Returns whether
+    /// a limit has changed.
+    pub fn raise(&mut self, requested: AttemptLimits) -> bool {
         // If either side has no limit, the result has no limit.
-        let higher = |own: Option<Duration>, other: Option<Millis>| {
-            Some(own?.max(Duration::from_millis(other?.0)))
+        let higher = |old: Option<Duration>, new: Option<Millis>| {
+            Some(old?.max(Duration::from_millis(new?.0)))
         };
+
         let before = *self;
-        self.time = higher(self.time, to.time);
-        self.no_progress = higher(self.no_progress, to.no_progress);
+        self.time = higher(self.time, requested.time);
+        self.no_progress = higher(self.no_progress, requested.no_progress);
         *self != before
     }
 }
@@ -111,8 +114,10 @@ impl SlotState {
         };
 
         let now = Instant::now();
-        if let Some(current) = self.current.as_mut().filter(|_| is_agent_busy) {
-            current.last_progress = now; // its reports of progress are not read at the moment
+        if is_agent_busy && let Some(current) = &mut self.current {
+            // While the agent is busy, the executor's messages are not read. So silence does not
+            // mean that the attempt hangs.
+            current.last_progress = now;
         }
 
         // After a kill, the value stays frozen, because the kill's reason names the memory use at
@@ -121,8 +126,11 @@ impl SlotState {
             self.memory = bytes;
         }
 
-        let has_limits = self.check_ending();
-        let Some(current) = self.current.as_mut().filter(|_| has_limits) else {
+        let limits_apply = self.check_termination();
+        if !limits_apply {
+            return;
+        }
+        let Some(current) = &mut self.current else {
             return;
         };
 
@@ -146,7 +154,7 @@ impl SlotState {
 
         if let Some(usage) = current.usage.poll(now, &pids) {
             // In most programs only the first process prints, so CPU use counts as progress for the
-            // other members. If those members deadlock, the first process stops printing.
+            // other members. A deadlock is still noticed, because the first process stops printing.
             let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
             if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {
                 current.last_busy = now;
@@ -157,20 +165,16 @@ impl SlotState {
             }
         }
 
-        let is_over =
-            |limit: Option<Duration>, since: Instant| limit.is_some_and(|l| now - since > l);
-        let reason = if current
-            .limits
-            .memory
-            .is_some_and(|limit| self.memory > limit)
-        {
+        let limits = current.limits;
+        let last_active = current.last_progress.max(current.last_busy);
+        let is_exceeded = |limit: Option<Duration>, since: Instant| {
+            limit.is_some_and(|limit| now - since > limit)
+        };
+        let reason = if limits.memory.is_some_and(|limit| self.memory > limit) {
             KillReason::Memory
-        } else if current.waits_since.is_none() && is_over(current.limits.time, current.started) {
+        } else if current.waits_since.is_none() && is_exceeded(limits.time, current.started) {
             KillReason::TimeLimit
-        } else if is_over(
-            current.limits.no_progress,
-            current.last_progress.max(current.last_busy),
-        ) {
+        } else if is_exceeded(limits.no_progress, last_active) {
             self.log_stacks().await;
             KillReason::NoProgress
         } else {
@@ -190,7 +194,7 @@ impl SlotState {
         );
         let hangs = self.current.as_ref().is_some_and(|current| {
             let is_silent = |limit: Duration| current.last_progress.elapsed() > limit / 2;
-            current.has_others && current.limits.no_progress.is_some_and(is_silent)
+            current.is_multi_worker && current.limits.no_progress.is_some_and(is_silent)
         });
         if is_stop && hangs {
             self.log_stacks().await;
@@ -228,7 +232,10 @@ impl SlotState {
         }
 
         let stacks = self.stacks().await;
-        let Some(current) = self.current.as_ref().filter(|_| !stacks.is_empty()) else {
+        if stacks.is_empty() {
+            return;
+        }
+        let Some(current) = &self.current else {
             return;
         };
 

@@ -20,25 +20,23 @@ use crate::agent::slot::SlotOrder;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SlotSupervisors {
-    /// Relays the client's stream to the attempt's executor. The stream ends at once unless an
-    /// executor has the attempt's program, which is never the case on a worker with
-    /// `--no-programs`.
+    /// Relays the client's stream to the attempt's executor. If no executor has the attempt's
+    /// program, the stream ends at once. That is always so on a worker with `--no-programs`.
     pub(in crate::agent) fn attach(&self, id: AttemptId, request: u64) {
-        let mut slots = self.supervisors.iter();
-        let slot = slots.find(|slot| {
-            slot.attempts
-                .iter()
-                .any(|one| one.id == id && one.folder.is_some() && one.end.is_none())
+        let slot = self.supervisors.iter().find(|slot| {
+            slot.attempts.iter().any(|attempt| {
+                attempt.id == id && attempt.folder.is_some() && attempt.end.is_none()
+            })
         });
 
         // The order is sent before the task starts, because a moment later the slot may run the
         // trial of another user.
-        let waiting = slot.and_then(|slot| invite(&slot.orders).ok());
+        let invitation = slot.and_then(|slot| invite(&slot.orders).ok());
         let upstream = self.loaders.own.fetcher.upstream.borrow().clone();
 
         tokio::spawn(async move {
             let client = upstream?.fleet.answer(request).await.ok()?;
-            let (listener, secret) = waiting?;
+            let Invitation { listener, secret } = invitation?;
             let accept = async move {
                 let (mut executor, _) = listener.accept().await.ok()?;
                 (executor.read_u128_le().await.ok()? == secret).then_some(executor)
@@ -49,8 +47,15 @@ impl SlotSupervisors {
     }
 }
 
-fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<(UnixListener, u128)> {
-    // The queue must always have capacity for the order to end.
+/// The socket to which the executor is asked to connect.
+struct Invitation {
+    listener: UnixListener,
+    /// The executor sends this first, to prove who has connected.
+    secret: u128,
+}
+
+fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<Invitation> {
+    // Half of the queue stays free, so that an order to end the attempt always fits.
     if orders.capacity() < orders.max_capacity() / 2 {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
@@ -64,5 +69,5 @@ fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<(UnixListener, u128)> 
             secret,
         })))
         .map_err(|_| io::ErrorKind::BrokenPipe)?;
-    Ok((listener, secret))
+    Ok(Invitation { listener, secret })
 }

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
 use super::losses::ProgramAtRisk;
-use super::output_upload::Keeping;
+use super::output_upload::OutputUpload;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
@@ -29,11 +29,19 @@ use crate::agent::slot::Limits;
 /// repeats the report at shorter intervals.
 const NO_SPACE_VALID: Duration = Duration::from_secs(3);
 
+/// Where a member of a multi-worker attempt listens, and which members it knows.
+pub(super) struct MemberEndpoint {
+    pub address: String,
+    /// The ids in the last member list that the executor received.
+    pub known_members: Vec<u16>,
+}
+
 /// An attempt on its slot.
 pub(super) struct ActiveAttempt {
     pub(super) id: AttemptId,
     pub(super) loader: Loader,
     pub(super) limits: Limits,
+    /// Set for a program that may lose work when the worker stops.
     pub(super) program: Option<ProgramAtRisk>,
     /// The folder for the attempt's temporary files. `None` if the attempt writes no such files, or
     /// if `folder` manages them.
@@ -56,7 +64,7 @@ pub(super) struct ActiveAttempt {
     pub(super) upload_task: Option<AbortOnDropHandle<()>>,
     pub(super) progress: Progress,
     /// Set while the program's outputs are being stored.
-    pub(super) keeping: Option<Keeping>,
+    pub(super) output_upload: Option<OutputUpload>,
     /// The number of cores that come with the attempt's slots.
     pub(super) cores: usize,
     /// The number of idle cores last lent to the executor. `None` if the attempt cannot borrow
@@ -64,13 +72,12 @@ pub(super) struct ActiveAttempt {
     pub(super) lent_cores: Option<usize>,
     /// The attempt's GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
-    /// Whether the attempt was already warned about for using a GPU outside `devices`.
+    /// Whether a warning was already given because the attempt uses a GPU outside `devices`.
     pub(super) has_used_other_gpu: bool,
     /// The epoch of the attempt's last metric.
     pub(super) epoch: f64,
-    /// In a multi-worker attempt: the address of this member, and the ids in the last member list
-    /// that the executor received.
-    pub(super) listening: Option<(String, Vec<u16>)>,
+    /// In a multi-worker attempt: set once this member listens for the other members.
+    pub(super) listening: Option<MemberEndpoint>,
     /// In a multi-worker attempt: the member to which this member cannot connect.
     pub(super) unreachable: Option<Unreachable>,
     /// When the executor last reported that it waits for disk space.
@@ -104,7 +111,7 @@ impl ActiveAttempt {
             uploads: CheckpointUploads::new(QueueRetention::default()),
             upload_task: None,
             progress: Progress::default(),
-            keeping: None,
+            output_upload: None,
             cores: 0,
             lent_cores: None,
             devices: Vec::new(),
@@ -127,16 +134,16 @@ impl ActiveAttempt {
 
     /// Whether the attempt is blocked while the disk cannot be written.
     pub(super) fn needs_disk(&self) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < NO_SPACE_VALID;
+        let is_recent = |reported_at: Instant| reported_at.elapsed() < NO_SPACE_VALID;
         self.loading.is_some() || self.no_space_at.is_some_and(is_recent)
     }
 
     pub(super) fn listening(&self) -> Option<Listening> {
-        let (address, known_members) = self.listening.clone()?;
+        let endpoint = self.listening.as_ref()?;
         Some(Listening {
             id: self.id,
-            address,
-            known_members,
+            address: endpoint.address.clone(),
+            known_members: endpoint.known_members.clone(),
         })
     }
 

@@ -8,8 +8,9 @@ use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
 use super::SlotSupervisors;
-use super::attempt::{checkpoint_input, event_input};
+use super::attempt::{MemberEndpoint, checkpoint_input, event_input};
 use crate::agent::blobs::remove;
+use crate::agent::load::StageStatus;
 use crate::agent::slot::SlotEvent;
 
 impl SlotSupervisors {
@@ -32,7 +33,7 @@ impl SlotSupervisors {
                 return self
                     .warn_of_other_gpu(slot, id, &usage.pids)
                     .into_iter()
-                    .collect::<Vec<_>>();
+                    .collect();
             }
             (SlotEvent::Dormant, _) => {
                 let event = ExecutorEvent::Ready;
@@ -76,7 +77,7 @@ impl SlotSupervisors {
                 if let Some(attempt) = id.and_then(|id| self.attempt(slot, id)) {
                     attempt.no_space_at = Some(Instant::now());
                 }
-                self.make_room(true);
+                self.free_disk_space(true);
             }
             (
                 ExecutorMessage::Unconnected {
@@ -93,15 +94,22 @@ impl SlotSupervisors {
             (ExecutorMessage::WaitEnded, Some(id)) => return self.set_unreachable(slot, id, None),
             (ExecutorMessage::Preparing { rows, total }, _) => {
                 let supervisor = self.supervisors.get(usize::from(slot.0));
-                if let Some(preparing) = supervisor.and_then(|one| one.preparing.as_ref()) {
-                    preparing.stage.set((Activity::PreparingRows, rows, total));
+                if let Some(preparing) =
+                    supervisor.and_then(|supervisor| supervisor.preparing.as_ref())
+                {
+                    preparing
+                        .stage
+                        .set(StageStatus::new(Activity::PreparingRows, rows, total));
                 }
             }
             (ExecutorMessage::Prepared { key, manifest }, _) => {
                 let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
                     return vec![];
                 };
-                if let Some(preparing) = supervisor.preparing.take_if(|one| one.key == key) {
+                if let Some(preparing) = supervisor
+                    .preparing
+                    .take_if(|preparing| preparing.key == key)
+                {
                     // The attempt may have ended in the meantime.
                     let _ = preparing.result.send(manifest);
                 }
@@ -115,7 +123,10 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::Listening { address }, Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
-                    attempt.listening = Some((address, Vec::new()));
+                    attempt.listening = Some(MemberEndpoint {
+                        address,
+                        known_members: Vec::new(),
+                    });
                     return vec![SessionInput::Changed];
                 }
             }
@@ -168,17 +179,19 @@ impl SlotSupervisors {
                     for skipped in attempt.uploads.add(*written) {
                         attempt
                             .loader
-                            .rights
+                            .run_as
                             .spawn(async move { remove(&skipped.dir).await });
                     }
                 }
                 return self.advance(slot, id);
             }
             (ExecutorMessage::CheckpointValue { step, value }, Some(id)) => {
-                let attempt = self.attempt(slot, id);
-                let checkpoint = attempt.and_then(|attempt| attempt.uploads.add_value(step, value));
-                let event = checkpoint.map(|checkpoint| checkpoint_input(slot, id, checkpoint));
-                return event.into_iter().collect();
+                return self
+                    .attempt(slot, id)
+                    .and_then(|attempt| attempt.uploads.add_value(step, value))
+                    .map(|checkpoint| checkpoint_input(slot, id, checkpoint))
+                    .into_iter()
+                    .collect();
             }
             (ExecutorMessage::Withdrawn { step, epoch, value }, Some(id)) => {
                 let event = WorkerEvent::Withdrawn {
@@ -201,7 +214,7 @@ impl SlotSupervisors {
                 }
             }
             (ExecutorMessage::Ended(end), Some(id)) => {
-                self.make_room_if_write_failed(&end);
+                self.free_disk_space_if_write_failed(&end);
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.end = Some(end);
                 }

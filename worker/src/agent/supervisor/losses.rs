@@ -5,10 +5,11 @@ use bonfire_domain::spec::Spec;
 
 use super::SlotSupervisors;
 
+/// A running program that loses its unsaved work if the worker stops.
 pub(super) struct ProgramAtRisk {
     label: String,
     /// Whether the attempt has started from a checkpoint.
-    has_continued: bool,
+    has_resumed: bool,
     may_start_over: bool,
 }
 
@@ -17,7 +18,7 @@ impl ProgramAtRisk {
     pub(super) fn of(spec: &Spec, order: &StartOrder) -> Option<ProgramAtRisk> {
         (spec.program.is_some() && !spec.is_server()).then(|| ProgramAtRisk {
             label: order.label.clone(),
-            has_continued: order.from.is_some(),
+            has_resumed: order.from.is_some(),
             may_start_over: spec.may_start_over(),
         })
     }
@@ -25,9 +26,9 @@ impl ProgramAtRisk {
 
 impl SlotSupervisors {
     pub(in crate::agent) fn warn_of_losses(&self) {
-        let running = self
-            .attempts()
-            .filter(|one| one.has_begun && one.end.is_none() && !one.progress.is_ordered_to_end);
+        let running = self.attempts().filter(|attempt| {
+            attempt.has_begun && attempt.end.is_none() && !attempt.progress.is_ordered_to_end
+        });
         for attempt in running {
             let Some(program) = &attempt.program else {
                 continue;
@@ -35,8 +36,8 @@ impl SlotSupervisors {
 
             let label = &program.label;
             let has_saved = !attempt.uploads.is_done() || !attempt.uploads.published().is_empty();
-            // Only the first member knows the checkpoints.
-            if program.has_continued || has_saved || attempt.id.attempt.member() > 0 {
+            // Only the first member knows whether there is a checkpoint, so the others assume one.
+            if program.has_resumed || has_saved || attempt.id.attempt.member() > 0 {
                 tracing::warn!(
                     "{label} loses its work since its last checkpoint, unless it saves now"
                 );

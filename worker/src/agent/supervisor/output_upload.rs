@@ -15,37 +15,33 @@ use super::{SlotSupervisors, TaskResult};
 use crate::agent::outputs::{FullDiskCause, OutputReport};
 
 /// The task that stores the outputs of an attempt.
-pub(super) struct Keeping {
+pub(super) struct OutputUpload {
     _task: AbortOnDropHandle<()>,
     /// Tells the task that the coordinator has all events of the attempt.
     acknowledged: Option<oneshot::Sender<()>>,
-    /// The number of an event that the coordinator had not acknowledged at the last check.
-    awaited: Option<u64>,
+    /// The sequence number of an event that the coordinator had not acknowledged at the last check.
+    awaited_sequence: Option<u64>,
 }
 
 impl SlotSupervisors {
     /// Starts the upload of the outputs if the attempt has ended and its checkpoints are uploaded.
-    pub(super) fn keep_files(&mut self, slot: Slot, id: AttemptId) {
+    pub(super) fn upload_outputs(&mut self, slot: Slot, id: AttemptId) {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-        let Some(attempt) = supervisor.and_then(|supervisor| {
-            supervisor
-                .attempts
-                .iter_mut()
-                .find(|attempt| attempt.id == id)
-        }) else {
+        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt_mut(id)) else {
+            return;
+        };
+        if attempt.end.is_none() || !attempt.uploads.is_done() {
+            return;
+        }
+        let Some(mut locked) = attempt.folder.take() else {
             return;
         };
 
-        let is_due = attempt.end.is_some() && attempt.uploads.is_done();
-        let Some(mut own) = attempt.folder.take_if(|_| is_due) else {
-            return;
-        };
-
-        let record = &mut own.folder.record;
+        let record = &mut locked.folder.record;
         let end = &attempt.end;
         record.has_failed =
-            attempt.progress.misses_member || matches!(end, Some(AttemptEnd::Failed { .. }));
-        let error = match end {
+            attempt.progress.has_lost_member || matches!(end, Some(AttemptEnd::Failed { .. }));
+        let program_error = match end {
             Some(AttemptEnd::Failed {
                 failure: Failure::Command,
                 detail,
@@ -53,10 +49,11 @@ impl SlotSupervisors {
             _ => None,
         };
 
-        // After an error of the program itself, the executor has still handed over all checkpoints.
-        let is_broken =
-            error.is_none() && matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_)));
-        record.is_cut_short = is_broken || attempt.progress.is_cut_short();
+        // If only the program itself has failed, the executor has still passed all checkpoints to
+        // the agent. After any other failure, checkpoints may be missing.
+        let may_lack_checkpoints = program_error.is_none()
+            && matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_)));
+        record.is_cut_short = may_lack_checkpoints || attempt.progress.is_cut_short();
         if let Some(writer) = &mut record.writer {
             writer.has_finished = *end == Some(AttemptEnd::Reached);
         }
@@ -67,16 +64,18 @@ impl SlotSupervisors {
         let id = attempt.id;
         let results = self.results.clone();
         let (acknowledged, is_acknowledged) = oneshot::channel();
-        let task = attempt.loader.rights.spawn(async move {
-            let kept = outputs.end(own, error, is_acknowledged).await;
+        let task = attempt.loader.run_as.spawn(async move {
+            let report = outputs.end(locked, program_error, is_acknowledged).await;
             // Fails only if the agent has ended.
-            let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
+            let _ = results
+                .send(TaskResult::OutputsStored { slot, id, report })
+                .await;
         });
 
-        attempt.keeping = Some(Keeping {
+        attempt.output_upload = Some(OutputUpload {
             _task: AbortOnDropHandle::new(task),
             acknowledged: Some(acknowledged),
-            awaited: None,
+            awaited_sequence: None,
         });
     }
 
@@ -85,44 +84,46 @@ impl SlotSupervisors {
         for attempt in self
             .supervisors
             .iter_mut()
-            .flat_map(|one| &mut one.attempts)
+            .flat_map(|supervisor| &mut supervisor.attempts)
         {
-            if let Some(keeping) = attempt
-                .keeping
-                .as_mut()
-                .filter(|keeping| keeping.acknowledged.is_some())
+            if let Some(upload) = &mut attempt.output_upload
+                && upload.acknowledged.is_some()
             {
-                keeping.awaited = session.unacknowledged_of(attempt.id, keeping.awaited);
-                if let Some(acknowledged) =
-                    keeping.acknowledged.take_if(|_| keeping.awaited.is_none())
+                upload.awaited_sequence =
+                    session.unacknowledged_of(attempt.id, upload.awaited_sequence);
+                if upload.awaited_sequence.is_none()
+                    && let Some(acknowledged) = upload.acknowledged.take()
                 {
-                    let _ = acknowledged.send(()); // a task without outputs does not wait for it
+                    let _ = acknowledged.send(()); // may fail: a task without outputs does not wait
                 }
             }
         }
     }
 
     /// Records that another member of the attempt has failed.
-    pub(in crate::agent) fn note_failure(&mut self, id: AttemptId) {
-        let attempts = self.supervisors.iter_mut().flat_map(|s| &mut s.attempts);
-        for attempt in attempts.filter(|a| a.id == id) {
-            attempt.progress.misses_member = true;
+    pub(in crate::agent) fn note_member_failure(&mut self, id: AttemptId) {
+        let attempts = self
+            .supervisors
+            .iter_mut()
+            .flat_map(|supervisor| &mut supervisor.attempts);
+        for attempt in attempts.filter(|attempt| attempt.id == id) {
+            attempt.progress.has_lost_member = true;
         }
     }
 
-    pub(super) fn report_kept(
+    pub(super) fn report_outputs(
         &mut self,
         slot: Slot,
         id: AttemptId,
-        kept: OutputReport,
+        report: OutputReport,
     ) -> Vec<SessionInput> {
         let Some(attempt) = self.attempt(slot, id) else {
             return vec![];
         };
-        attempt.keeping = None;
+        attempt.output_upload = None;
 
         if let Some(AttemptEnd::Failed { failure, detail }) = &mut attempt.end {
-            match kept.full_disk_cause {
+            match report.full_disk_cause {
                 Some(FullDiskCause::OwnFiles) => {
                     let after_code = detail.find(':').unwrap_or(detail.len());
                     detail.insert_str(after_code, &format!(": {FILLED_DISK}"));
@@ -136,16 +137,19 @@ impl SlotSupervisors {
         }
 
         let prefix = attempt.log_prefix.clone();
-        for message in kept.messages {
+        for message in report.messages {
             let time = clock::wall();
             let text = format!("{prefix}{message}");
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
 
-        let is_empty = kept.undelivered.is_empty();
-        let event = WorkerEvent::kept(id, Vec::new(), Vec::new(), kept.undelivered);
-        let event = (!is_empty).then(|| event_input(slot, event));
-        event.into_iter().chain(self.advance(slot, id)).collect()
+        let mut inputs = Vec::new();
+        if !report.undelivered.is_empty() {
+            let event = WorkerEvent::kept(id, Vec::new(), Vec::new(), report.undelivered);
+            inputs.push(event_input(slot, event));
+        }
+        inputs.extend(self.advance(slot, id));
+        inputs
     }
 }

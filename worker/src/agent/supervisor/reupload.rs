@@ -19,11 +19,12 @@ impl SlotSupervisors {
         let loaders: Vec<_> = self.loaders.all().cloned().collect();
         let results = self.results.clone();
         tokio::spawn(async move {
-            // The attempt may have ended, so the cache of any account may have the blobs.
+            // The attempt may have ended, so its account is not known any more. Try the cache of
+            // each account.
             let mut result = Ok(());
             for loader in loaders {
                 let chunks = chunks.clone();
-                let upload = loader.rights.run(async move {
+                let upload = loader.run_as.run(async move {
                     publish::upload_again(&loader.fetcher, chunks, manifest).await
                 });
                 result = upload.await.unwrap_or(result);

@@ -26,7 +26,7 @@ pub(in crate::agent) struct UnsentAttempt {
     pub id: AttemptId,
     spool: Option<PathBuf>,
     uploads: Vec<WrittenCheckpoint>,
-    keep: Option<ReleasedKeep>,
+    keep: Option<LegacyKeep>,
     published: Vec<Checkpoint>,
     late_values: BTreeMap<u64, f64>,
     lost_checkpoint: Option<String>,
@@ -34,15 +34,15 @@ pub(in crate::agent) struct UnsentAttempt {
     end: AttemptEnd,
 }
 
-/// What version 0.3.0 wrote in place of a folder's record. Only the fields with a comment are still
-/// read.
+/// What version 0.3.0 wrote instead of the output record of an attempt's folder. Only the fields
+/// with a comment are still read.
 #[derive(Serialize, Deserialize)]
-struct ReleasedKeep {
+struct LegacyKeep {
     /// The attempt's folder.
     spool: PathBuf,
     /// `keep` in the spec.
     patterns: Option<Vec<String>>,
-    large: ReleasedLarge,
+    large: LegacyLarge,
     prefix: String,
     /// `secrets` in the spec.
     secrets: Vec<String>,
@@ -50,50 +50,63 @@ struct ReleasedKeep {
 }
 
 #[derive(Serialize, Deserialize)]
-enum ReleasedLarge {
+enum LegacyLarge {
     Never,
     From(Goal, f64),
     Keep,
 }
 
+impl UnsentAttempt {
+    fn new(slot: Slot, attempt: &ActiveAttempt) -> UnsentAttempt {
+        let spool = if attempt.loader.run_as.is_of_account() {
+            // This path only identifies the account. The next worker stores the attempt's files as
+            // it does after a crash.
+            Some(attempt.loader.spool().join("unsent"))
+        } else {
+            attempt.spool.clone()
+        };
+
+        UnsentAttempt {
+            slot,
+            id: attempt.id,
+            spool,
+            uploads: attempt
+                .uploads
+                .current()
+                .into_iter()
+                .chain(attempt.uploads.waiting())
+                .cloned()
+                .collect(),
+            keep: None,
+            published: attempt.uploads.published().to_vec(),
+            late_values: attempt.uploads.late_values().clone(),
+            lost_checkpoint: attempt.progress.lost_checkpoint.clone(),
+            log_prefix: attempt.log_prefix.clone(),
+            end: attempt
+                .end
+                .clone()
+                .unwrap_or(AttemptEnd::Lost(LostCause::WorkerGone)),
+        }
+    }
+}
+
 impl SlotSupervisors {
     /// The number of attempts whose executor may still write something.
     pub(in crate::agent) fn running(&self) -> usize {
-        self.attempts().filter(|one| one.end.is_none()).count()
+        self.attempts()
+            .filter(|attempt| attempt.end.is_none())
+            .count()
     }
 
     /// The state in which the attempts would be if the worker ended now.
     pub(in crate::agent) fn unsent(&self) -> Vec<UnsentAttempt> {
-        let slots = (0..).map(Slot).zip(&self.supervisors);
-        let attempts =
-            slots.flat_map(|(slot, one)| one.attempts.iter().map(move |attempt| (slot, attempt)));
-        let describe = |(slot, attempt): (Slot, &ActiveAttempt)| {
-            let uploading = attempt.uploads.current().into_iter();
-            let lost = AttemptEnd::Lost(LostCause::WorkerGone);
-            UnsentAttempt {
-                slot,
-                id: attempt.id,
-                spool: if attempt.loader.rights.is_of_account() {
-                    // This path only identifies the account. The files of an attempt under an
-                    // account are stored as after a crash.
-                    Some(attempt.loader.spool().join("unsent"))
-                } else {
-                    attempt.spool.clone()
-                },
-                uploads: uploading
-                    .chain(attempt.uploads.waiting())
-                    .cloned()
-                    .collect(),
-                keep: None,
-                published: attempt.uploads.published().to_vec(),
-                late_values: attempt.uploads.late_values().clone(),
-                lost_checkpoint: attempt.progress.lost_checkpoint.clone(),
-                log_prefix: attempt.log_prefix.clone(),
-                end: attempt.end.clone().unwrap_or(lost),
+        let mut unsent = Vec::new();
+        for (slot, supervisor) in (0..).map(Slot).zip(&self.supervisors) {
+            for attempt in &supervisor.attempts {
+                unsent.push(UnsentAttempt::new(slot, attempt));
             }
-        };
-
-        attempts.map(describe).collect()
+        }
+        unsent
     }
 
     /// Starts the uploads of an attempt of an earlier worker process. The attempt's end is reported
@@ -108,7 +121,7 @@ impl SlotSupervisors {
 
         let loader = loader.unwrap_or(&self.loaders.own).clone();
         let outputs = self.loaders.own.outputs();
-        let of_release = |keep: ReleasedKeep| {
+        let from_old_format = |keep: LegacyKeep| {
             let writer = Writer {
                 id: unsent.id,
                 trial: None,
@@ -116,17 +129,17 @@ impl SlotSupervisors {
             };
             let record = outputs.record(writer, &keep.spool, keep.patterns, keep.secrets);
             let folder = AttemptFolders::new(&own_trial_folder(&keep.spool)?, record);
-            // Without the record, another restart would not know the folder's trial, and would only
-            // set the folder aside.
+            // Write the record for the case of another restart. Without it, the next worker would
+            // not know the folder's trial, and could not store the files.
             let _ = folder.write_record();
             Some(folder)
         };
 
         let folder = outputs
             .folder_of(unsent.id)
-            .or_else(|| of_release(unsent.keep?));
+            .or_else(|| from_old_format(unsent.keep?));
         let mut attempt = ActiveAttempt {
-            spool: unsent.spool.filter(|_| folder.is_none()),
+            spool: if folder.is_none() { unsent.spool } else { None },
             uploads: CheckpointUploads::adopt(unsent.uploads, unsent.published, unsent.late_values),
             folder: folder.map(|folder| LockedTrialFolder { folder, lock: None }),
             has_begun: true,

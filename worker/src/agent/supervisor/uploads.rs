@@ -24,9 +24,10 @@ use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::{publish, remove};
 use crate::agent::slot::SlotOrder;
 
-/// Uploads that take less time than this are not shown.
+/// Heartbeats do not mention uploads that take less time than this.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
-const DISCARDED: &str = "the trial was cancelled without --save, or this worker counted as lost";
+const DISCARD_REASON: &str =
+    "the trial was cancelled without --save, or this worker counted as lost";
 
 /// How far an attempt has got with storing what it has written.
 #[derive(Default)]
@@ -36,22 +37,23 @@ pub(super) struct Progress {
     pub is_handed_back: bool,
     /// Whether the grace period after the order to end is over.
     is_overdue: bool,
-    /// The number of things that the executor is storing.
+    /// The number of storing operations that the executor has begun and not finished.
     storing: u32,
-    /// When the executor began to store, or ended.
-    since: Option<Instant>,
-    /// The bytes that are left of the agent's upload. `shared_left_bytes` is the equivalent for the
-    /// executor's upload.
+    /// When the executor last began to store something, or else when the attempt ended.
+    storing_since: Option<Instant>,
+    /// The bytes that are left of the agent's current upload.
     left_bytes: Arc<AtomicU64>,
-    shared_left_bytes: u64,
+    /// The bytes that are left of the executor's own upload.
+    executor_left_bytes: u64,
     /// The size of the attempt's largest upload.
     pub largest_bytes: u64,
     /// A note for the user, if the attempt's newest checkpoint was not kept.
     pub lost_checkpoint: Option<String>,
+    /// Like `lost_checkpoint`, for this member's part of a checkpoint that several members write.
     /// See [`ExecutorMessage::PartLost`].
     lost_part: Option<String>,
     /// Whether another member has failed or is lost.
-    pub misses_member: bool,
+    pub has_lost_member: bool,
 }
 
 impl Progress {
@@ -59,10 +61,10 @@ impl Progress {
         match message {
             ExecutorMessage::Storing(true) => {
                 self.storing += 1;
-                self.since = Some(Instant::now());
+                self.storing_since = Some(Instant::now());
             }
             ExecutorMessage::Storing(false) => self.storing = self.storing.saturating_sub(1),
-            ExecutorMessage::Uploading { left_bytes } => self.shared_left_bytes = left_bytes,
+            ExecutorMessage::Uploading { left_bytes } => self.executor_left_bytes = left_bytes,
             ExecutorMessage::CheckpointLost(note) => self.lost_checkpoint = Some(note),
             ExecutorMessage::PartLost(note) => self.lost_part = Some(note),
             _ => {}
@@ -72,7 +74,7 @@ impl Progress {
     /// Whether checkpoints may not have reached the fleet.
     pub fn is_cut_short(&self) -> bool {
         self.is_overdue
-            || self.misses_member
+            || self.has_lost_member
             || self.lost_checkpoint.is_some()
             || self.lost_part.is_some()
     }
@@ -91,13 +93,14 @@ impl ActiveAttempt {
     /// The upload status for heartbeats, if the attempt's work ended some time ago and the attempt
     /// only stores what is left.
     pub(super) fn last_uploads(&self) -> Option<Uploading> {
-        // A built-in model also stores while it trains.
-        let is_last = self.folder.is_some() || self.progress.is_ordered_to_end;
-        let has_ended = self.end.is_some() || (self.progress.storing > 0 && is_last);
-        let is_long = self.progress.since?.elapsed() >= SHOWN_AFTER;
-        let only_waits =
+        // A built-in model also stores while it trains, so storing alone does not mean that its
+        // work has ended. Only a program has a `folder`.
+        let is_final_store = self.folder.is_some() || self.progress.is_ordered_to_end;
+        let has_ended = self.end.is_some() || (self.progress.storing > 0 && is_final_store);
+        let is_long = self.progress.storing_since?.elapsed() >= SHOWN_AFTER;
+        let only_awaits_diagnosis =
             matches!(self.diagnosis, Diagnosis::Running { .. }) && self.left_bytes() == 0;
-        (has_ended && is_long && !only_waits).then(|| Uploading {
+        (has_ended && is_long && !only_awaits_diagnosis).then(|| Uploading {
             id: self.id,
             left_bytes: self.left_bytes(),
             has_released_slot: self.has_released_slot,
@@ -105,14 +108,18 @@ impl ActiveAttempt {
     }
 
     fn left_bytes(&self) -> u64 {
-        let is_uploading = self.upload_task.is_some() || self.keeping.is_some();
-        let own = self.progress.left_bytes.load(Ordering::Relaxed);
+        let is_uploading = self.upload_task.is_some() || self.output_upload.is_some();
+        let current = if is_uploading {
+            self.progress.left_bytes.load(Ordering::Relaxed)
+        } else {
+            0
+        };
         let waiting: u64 = self.uploads.waiting().map(bytes_to_upload).sum();
-        own * u64::from(is_uploading) + waiting + self.progress.shared_left_bytes
+        current + waiting + self.progress.executor_left_bytes
     }
 
     /// Whether the attempt is saving, and waits neither for an upload nor for disk space.
-    fn is_working(&self) -> bool {
+    fn is_saving(&self) -> bool {
         let has_work = self.end.is_none() && (self.folder.is_some() || self.progress.storing > 0);
         has_work && self.upload_task.is_none() && self.left_bytes() == 0 && !self.needs_disk()
     }
@@ -144,48 +151,50 @@ impl SlotSupervisors {
     /// attempt's grace period; the leader repeats this order.
     pub(in crate::agent) fn discard(&mut self, id: AttemptId) -> Vec<SessionInput> {
         let mut slots = (0..).map(Slot).zip(&mut self.supervisors);
-        let found = slots.find_map(|(slot, supervisor)| {
-            let attempt = supervisor.attempts.iter_mut().find(|a| a.id == id)?;
-            let is_due = attempt.progress.is_overdue;
-            is_due.then_some((slot, &supervisor.orders, attempt))
+        let overdue = slots.find_map(|(slot, supervisor)| {
+            let attempt = supervisor
+                .attempts
+                .iter_mut()
+                .find(|attempt| attempt.id == id)?;
+            let is_overdue = attempt.progress.is_overdue;
+            is_overdue.then_some((slot, &supervisor.orders, attempt))
         });
-
-        let Some((slot, orders, attempt)) = found else {
+        let Some((slot, orders, attempt)) = overdue else {
             return vec![];
         };
 
         attempt.upload_task = None;
         if let Some(newest) = attempt.uploads.discard(&mut attempt.end) {
-            attempt.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, DISCARDED));
+            attempt.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, DISCARD_REASON));
         }
 
         if attempt.end.is_none() {
-            let note = format!("not kept ({DISCARDED}): checkpoints that were not stored yet");
+            let note = format!("not kept ({DISCARD_REASON}): checkpoints that were not stored yet");
             attempt.progress.lost_checkpoint = Some(note);
             send_order(orders, slot, SlotOrder::Discard);
         }
 
         // After a cancel, the files of the discarded checkpoints are not stored as outputs either.
-        if let Some(own) = &mut attempt.folder {
-            own.folder.record.is_discarded = true;
+        if let Some(locked) = &mut attempt.folder {
+            locked.folder.record.is_discarded = true;
         }
 
         self.advance(slot, id)
     }
 
-    /// Whether an attempt is saving, or bytes were uploaded since the last call. If `takes_reports`
-    /// is false, executors are blocked, so saving does not count.
-    pub(in crate::agent) fn has_advanced(&mut self, takes_reports: bool) -> bool {
+    /// Whether an attempt is saving, or bytes were uploaded since the last call. If
+    /// `accepts_reports` is false, executors are blocked, so saving does not count.
+    pub(in crate::agent) fn has_made_progress(&mut self, accepts_reports: bool) -> bool {
         let sent_bytes = self.loaders.own.fetcher.sent_bytes.load(Ordering::Relaxed);
         let has_sent = std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes;
-        has_sent || (takes_reports && self.attempts().any(ActiveAttempt::is_working))
+        has_sent || (accepts_reports && self.attempts().any(ActiveAttempt::is_saving))
     }
 
     /// Starts the attempt's next upload. If nothing is left to upload and the attempt has ended,
     /// reports the end.
     pub(super) fn advance(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         let mut inputs = self.upload_next(slot, id);
-        self.keep_files(slot, id);
+        self.upload_outputs(slot, id);
         self.note_gpu_use();
         self.diagnose(slot, id);
 
@@ -193,18 +202,19 @@ impl SlotSupervisors {
             return inputs;
         };
 
-        let is_over = |attempt: &mut ActiveAttempt| {
-            let is_busy = !attempt.uploads.is_done() || attempt.keeping.is_some();
-            let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
+        let is_finished = |attempt: &mut ActiveAttempt| {
+            let is_busy = !attempt.uploads.is_done()
+                || attempt.output_upload.is_some()
+                || matches!(attempt.diagnosis, Diagnosis::Running { .. });
             attempt.id == id && attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
 
         let mut end = None;
-        let over = supervisor.attempts.extract_if(.., is_over).next();
-        if let Some(attempt) = over {
+        let finished = supervisor.attempts.extract_if(.., is_finished).next();
+        if let Some(attempt) = finished {
             end.clone_from(&attempt.end);
-            supervisor.hand_backs = if attempt.progress.is_handed_back {
-                supervisor.hand_backs.saturating_add(1)
+            supervisor.consecutive_hand_backs = if attempt.progress.is_handed_back {
+                supervisor.consecutive_hand_backs.saturating_add(1)
             } else {
                 0
             };
@@ -226,18 +236,16 @@ impl SlotSupervisors {
     fn upload_next(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         let mut inputs = Vec::new();
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-        let Some(attempt) = supervisor.and_then(|supervisor| {
-            supervisor
-                .attempts
-                .iter_mut()
-                .find(|attempt| attempt.id == id)
-        }) else {
+        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt_mut(id)) else {
             return inputs;
         };
 
         if attempt.end.is_some() {
-            attempt.progress.since.get_or_insert_with(Instant::now);
-            attempt.progress.shared_left_bytes = 0;
+            attempt
+                .progress
+                .storing_since
+                .get_or_insert_with(Instant::now);
+            attempt.progress.executor_left_bytes = 0;
         }
 
         while let Some(written) = attempt.uploads.start_next() {
@@ -251,7 +259,7 @@ impl SlotSupervisors {
             let fetcher = attempt.progress.next_upload(&attempt.loader.fetcher, bytes);
             let id = attempt.id;
             let results = self.results.clone();
-            let task = attempt.loader.rights.spawn(async move {
+            let task = attempt.loader.run_as.spawn(async move {
                 let result = publish::upload(&fetcher, written).await;
                 // Fails only if the agent has ended.
                 let _ = results
@@ -268,10 +276,16 @@ impl SlotSupervisors {
     fn report_end(&self, attempt: ActiveAttempt) -> impl Iterator<Item = WorkerEvent> + use<> {
         let id = attempt.id;
         let progress = attempt.progress;
-        let lost_part = progress.lost_part.filter(|_| progress.misses_member);
+        let lost_part = if progress.has_lost_member {
+            progress.lost_part
+        } else {
+            None
+        };
         let note = progress.lost_checkpoint.or(lost_part);
-        let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
-        let has_yielded = has_yielded && !progress.is_handed_back;
+
+        let has_yielded = attempt.end == Some(AttemptEnd::Yielded)
+            && id.attempt.member() == 0
+            && !progress.is_handed_back;
         let result = if attempt.uploads.published().is_empty() {
             SAVED_NOTHING.to_owned()
         } else {
@@ -287,13 +301,13 @@ impl SlotSupervisors {
         if let Some(spool) = attempt.spool {
             attempt
                 .loader
-                .rights
+                .run_as
                 .spawn(async move { remove(&spool).await });
         }
 
-        // A trial shows only the notes of its latest attempt, so without a warning a restart would
-        // leave the loss only in the log.
-        let text = note.clone().filter(|note| !note.contains(DISCARDED));
+        // Also send the note as a warning. A trial shows only the notes of its latest attempt, so
+        // after a restart the loss would otherwise be visible only in the log.
+        let text = note.clone().filter(|note| !note.contains(DISCARD_REASON));
         let warning = text.map(|text| WorkerEvent::Warned {
             id,
             topic: NOT_KEPT.to_owned(),

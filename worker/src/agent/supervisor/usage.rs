@@ -25,15 +25,15 @@ impl SlotSupervisors {
         let devices = attempt.devices.clone();
         let monitor = &self.health.monitor;
         let gpus: Vec<Reading> = devices.iter().map(|gpu| monitor.reading(gpu)).collect();
-        self.report_system(slot, id, values(id.attempt.member(), usage, &gpus));
+        self.report_system(slot, id, usage_metrics(id.attempt.member(), usage, &gpus));
         if !devices.is_empty() {
-            self.tell_if_idle(slot, id, &devices);
+            self.send_gpu_idleness(slot, id, &devices);
         }
     }
 
     /// Tells the executor whether the attempt's GPUs are idle, because the executor ends an
     /// interactive job that leaves its GPUs idle. A GPU whose load is unknown counts as busy.
-    fn tell_if_idle(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
+    fn send_gpu_idleness(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
         let loads = self.health.monitor.loads();
         let are_idle = devices.iter().all(|device| {
             loads
@@ -60,25 +60,25 @@ impl SlotSupervisors {
         pids: &[u32],
     ) -> Option<SessionInput> {
         // The members of a trial on one machine see each other's GPUs.
-        let attempts = self.attempts();
-        let members = attempts.filter(|attempt| attempt.id.trial == id.trial);
-        let mut own: Vec<String> = members
+        let mut own_gpus: Vec<String> = self
+            .attempts()
+            .filter(|attempt| attempt.id.trial == id.trial)
             .flat_map(|attempt| attempt.devices.clone())
             .collect();
-        own.dedup();
+        own_gpus.dedup();
 
-        let (pid, other) = self.health.monitor.on_other_gpu(pids, &own)?;
+        let (pid, other) = self.health.monitor.process_on_other_gpu(pids, &own_gpus)?;
         if std::mem::replace(&mut self.attempt(slot, id)?.has_used_other_gpu, true) {
             return None;
         }
 
-        let own = if own.is_empty() {
+        let own_gpus = if own_gpus.is_empty() {
             "no GPU".to_owned()
         } else {
-            own.join(", ")
+            own_gpus.join(", ")
         };
         let text = format!(
-            "the trial has {own}, but its process {pid} uses {other} of {}, where other work may run out of memory: \
+            "the trial has {own_gpus}, but its process {pid} uses {other} of {}, where other work may run out of memory: \
              the program must not change CUDA_VISIBLE_DEVICES; resources.gpu asks for GPUs",
             self.worker_name
         );
@@ -105,7 +105,7 @@ impl SlotSupervisors {
         let time = clock::wall();
         let point = |(key, value)| Point {
             key,
-            step: time.0 / 1_000, // the steps of a trial that hangs stand still
+            step: time.0 / 1_000, // seconds, because the step of a hanging trial does not advance
             epoch,
             value,
             time,
@@ -114,12 +114,12 @@ impl SlotSupervisors {
         self.reports.with(|reports| reports.add_points(id, points));
     }
 
-    /// Raises each limit of an attempt to the value in `to`, if that value is higher.
-    pub(in crate::agent) fn raise_limits(&mut self, id: AttemptId, to: AttemptLimits) {
+    /// Raises each limit of an attempt to the value in `limits`, if that value is higher.
+    pub(in crate::agent) fn raise_limits(&mut self, id: AttemptId, limits: AttemptLimits) {
         for slot in (0..self.supervisors.len() as u16).map(Slot) {
             // An attempt that is still loading gets its limits with the order to begin.
             if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
-                && attempt.limits.raise(to)
+                && attempt.limits.raise(limits)
                 && attempt.loading.is_none()
                 && !attempt.has_released_slot
             {
@@ -145,7 +145,8 @@ impl SlotSupervisors {
     }
 }
 
-fn values(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
+/// The names and values of the metrics `system.*` for one measurement.
+fn usage_metrics(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
     let prefix = match member {
         0 => SYSTEM_PREFIX.to_owned(),
         member => format!("{SYSTEM_PREFIX}member.{member}."),
@@ -164,7 +165,9 @@ fn values(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
             ),
             ("power_watts", gpu.power_watts),
         ] {
-            values.extend(value.map(|value| (format!("{prefix}gpu.{number}.{name}"), value)));
+            if let Some(value) = value {
+                values.push((format!("{prefix}gpu.{number}.{name}"), value));
+            }
         }
     }
 

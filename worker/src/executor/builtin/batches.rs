@@ -33,9 +33,11 @@ pub(super) fn wait(
     Ok(())
 }
 
-/// The next `count` batches with their virtual shards. If the batches end early, `result` says how
-/// the attempt ends; the model must not be saved then, since the step is incomplete. The time spent
-/// waiting is added to `waited`.
+/// The next `count` batches, each with the number of its virtual shard. The time spent waiting is
+/// added to `waited`.
+///
+/// If the batches end early, `result` says how the attempt ends. The model must not be saved then,
+/// since the step is incomplete.
 pub(super) fn of_step<'a>(
     loader: &'a mut Option<Loader>,
     trial: &'a Trial<'a>,
@@ -44,11 +46,17 @@ pub(super) fn of_step<'a>(
     waited: &'a mut Duration,
 ) -> impl Iterator<Item = (u32, Batch)> {
     (0..count).map_while(move |_| {
-        let loader = loader.as_mut().filter(|_| result.is_ok())?;
-        let asked = Instant::now();
+        if result.is_err() {
+            return None;
+        }
+        let loader = loader.as_mut()?;
+
+        let wait_start = Instant::now();
         *result = wait(loader, || trial.continue_evaluation());
-        *waited += asked.elapsed();
-        result.as_ref().ok()?;
+        *waited += wait_start.elapsed();
+        if result.is_err() {
+            return None;
+        }
         loader.next().map(|(request, batch)| (request.shard, batch))
     })
 }

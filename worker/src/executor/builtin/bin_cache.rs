@@ -1,5 +1,5 @@
-//! Caches the binned rows of an executor's last tree trial, so that the next trial need not read
-//! and sort the rows again.
+//! Tree models train on rows whose values are sorted into bins. An executor keeps the binned rows
+//! of its last such trial, so that the next trial need not read and sort the rows again.
 
 use bonfire_domain::Digest;
 use bonfire_domain::model::fault::AttemptEnd;
@@ -13,13 +13,19 @@ use super::train::from_train_error;
 
 /// The cached bins of a single trial: one entry, or one entry per fold.
 #[derive(Default)]
-pub struct KeptBins {
-    /// The key holds everything that determines the bins: the digest of the prepared rows, and the
-    /// tree method.
-    entries: Vec<((Digest, TreeMethod), BinnedRows)>,
+pub struct BinCache {
+    entries: Vec<(BinKey, BinnedRows)>,
 }
 
-impl KeptBins {
+/// Everything that determines the bins.
+#[derive(PartialEq)]
+struct BinKey {
+    /// The digest of the prepared rows.
+    digest: Digest,
+    method: TreeMethod,
+}
+
+impl BinCache {
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -34,7 +40,7 @@ impl KeptBins {
     /// - `digests`: the digests of that trial's prepared rows.
     pub(super) fn keep_only(&mut self, digests: &[Digest], method: TreeMethod) {
         self.entries
-            .retain(|(key, _)| digests.contains(&key.0) && key.1 == method);
+            .retain(|(key, _)| digests.contains(&key.digest) && key.method == method);
     }
 
     /// The binned training rows of a model, from the cache if possible.
@@ -48,23 +54,26 @@ impl KeptBins {
         trainer: &dyn RoundTrainer,
         threads: &mut ThreadControl,
     ) -> Result<BinnedRows, AttemptEnd> {
-        let key = (data.digest, trial.spec.tree_method());
-        if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
+        let key = BinKey {
+            digest: data.digest,
+            method: trial.spec.tree_method(),
+        };
+        if let Some((_, rows)) = self.entries.iter().find(|(cached, _)| *cached == key) {
             return Ok(rows.clone());
         }
 
         let count = data.rows(EvalSplit::Train);
-        let mut downloaded = Ok(());
+        let mut read_result = Ok(());
         eprintln!("sorting {count} rows into bins");
         let mut batches = data
             .read(trial, EvalSplit::Train, 0..count)?
-            .inspect(|_| threads.take_all(trial))
-            .map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
+            .inspect(|_| threads.use_all_allowed(trial))
+            .map_while(|batch| batch.map_err(|end| read_result = Err(end)).ok());
         let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);
         drop(batches);
 
         // After an interruption, `rows` is incomplete and must not be cached.
-        downloaded?;
+        read_result?;
         let rows = rows.map_err(from_train_error)?;
         self.entries.push((key, rows.clone()));
         Ok(rows)

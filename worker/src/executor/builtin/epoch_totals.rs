@@ -1,13 +1,16 @@
-//! Training metrics over the current epoch, from the steps whose results are read. Checkpoints
-//! contain these totals, so that a resumed trial reports the same values.
+//! Training metrics over the current epoch. Only the steps whose metrics are reported contribute.
+//! Checkpoints contain these totals, so that a resumed trial reports the same values.
 //!
 //! The loss is a mean. Other metrics are computed from counts, because the mean of a score over
 //! batches is not the score of the epoch.
+//!
+//! Each row also has a mark, a number that is derived from the row's index. The sum of the marks is
+//! a checksum of which rows the epoch has used.
 
 use std::collections::BTreeMap;
 
-/// Names in a checkpoint's manifest: prefixes of sums, of their weights and of counts, the number
-/// of rows, and the sum of their marks.
+// The names under which the totals are stored in a checkpoint's manifest. The first three are
+// prefixes.
 const SUM: &str = "epoch_sum.";
 const WEIGHT: &str = "epoch_weight.";
 const TALLY: &str = "epoch_tally.";
@@ -17,13 +20,28 @@ const MARKS: &str = "epoch_marks";
 /// Sums and counts over the steps of this epoch.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct EpochTotals {
-    /// By metric: the sum of values, each multiplied by its number of rows, and the number of rows.
-    sums: BTreeMap<String, (f64, f64)>,
+    /// By the name of the metric.
+    sums: BTreeMap<String, WeightedSum>,
     /// The counts from which the other metrics are computed.
     tally: Vec<f64>,
-    /// Number of rows, and the sum of their marks ([`bonfire_domain::batch::mark`]), which shows
-    /// whether each row was used once. `None` if they were not counted from the start of the epoch.
-    rows: Option<(u64, u64)>,
+    /// `None` if the rows were not counted from the start of the epoch.
+    row_count: Option<RowCount>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct WeightedSum {
+    /// The sum of the values, each multiplied by its number of rows.
+    sum: f64,
+    /// The number of rows.
+    weight: f64,
+}
+
+/// A number of rows, with a checksum that shows whether each row was used once.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct RowCount {
+    pub rows: u64,
+    /// The sum of the rows' marks ([`bonfire_domain::batch::mark`]).
+    pub marks: u64,
 }
 
 impl Default for EpochTotals {
@@ -31,38 +49,37 @@ impl Default for EpochTotals {
         EpochTotals {
             sums: BTreeMap::new(),
             tally: Vec::new(),
-            rows: Some((0, 0)),
+            row_count: Some(RowCount::default()),
         }
     }
 }
 
 impl EpochTotals {
     pub(super) fn add(&mut self, key: &str, value: f64, samples: u64) {
-        let (sum, weight) = self.sums.entry(key.to_owned()).or_default();
-        *sum += value * samples as f64;
-        *weight += samples as f64;
+        let total = self.sums.entry(key.to_owned()).or_default();
+        total.sum += value * samples as f64;
+        total.weight += samples as f64;
     }
 
     /// Adds the rows of a step.
     pub(super) fn add_rows(&mut self, rows: u64, marks: u64) {
-        if let Some((total, marks_sum)) = &mut self.rows {
-            *total += rows;
-            *marks_sum += marks;
+        if let Some(count) = &mut self.row_count {
+            count.rows += rows;
+            count.marks += marks;
         }
     }
 
-    /// Number of rows so far, and the sum of their marks.
-    pub(super) fn rows(&self) -> Option<(u64, u64)> {
-        self.rows
+    /// The rows of this epoch so far.
+    pub(super) fn row_count(&self) -> Option<RowCount> {
+        self.row_count
     }
 
     /// Adds the counts of a step.
     pub(super) fn add_tally(&mut self, tally: &[f64]) {
         self.tally.resize(tally.len().max(self.tally.len()), 0.0);
-        self.tally
-            .iter_mut()
-            .zip(tally)
-            .for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.tally.iter_mut().zip(tally) {
+            *sum += count;
+        }
     }
 
     pub(super) fn tally(&self) -> &[f64] {
@@ -72,44 +89,47 @@ impl EpochTotals {
     pub(super) fn mean(&self, key: &str) -> Option<f64> {
         self.sums
             .get(key)
-            .filter(|(_, weight)| *weight > 0.0)
-            .map(|(sum, weight)| sum / weight)
+            .filter(|total| total.weight > 0.0)
+            .map(|total| total.sum / total.weight)
     }
 
     /// The sums and counts as metrics for the manifest of a checkpoint.
     pub(super) fn to_manifest(&self) -> Vec<(String, f64)> {
-        let pairs = self.sums.iter().flat_map(|(key, (sum, weight))| {
-            [
-                (format!("{SUM}{key}"), *sum),
-                (format!("{WEIGHT}{key}"), *weight),
-            ]
-        });
-        let counts = self
-            .tally
-            .iter()
-            .enumerate()
-            .map(|(index, count)| (format!("{TALLY}{index}"), *count));
-        let rows = self.rows.into_iter().flat_map(|(rows, marks)| {
-            [(ROWS, rows), (MARKS, marks)].map(|(key, n)| (key.to_owned(), n as f64))
-        });
-        pairs.chain(counts).chain(rows).collect()
+        let mut metrics = Vec::new();
+        for (key, total) in &self.sums {
+            metrics.push((format!("{SUM}{key}"), total.sum));
+            metrics.push((format!("{WEIGHT}{key}"), total.weight));
+        }
+        for (index, count) in self.tally.iter().enumerate() {
+            metrics.push((format!("{TALLY}{index}"), *count));
+        }
+        if let Some(count) = self.row_count {
+            metrics.push((ROWS.to_owned(), count.rows as f64));
+            metrics.push((MARKS.to_owned(), count.marks as f64));
+        }
+        metrics
     }
 
     /// Reads the result of [`EpochTotals::to_manifest`], and ignores other metrics.
     pub(super) fn from_manifest(metrics: &[(String, f64)]) -> EpochTotals {
-        let value = |name: &str| {
-            let found = metrics.iter().find(|(key, _)| key == name);
-            found.map(|(_, value)| *value as u64)
+        let integer = |name: &str| {
+            metrics
+                .iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| *value as u64)
         };
         let mut totals = EpochTotals {
-            rows: value(ROWS).zip(value(MARKS)),
+            row_count: integer(ROWS)
+                .zip(integer(MARKS))
+                .map(|(rows, marks)| RowCount { rows, marks }),
             ..EpochTotals::default()
         };
+
         for (key, value) in metrics {
             if let Some(key) = key.strip_prefix(SUM) {
-                totals.sums.entry(key.to_owned()).or_default().0 = *value;
+                totals.sums.entry(key.to_owned()).or_default().sum = *value;
             } else if let Some(key) = key.strip_prefix(WEIGHT) {
-                totals.sums.entry(key.to_owned()).or_default().1 = *value;
+                totals.sums.entry(key.to_owned()).or_default().weight = *value;
             } else if let Some(index) = key.strip_prefix(TALLY).and_then(|i| i.parse().ok()) {
                 let index: usize = index;
                 let length = totals.tally.len().max(index + 1);

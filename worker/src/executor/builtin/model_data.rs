@@ -1,5 +1,8 @@
 //! The rows of a model, in batches. Which rows are in which batch depends only on the spec, the
 //! data and the step.
+//!
+//! Each training batch is divided into a fixed number of virtual shards, whatever the number of
+//! workers. Each worker computes the gradients of some of the shards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +21,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
 use bonfire_runtime::executor::trial::Trial;
-use bonfire_runtime::protocol::frames::{LocalBlob, LocalData};
+use bonfire_runtime::protocol::frames::{LocalBlob, LocalData, RemoteData};
 
 use super::batches;
 use super::fleet_blobs::FleetBlobs;
@@ -44,12 +47,12 @@ pub(super) struct ModelData {
     augmenter: Option<Augmenter>,
     batch_size: u64,
     /// Number of validation or test rows in a batch.
-    pub(super) evaluated_rows: u64,
+    pub(super) eval_batch_rows: u64,
     batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
-    /// Number of batches in a step: 1, or `inner_steps` with local updates. The last step of an
-    /// epoch may have fewer.
+    /// Number of batches in a step: 1, or `inner_steps` if workers make several local updates
+    /// between two exchanges. The last step of an epoch may have fewer.
     batches_per_step: u64,
     virtual_shards: u32,
 }
@@ -68,8 +71,8 @@ impl ModelData {
             .as_ref()
             .ok_or_else(|| invalid("the spec has no data".into()))?;
 
-        // Checks what depends on the number of rows: for example, there may be too few for batch
-        // normalization.
+        // These checks depend on the number of rows. For example, there may be too few rows for
+        // batch normalization.
         validate_prepared(spec, &manifest).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             invalid(problems.join("; "))
@@ -77,25 +80,17 @@ impl ModelData {
 
         let files = by_digest(&data.files);
         let mut local = manifest.clone();
-        let parts = [&mut local.train, &mut local.valid].into_iter();
+        let parts = [&mut local.train, &mut local.valid]
+            .into_iter()
+            .chain(&mut local.test);
         let mut remote = [None, None, None];
-        for (part, remote) in parts.chain(&mut local.test).zip(&mut remote) {
+        for (part, remote_part) in parts.zip(&mut remote) {
             let is_local = part
                 .files
                 .iter()
-                .all(|f| files.contains_key(&f.blob.digest));
-            if let Some(from) = data.remote.as_ref().filter(|_| !is_local) {
-                let limits = PieceLimits {
-                    memory_bytes: from.memory_bytes,
-                    disk_bytes: from.disk_bytes,
-                    folder: from.folder.clone(),
-                };
-                let blobs = Arc::new(FleetBlobs(from.socket.clone()));
-                let rows = RemotePart::new(&manifest, part, blobs, limits)?;
-                let cached = by_digest(&from.cached);
-                *remote = Some(Arc::new(
-                    rows.with_cache(|digest| cached.get(digest).cloned()),
-                ));
+                .all(|file| files.contains_key(&file.blob.digest));
+            if !is_local && let Some(source) = &data.remote {
+                *remote_part = Some(Arc::new(open_remote(&manifest, part, source)?));
                 *part = PreparedPart {
                     rows: 0,
                     files: Vec::new(),
@@ -106,9 +101,9 @@ impl ModelData {
         let prepared = Prepared::open(&local, &|digest| path_of(&files, digest))?;
         let rows = manifest.train.rows;
         let outputs = outputs_of(&manifest.output);
-        let evaluated_rows = spec.rows_per_prediction(&manifest.input, outputs);
+        let eval_batch_rows = spec.rows_per_prediction(&manifest.input, outputs);
         Ok(ModelData {
-            evaluated_rows: evaluated_rows.min(data_spec.batch.max(1).into()),
+            eval_batch_rows: eval_batch_rows.min(data_spec.batch.max(1).into()),
             digest: manifest.digest(),
             order: Order::of(spec, &manifest),
             augmenter: Augmenter::new(data_spec.augment, &manifest.input, spec.train.seed),
@@ -144,7 +139,7 @@ impl ModelData {
     pub(super) fn batches_in_step(&self, step: u64) -> usize {
         let steps = self.steps_per_epoch();
         let batches = self.batches_per_epoch();
-        batches_of(step, steps, batches, self.batches_per_step).count()
+        step_batches(step, steps, batches, self.batches_per_step).count()
     }
 
     /// Starts to create the batches of the steps `from..until` for these virtual shards.
@@ -174,11 +169,11 @@ impl ModelData {
         }
 
         let plan = (from..until).flat_map(move |step| {
-            let of_step = batches_of(step, steps, batches, batches_per_step);
+            let batch_numbers = step_batches(step, steps, batches, batches_per_step);
             shards.clone().into_iter().flat_map(move |shard| {
-                let of_step = of_step.clone();
-                of_step
-                    .map(move |batch| rows_of(rows, batches, batch_size, all_shards, batch, shard))
+                batch_numbers.clone().map(move |batch| {
+                    shard_request(rows, batches, batch_size, all_shards, batch, shard)
+                })
             })
         });
 
@@ -201,8 +196,8 @@ impl ModelData {
     pub(super) fn divide(&self, split: EvalSplit, workers: usize) -> Vec<Range<u64>> {
         let rows = self.rows(split);
         let workers = workers as u64;
-        let batches = rows.div_ceil(self.evaluated_rows);
-        let start = |worker: u64| rows.min(batches * worker / workers * self.evaluated_rows);
+        let batches = rows.div_ceil(self.eval_batch_rows);
+        let start = |worker: u64| rows.min(batches * worker / workers * self.eval_batch_rows);
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
@@ -220,7 +215,7 @@ impl ModelData {
     ) -> Result<impl Iterator<Item = Result<Batch, AttemptEnd>>, AttemptEnd> {
         let size = match split {
             EvalSplit::Train => BLOCK_ROWS,
-            EvalSplit::Valid | EvalSplit::Test => self.evaluated_rows,
+            EvalSplit::Valid | EvalSplit::Test => self.eval_batch_rows,
         };
         let end = rows.end;
         let requests = rows.step_by(size as usize).map(move |start| BatchRequest {
@@ -248,13 +243,31 @@ impl ModelData {
     }
 }
 
+/// Opens a split whose files are not on this machine.
+fn open_remote(
+    manifest: &PreparedManifest,
+    part: &PreparedPart,
+    source: &RemoteData,
+) -> Result<RemotePart, DataError> {
+    let limits = PieceLimits {
+        memory_bytes: source.memory_bytes,
+        disk_bytes: source.disk_bytes,
+        folder: source.folder.clone(),
+    };
+    let blobs = Arc::new(FleetBlobs(source.socket.clone()));
+    let remote_part = RemotePart::new(manifest, part, blobs, limits)?;
+
+    let cached = by_digest(&source.cached);
+    Ok(remote_part.with_cache(|digest| cached.get(digest).cloned()))
+}
+
 fn cannot_start(error: io::Error) -> AttemptEnd {
     failed(Failure::Io, format!("cannot start the loader: {error}"))
 }
 
 /// The batches of a step, counted from the start of the training. An epoch has `steps` steps and
 /// `batches` batches.
-fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Range<u64> {
+fn step_batches(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Range<u64> {
     let epoch_start = step / steps * batches;
     let first = step % steps * batches_per_step;
     epoch_start + first..epoch_start + batches.min(first + batches_per_step)
@@ -262,7 +275,7 @@ fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Ran
 
 /// The rows of a virtual shard in a batch. An epoch has `batches` batches, the last of which takes
 /// all remaining rows.
-fn rows_of(
+fn shard_request(
     rows: u64,
     batches: u64,
     batch_size: u64,
@@ -315,7 +328,7 @@ mod tests {
 
     #[test]
     fn last_step_of_an_epoch_may_have_fewer_batches() {
-        let found = (0..4).map(|step| batches_of(step, 2, 5, 3));
+        let found = (0..4).map(|step| step_batches(step, 2, 5, 3));
         assert_eq!(found.collect::<Vec<_>>(), [0..3, 3..5, 5..8, 8..10]);
     }
 
@@ -323,7 +336,7 @@ mod tests {
     fn check(rows: u64, batch_size: u64, shards: u32, batch: u64, expected: &[(u64, u64)]) {
         let found: Vec<(u64, u64)> = (0..shards)
             .map(|shard| {
-                rows_of(
+                shard_request(
                     rows,
                     rows.div_ceil(batch_size),
                     batch_size,
@@ -349,6 +362,6 @@ mod tests {
         check(10, 4, 2, 1, &[(4, 6), (6, 8)]);
         check(10, 4, 4, 2, &[(8, 8), (8, 9), (9, 9), (9, 10)]);
         check(3, 8, 2, 5, &[(0, 1), (1, 3)]);
-        assert_eq!(rows_of(9, 2, 4, 1, 3, 0).positions, 4..9);
+        assert_eq!(shard_request(9, 2, 4, 1, 3, 0).positions, 4..9);
     }
 }

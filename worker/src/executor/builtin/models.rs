@@ -1,5 +1,6 @@
-//! The models of a trial with their data: a single model, or one model per fold. In each epoch of
-//! the trial, the models train for one epoch each, in turn. Metrics are the mean over the models.
+//! The models of a trial with their data: a single model, or one per cross-validation fold. In each
+//! epoch of the trial, the models train for one epoch each, in turn. Metrics are the mean over the
+//! models.
 
 mod evaluation;
 #[cfg(test)]
@@ -22,7 +23,8 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalData;
 
 use super::batches;
-use super::bin_cache::KeptBins;
+use super::bin_cache::BinCache;
+use super::epoch_totals::RowCount;
 use super::model_data::{EvalSplit, ModelData, from_data_error};
 use super::stopwatch::{Activity, Stopwatch};
 use super::threads::ThreadControl;
@@ -31,6 +33,7 @@ use super::training_group::TrainingGroup;
 
 pub(super) struct Models {
     models: Vec<Model>,
+    /// The number of parts into which each batch is divided, whatever the number of workers.
     virtual_shards: u32,
     /// Set if workers exchange changes that are quantised to int8.
     quantised: Option<LocalUpdates>,
@@ -64,13 +67,7 @@ impl Models {
         for files in data {
             let data = ModelData::open(spec, files).map_err(from_data_error)?;
             let batches = data.batches_per_epoch();
-            let pretrained = files.pretrained.as_ref().map(std::fs::read).transpose();
-            let pretrained = pretrained.map_err(|e| {
-                failed(
-                    Failure::Io,
-                    format!("cannot read the pretrained weights: {e}"),
-                )
-            })?;
+            let pretrained = read_pretrained_weights(files)?;
 
             let trainer = build(&TrainerConfig {
                 spec,
@@ -79,7 +76,7 @@ impl Models {
                 total_steps: batches.saturating_mul(spec.budget()),
                 steps_per_epoch: batches,
                 device: device.clone(),
-                pretrained: &pretrained.unwrap_or_default(),
+                pretrained: &pretrained,
             });
 
             let steps = data.steps_per_epoch();
@@ -93,30 +90,36 @@ impl Models {
             first_step += steps;
         }
 
-        // Under a memory limit, the first step must show how much memory is left for more threads.
+        // A large model starts with all threads, except under a memory limit. There the first step
+        // must show how much memory is left for more threads.
         let is_large = |model: &Model| model.trainer.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
         if models.iter().any(is_large) && spec.resources.memory.is_none() {
-            threads.begin_with_all();
+            threads.start_with_all_cores();
         }
 
         if models.is_empty() {
-            Err(failed(Failure::Unusable, "the trial needs data"))
-        } else {
-            Ok(Models {
-                models,
-                virtual_shards: spec.virtual_shards(),
-                quantised: (spec.train.strategy).filter(|strategy| strategy.codec == Codec::Int8),
-                own_shards: spec.virtual_shards() as usize,
-                threads,
-                stopwatch: Stopwatch::start(),
-            })
+            return Err(failed(Failure::Unusable, "the trial needs data"));
         }
+
+        Ok(Models {
+            models,
+            virtual_shards: spec.virtual_shards(),
+            quantised: spec
+                .train
+                .strategy
+                .filter(|strategy| strategy.codec == Codec::Int8),
+            own_shards: spec.virtual_shards() as usize,
+            threads,
+            stopwatch: Stopwatch::start(),
+        })
     }
 
     /// Steps of all models in one epoch.
     pub(super) fn steps_per_epoch(&self) -> u64 {
-        let steps = self.models.iter().map(|model| model.data.steps_per_epoch());
-        steps.sum()
+        self.models
+            .iter()
+            .map(|model| model.data.steps_per_epoch())
+            .sum()
     }
 
     /// Number of trainable parameters of one model.
@@ -134,16 +137,15 @@ impl Models {
         self.models.iter().any(|model| model.data.order.has_lanes())
     }
 
-    /// Number of rows in an epoch, and the sum of their marks ([`mark`]) if each row is used once.
-    pub(super) fn rows_per_epoch(&self) -> (u64, u64) {
-        let rows = self
-            .models
-            .iter()
-            .map(|model| model.data.manifest.train.rows);
-        let marks = |rows: u64| (0..rows).map(mark).sum::<u64>();
-        rows.fold((0, 0), |(total, sum), rows| {
-            (total + rows, sum + marks(rows))
-        })
+    /// The row count and checksum that an epoch has if it uses each row once.
+    pub(super) fn rows_per_epoch(&self) -> RowCount {
+        let mut count = RowCount::default();
+        for model in &self.models {
+            let rows = model.data.manifest.train.rows;
+            count.rows += rows;
+            count.marks += (0..rows).map(mark).sum::<u64>();
+        }
+        count
     }
 
     /// The digest of all prepared data.
@@ -163,13 +165,14 @@ impl Models {
     pub(super) fn bin_rows(
         &mut self,
         trial: &Trial<'_>,
-        kept: &mut KeptBins,
+        cache: &mut BinCache,
     ) -> Result<(), AttemptEnd> {
         let digests: Vec<Digest> = self.models.iter().map(|model| model.data.digest).collect();
-        kept.keep_only(&digests, trial.spec.tree_method());
+        cache.keep_only(&digests, trial.spec.tree_method());
+
         for Model { data, trainer, .. } in &mut self.models {
             if let AnyTrainer::Rounds(trainer) = trainer {
-                let rows = kept.rows(trial, data, &**trainer, &mut self.threads)?;
+                let rows = cache.rows(trial, data, &**trainer, &mut self.threads)?;
                 trainer.use_rows(rows).map_err(from_train_error)?;
             }
         }
@@ -188,9 +191,10 @@ impl Models {
         training_group: Option<&TrainingGroup>,
     ) -> Result<(), AttemptEnd> {
         let steps = self.steps_per_epoch();
-        let shards = self.virtual_shards;
-        let shards =
-            training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
+        let shards = match training_group {
+            Some(group) => group.own_shards(),
+            None => (0..self.virtual_shards).collect(),
+        };
         self.own_shards = shards.len();
 
         for model in &mut self.models {
@@ -228,9 +232,10 @@ impl Models {
 
         let waited = batches::wait(loader, || {
             trial.report_progress();
-            trial
-                .requested_end()
-                .map_or(Ok(()), |_| Err(AttemptEnd::Stopped))
+            match trial.requested_end() {
+                Some(_) => Err(AttemptEnd::Stopped),
+                None => Ok(()),
+            }
         });
         match waited {
             Err(AttemptEnd::Stopped) => Ok(false),
@@ -247,7 +252,7 @@ impl Models {
         &mut self,
         trial: &Trial<'_>,
         step: u64,
-        report: bool,
+        is_reported: bool,
     ) -> Result<StepReport, AttemptEnd> {
         self.stopwatch.begin(Activity::Computing);
         self.threads.adjust(trial);
@@ -255,8 +260,8 @@ impl Models {
         let shards = self.virtual_shards;
         let (index, own_step) = self.model_of(step);
         let model = &mut self.models[index];
-        let mut downloaded = Ok(());
-        let mut for_data = Duration::ZERO;
+        let mut read_result = Ok(());
+        let mut data_wait = Duration::ZERO;
         let step_report = match &mut model.trainer {
             AnyTrainer::Rounds(trainer) => trainer.round(own_step),
             AnyTrainer::Gradients(trainer) => {
@@ -265,15 +270,15 @@ impl Models {
                     &mut model.loader,
                     trial,
                     count,
-                    &mut downloaded,
-                    &mut for_data,
+                    &mut read_result,
+                    &mut data_wait,
                 );
-                train_step(trainer.as_mut(), own_step, batches, shards, report)
+                train_step(trainer.as_mut(), own_step, batches, shards, is_reported)
             }
         };
-        downloaded?;
+        read_result?;
 
-        self.stopwatch.count_as(Activity::Data, for_data);
+        self.stopwatch.count_as(Activity::Data, data_wait);
         self.threads
             .record(self.stopwatch.begin(Activity::Computing));
         step_report.map_err(from_train_error)
@@ -284,12 +289,12 @@ impl Models {
     /// # Errors
     /// The outer error: how the attempt ends. The inner error: the connection to another worker has
     /// failed.
-    pub(super) fn step_with(
+    pub(super) fn step_in_group(
         &mut self,
         trial: &Trial<'_>,
         training_group: &mut TrainingGroup,
         step: u64,
-        report: bool,
+        is_reported: bool,
     ) -> Result<Result<StepReport, GroupError>, AttemptEnd> {
         self.stopwatch.begin(Activity::Computing);
         self.threads.adjust(trial);
@@ -297,36 +302,43 @@ impl Models {
         let shards = self.virtual_shards;
         let (index, own_step) = self.model_of(step);
         let model = &mut self.models[index];
-        let trainer = in_group(&mut model.trainer).map_err(from_train_error)?;
+        let trainer = gradient_trainer(&mut model.trainer).map_err(from_train_error)?;
         let parameters = trainer.parameters();
         let length = parameters + trainer.statistics();
 
         let count = self.own_shards * model.data.batches_in_step(own_step);
-        let mut downloaded = Ok(());
-        let mut for_data = Duration::ZERO;
+        let mut read_result = Ok(());
+        let mut data_wait = Duration::ZERO;
         let batches = batches::of_step(
             &mut model.loader,
             trial,
             count,
-            &mut downloaded,
-            &mut for_data,
+            &mut read_result,
+            &mut data_wait,
         );
-        let mut end_passes = |for_data: Duration| {
-            self.stopwatch.count_as(Activity::Data, for_data);
+
+        let mut record_compute_time = |data_wait: Duration| {
+            self.stopwatch.count_as(Activity::Data, data_wait);
             let computing = self.stopwatch.begin(Activity::Exchange);
             self.threads.record(computing);
-            training_group.count_work(computing + for_data, for_data);
+            training_group.record_work(computing + data_wait, data_wait);
         };
 
         let sum = if let Some(strategy) = self.quantised {
             let mut gradients = Vec::new();
-            let added = each_shard(trainer, own_step, batches, report, |shard, gradient| {
-                gradients.extend(gradient.map(|sum| (shard, sum.into_int8_sums())));
-                Ok(())
-            });
-            downloaded?;
+            let added = each_shard(
+                trainer,
+                own_step,
+                batches,
+                is_reported,
+                |shard, gradient| {
+                    gradients.extend(gradient.map(|sum| (shard, sum.into_int8_sums())));
+                    Ok(())
+                },
+            );
+            read_result?;
             added.map_err(from_train_error)?;
-            end_passes(for_data);
+            record_compute_time(data_wait);
             training_group.reduce_quantised(
                 step,
                 parameters,
@@ -335,24 +347,24 @@ impl Models {
                 strategy.rounds_sum,
             )
         } else {
-            let gradients = add_shards(trainer, own_step, batches, shards, report);
-            downloaded?;
+            let gradients = add_shards(trainer, own_step, batches, shards, is_reported);
+            read_result?;
             let gradients = gradients.map_err(from_train_error)?;
-            end_passes(for_data);
-            let sum =
-                training_group.reduce(step, parameters, length, gradients, &mut self.stopwatch);
-            sum.map_err(from_train_error)?
+            record_compute_time(data_wait);
+            training_group
+                .reduce(step, parameters, length, gradients, &mut self.stopwatch)
+                .map_err(from_train_error)?
         };
 
         let sum = match sum {
-            Ok(sum) => sum.ok_or(TrainError::EmptyStep { step }),
+            Ok(Some(sum)) => sum,
+            Ok(None) => return Err(from_train_error(TrainError::EmptyStep { step })),
             Err(error) => return Ok(Err(error)),
         };
-        let sum = sum.map_err(from_train_error)?;
 
         self.stopwatch.begin(Activity::Update);
         let step_report = trainer
-            .apply(own_step, &sum, report)
+            .apply(own_step, &sum, is_reported)
             .map_err(from_train_error)?;
         training_group.keep_report(Some(step_report.clone()));
         training_group.check_weights(step + 1, || trainer.checksum())?;
@@ -372,7 +384,8 @@ impl Models {
         self.own_shards
     }
 
-    /// The number of this worker's passes in a step, if each shard has `rows` rows.
+    /// How many forward and backward passes this worker makes in a step, if each shard has `rows`
+    /// rows. One pass may cover several shards.
     pub(super) fn passes(&self, rows: usize) -> usize {
         let AnyTrainer::Gradients(trainer) = &self.models[0].trainer else {
             return 1;
@@ -395,8 +408,10 @@ impl Models {
     /// # Errors
     /// A trainer cannot take its snapshot.
     pub(super) fn snapshots(&mut self) -> Result<Vec<Snapshot>, TrainError> {
-        let models = self.models.iter_mut();
-        models.map(|model| model.trainer.snapshot()).collect()
+        self.models
+            .iter_mut()
+            .map(|model| model.trainer.snapshot())
+            .collect()
     }
 
     /// The trainer of each model, to load a state into it.
@@ -406,19 +421,34 @@ impl Models {
 }
 
 impl Model {
-    /// Number of steps of this model after `step` steps of the trial. `steps`: steps in an epoch of
-    /// the trial.
-    fn own_step(&self, step: u64, steps: u64) -> u64 {
+    /// Number of steps of this model after `step` steps of the trial.
+    ///
+    /// - `steps_per_epoch`: the steps of all models in an epoch of the trial.
+    fn own_step(&self, step: u64, steps_per_epoch: u64) -> u64 {
         let own_steps = self.data.steps_per_epoch();
-        step / steps * own_steps
-            + (step % steps)
-                .saturating_sub(self.first_step)
-                .min(own_steps)
+        let epochs = step / steps_per_epoch;
+        let own_steps_in_epoch = (step % steps_per_epoch)
+            .saturating_sub(self.first_step)
+            .min(own_steps);
+        epochs * own_steps + own_steps_in_epoch
     }
 }
 
+/// The weights of a pretrained model. Empty for other models.
+fn read_pretrained_weights(data: &LocalData) -> Result<Vec<u8>, AttemptEnd> {
+    let Some(path) = &data.pretrained else {
+        return Ok(Vec::new());
+    };
+    std::fs::read(path).map_err(|e| {
+        failed(
+            Failure::Io,
+            format!("cannot read the pretrained weights: {e}"),
+        )
+    })
+}
+
 /// The trainer of a trial on several workers, which exchange gradients.
-fn in_group(trainer: &mut AnyTrainer) -> Result<&mut dyn GradientTrainer, TrainError> {
+fn gradient_trainer(trainer: &mut AnyTrainer) -> Result<&mut dyn GradientTrainer, TrainError> {
     match trainer {
         AnyTrainer::Gradients(trainer) => Ok(trainer.as_mut()),
         // Spec validation rejects trees on several workers.

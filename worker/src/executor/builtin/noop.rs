@@ -15,12 +15,12 @@ use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpo
 /// After epoch e, `valid.loss` is `(x - 0.3)^2 + 1/e`.
 pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
     let order = &trial.begin.order;
-    let from = order.from.as_ref().map_or(0, |checkpoint| checkpoint.epoch);
-    trial.report_started(from);
-    let mut saved_epoch = from;
+    let start_epoch = order.from.as_ref().map_or(0, |checkpoint| checkpoint.epoch);
+    trial.report_started(start_epoch);
+    let mut saved_epoch = start_epoch;
     let mut value = None;
 
-    for epoch in from + 1..=order.target_epoch {
+    for epoch in start_epoch + 1..=order.target_epoch {
         if sleep.0 > 0 {
             trial.outbox.flush();
         }
@@ -28,13 +28,13 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
         let sleep = Duration::from_millis(sleep.0);
         if let Some(save) = trial.inbox.wait_end(sleep) {
             if save && saved_epoch < epoch - 1 {
-                write(trial, epoch - 1, value);
+                report_checkpoint(trial, epoch - 1, value);
             }
             return AttemptEnd::on_order(save);
         }
 
         let last = epoch == order.target_epoch;
-        let at = Position {
+        let position = Position {
             step: epoch,
             epoch,
             epoch_ends: true,
@@ -42,7 +42,7 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
         };
 
         value = None;
-        if trial.evaluates_at(at) {
+        if trial.evaluates_at(position) {
             let loss = (x - 0.3) * (x - 0.3) + 1.0 / epoch as f64;
             let key = "valid.loss".to_owned();
             let time = clock::wall();
@@ -54,13 +54,13 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
                 time,
             }]);
             if trial.spec.objective.metric == "valid.loss" {
-                trial.report_evaluation(at, loss, vec![("valid.loss".to_owned(), loss)]);
+                trial.report_evaluation(position, loss, vec![("valid.loss".to_owned(), loss)]);
                 value = Some(loss);
             }
         }
 
-        if at.completes(trial.spec.checkpoint.every) || (last && trial.ends_at_rung()) {
-            write(trial, epoch, value);
+        if position.completes(trial.spec.checkpoint.every) || (last && trial.ends_at_rung()) {
+            report_checkpoint(trial, epoch, value);
             saved_epoch = epoch;
         }
     }
@@ -69,7 +69,7 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
 }
 
 /// Reports a checkpoint without files, whose only state is the epoch.
-fn write(trial: &Trial<'_>, epoch: u64, value: Option<f64>) {
+fn report_checkpoint(trial: &Trial<'_>, epoch: u64, value: Option<f64>) {
     if !trial.is_reporter() {
         return;
     }

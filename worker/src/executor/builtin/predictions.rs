@@ -2,7 +2,7 @@
 //!
 //! A member sends the predictions of each batch. If the rows are sharded, the batch's targets and
 //! sample weights precede the predictions, so that the first member need not download the other
-//! members' rows. Ids are exact as f32, because there are fewer than 2^24.
+//! members' rows. Class and token ids are sent as f32, which is exact because they are below 2^24.
 
 use std::ops::Range;
 
@@ -63,8 +63,8 @@ impl<'a> Predictions<'a> {
 
     /// The batches with the rows of all other members.
     ///
-    /// - `received`: empty if a member was lost. The batches then have their inputs, and no
-    ///   predictions.
+    /// - `received`: the values that the members have sent; empty if a member was lost. The batches
+    ///   then have inputs but no predictions, so this worker computes the predictions itself.
     pub fn batches(self, split: EvalSplit, rows: Range<u64>, received: Vec<f32>) -> Batches<'a> {
         let has_labels = self.targets > 0 && !received.is_empty();
         let mut received = received.into_iter();
@@ -80,26 +80,30 @@ impl<'a> Predictions<'a> {
             };
         }
 
-        let size = self.data.evaluated_rows;
+        let size = self.data.eval_batch_rows;
         let end = rows.end;
         Box::new(rows.step_by(size as usize).map(move |start| {
             let rows = size.min(end - start) as usize;
             let targets = take(rows * self.targets);
-            let ids =
-                |targets: Vec<f32>| targets.into_iter().map(|id| id as i32).collect::<Vec<_>>();
-            let target = match self.data.manifest.output {
-                OutputShape::Classes { .. } => Target::Classes(ids(targets)),
-                OutputShape::NextByte => Target::Tokens(ids(targets)),
-                OutputShape::Value { .. } => Target::Values(targets),
-            };
             let weights = take(rows * self.weights);
+            let predictions = take(rows * self.predictions);
             Ok(Batch {
                 rows,
-                target,
+                target: decode_targets(&self.data.manifest.output, targets),
                 weights,
-                predictions: Some(take(rows * self.predictions)),
+                predictions: Some(predictions),
                 ..Batch::default()
             })
         }))
+    }
+}
+
+/// Restores the targets that [`Predictions::append_labels`] has appended.
+fn decode_targets(output: &OutputShape, values: Vec<f32>) -> Target {
+    let ids = |values: Vec<f32>| values.into_iter().map(|id| id as i32).collect::<Vec<_>>();
+    match output {
+        OutputShape::Classes { .. } => Target::Classes(ids(values)),
+        OutputShape::NextByte => Target::Tokens(ids(values)),
+        OutputShape::Value { .. } => Target::Values(values),
     }
 }

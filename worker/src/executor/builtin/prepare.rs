@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use bonfire_data::{DataError, Division, FeatureJob, PendingPart, Progress, prepare_from_features};
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
+use bonfire_domain::dataset::{BlobRef, DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::protocol::ends::damaged_dataset;
-use bonfire_runtime::protocol::frames::{ExecutorMessage, PrepareOrder};
+use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage, PrepareOrder};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::fleet_blobs::FleetBlobs;
@@ -24,13 +24,14 @@ use super::model_data::{by_digest, from_data_error, path_of};
 /// Time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the prepared manifest as JSON or, if the order names a part, that part's result.
+/// Prepares the data, and returns its manifest as JSON. If the preparation is divided into parts
+/// and the order names one, returns that part's result instead.
 ///
 /// # Errors
 /// How the attempt that needs the data ends.
 pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> {
     let features = order.features.iter().map(|text| serde_json::from_str(text));
-    let task = PrepareDocuments {
+    let documents = PrepareDocuments {
         preparation: serde_json::from_str(&order.preparation).map_err(json_error)?,
         dataset: serde_json::from_str(&order.dataset).map_err(json_error)?,
         valid: order
@@ -60,11 +61,32 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
         .num_threads(order.threads)
         .build()
         .map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
-    pool.install(|| task.run(order, outbox, &mut progress))
+    pool.install(|| documents.run(order, outbox, &mut progress))
 }
 
 fn json_error(error: serde_json::Error) -> AttemptEnd {
     failed(Failure::Io, error)
+}
+
+/// An input file that was downloaded into memory.
+struct DownloadedFile {
+    digest: Digest,
+    memory: File,
+}
+
+impl DownloadedFile {
+    fn download(socket: &BlobSocket, blob: BlobRef) -> io::Result<DownloadedFile> {
+        let mut memory = File::from(memfd_create("rows", MFdFlags::MFD_CLOEXEC)?);
+        socket.download(blob, None, &mut memory)?;
+        Ok(DownloadedFile {
+            digest: blob.digest,
+            memory,
+        })
+    }
+
+    fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.memory.as_raw_fd()).into()
+    }
 }
 
 /// The JSON documents of a [`PrepareOrder`].
@@ -88,39 +110,36 @@ impl PrepareDocuments {
         let valid = self.valid.as_ref();
         let preparation = &self.preparation;
         let features = &self.features[..];
-        let part = (order.part.as_ref()).map(|(results, number)| PendingPart {
+
+        let part = order.part.as_ref().map(|(results, number)| PendingPart {
             results,
             number: *number,
         });
-        let divided = Division::of(dataset, valid, preparation).zip(part);
-        let inputs = match &divided {
+        let divided_part = Division::of(dataset, valid, preparation).zip(part);
+        let inputs = match &divided_part {
             Some((division, part)) => division.inputs(*part).map_err(from_data_error)?,
-            None => (valid
+            None => valid
                 .into_iter()
                 .chain([dataset])
-                .flat_map(|d| d.files.clone()))
-            .collect(),
+                .flat_map(|version| version.files.clone())
+                .collect(),
         };
 
         let local = by_digest(&order.files);
-        let downloaded: RefCell<io::Result<Option<(Digest, File)>>> = RefCell::new(Ok(None));
+        let downloaded: RefCell<io::Result<Option<DownloadedFile>>> = RefCell::new(Ok(None));
         let path = |digest: &Digest| {
-            let file = inputs.iter().find(|file| file.blob.digest == *digest);
-            let Some(file) = file.filter(|_| !local.contains_key(digest)) else {
-                return path_of(&local, digest);
+            let file = match inputs.iter().find(|file| file.blob.digest == *digest) {
+                Some(file) if !local.contains_key(digest) => file,
+                _ => return path_of(&local, digest),
             };
 
             let mut downloaded = downloaded.borrow_mut();
-            if !matches!(&*downloaded, Ok(Some((current, _))) if current == digest) {
+            if !matches!(&*downloaded, Ok(Some(current)) if current.digest == *digest) {
                 *downloaded = Ok(None); // frees the memory of the previous file
-                let memory = memfd_create("rows", MFdFlags::MFD_CLOEXEC).map(File::from);
-                *downloaded = memory.map_err(io::Error::from).and_then(|mut memory| {
-                    order.socket.download(file.blob, None, &mut memory)?;
-                    Ok(Some((*digest, memory)))
-                });
+                *downloaded = DownloadedFile::download(&order.socket, file.blob).map(Some);
             }
             match &*downloaded {
-                Ok(Some((_, memory))) => format!("/proc/self/fd/{}", memory.as_raw_fd()).into(),
+                Ok(Some(current)) => current.path(),
                 _ => PathBuf::new(), // cannot be opened, which ends the preparation
             }
         };
@@ -131,14 +150,14 @@ impl PrepareDocuments {
         let out = blobs.output();
 
         let prepared = if preparation.computes_features() {
-            let wanted = FeatureJob {
+            let job = FeatureJob {
                 dataset,
                 preparation,
                 blob: &path,
                 stored: features,
             };
-            features::compute(order, wanted, outbox, progress).and_then(to_json)
-        } else if let Some((division, part)) = &divided {
+            features::compute(order, job, outbox, progress).and_then(to_json)
+        } else if let Some((division, part)) = &divided_part {
             let result = division.run(*part, &path, &blobs, out, progress);
             result.map_err(|error| match error {
                 DataError::Download(e) if e.kind() == io::ErrorKind::NotFound => damaged_dataset(e),

@@ -1,6 +1,6 @@
-//! Sets the number of threads of a built-in model. The model borrows the cores that its worker
-//! lends, provided that no other process uses them, the trial's memory limit allows more threads,
-//! and the steps get faster.
+//! Sets the number of threads of a built-in model. Besides the cores of its own slots, the model
+//! may borrow cores that its worker lends. It does so only if no other process uses these cores,
+//! the trial's memory limit allows more threads, and the steps get faster.
 
 mod tuner;
 
@@ -21,9 +21,9 @@ const MEASUREMENT_MIN: Duration = Duration::from_millis(100);
 pub(super) struct ThreadControl {
     tuner: Option<Tuner>,
     /// The start of the current measurement. `None` while the worker lends nothing.
-    measured: Option<CpuTimes>,
+    measurement_start: Option<CpuTimes>,
     /// The most threads that the last measurement allows.
-    allowed: usize,
+    allowed_threads: usize,
 }
 
 impl ThreadControl {
@@ -35,14 +35,14 @@ impl ThreadControl {
         set_threads(own, worker_cores);
         ThreadControl {
             tuner: Some(Tuner::new(own)),
-            measured: CpuTimes::read(),
-            allowed: own,
+            measurement_start: CpuTimes::read(),
+            allowed_threads: own,
         }
     }
 
     /// Makes the tuner start with all cores, for a model whose steps would take seconds on one
     /// thread.
-    pub fn begin_with_all(&mut self) {
+    pub fn start_with_all_cores(&mut self) {
         if let Some(tuner) = &mut self.tuner {
             *tuner = Tuner::new(usize::MAX);
         }
@@ -53,14 +53,14 @@ impl ThreadControl {
         self.set(trial, Tuner::threads);
     }
 
-    /// Must be called before each batch of an evaluation. Evaluations are left out of the tuner's
-    /// probes.
+    /// Must be called before each batch of an evaluation. Evaluations use the fastest known number
+    /// of threads, and never try out another number.
     pub fn adjust_for_evaluation(&mut self, trial: &Trial<'_>) {
         self.set(trial, |tuner, limit| tuner.fastest(limit));
     }
 
     /// Takes all allowed threads, for work that is done only once and so cannot be tuned.
-    pub fn take_all(&mut self, trial: &Trial<'_>) {
+    pub fn use_all_allowed(&mut self, trial: &Trial<'_>) {
         // The memory that this work needs is not known before the work has run.
         if trial.spec.resources.memory.is_none() {
             self.set(trial, |_, limit| limit);
@@ -79,43 +79,41 @@ impl ThreadControl {
             return;
         };
 
-        let lent = trial.inbox.lent_cores();
-        if lent == 0 {
-            self.measured = None;
-            self.allowed = own;
+        let borrowable_cores = trial.inbox.lent_cores();
+        if borrowable_cores == 0 {
+            self.measurement_start = None;
+            self.allowed_threads = own;
         } else if self
-            .measured
+            .measurement_start
             .is_none_or(|times| times.at.elapsed() >= MEASUREMENT_MIN)
         {
             self.measure(trial.spec.resources.memory);
         }
 
         if let Some(tuner) = &mut self.tuner {
-            set_threads(
-                choose(tuner, self.allowed.clamp(own, own + lent)),
-                worker_cores,
-            );
+            let limit = self.allowed_threads.clamp(own, own + borrowable_cores);
+            set_threads(choose(tuner, limit), worker_cores);
         }
     }
 
     fn measure(&mut self, memory_max: Option<u64>) {
-        let earlier = std::mem::replace(&mut self.measured, CpuTimes::read());
-        let (Some(earlier), Some(now)) = (earlier, self.measured) else {
+        let earlier = std::mem::replace(&mut self.measurement_start, CpuTimes::read());
+        let (Some(earlier), Some(now)) = (earlier, self.measurement_start) else {
             return;
         };
-        self.allowed = now.free_cores_since(&earlier);
+        self.allowed_threads = now.free_cores_since(&earlier);
 
         if let Some(bytes_max) = memory_max {
             let used = memory::used(std::process::id()).unwrap_or(bytes_max);
-            self.allowed = self
-                .allowed
-                .min(threads_within_memory(threads(), used, bytes_max));
+            self.allowed_threads =
+                self.allowed_threads
+                    .min(threads_within_memory(threads(), used, bytes_max));
         }
     }
 }
 
 impl Drop for ThreadControl {
-    /// An idle executor must not poll for work.
+    /// Goes back to one thread, because the threads of an idle executor must not poll for work.
     fn drop(&mut self) {
         if self.tuner.is_some() {
             set_threads(1, 1);
@@ -123,8 +121,8 @@ impl Drop for ThreadControl {
     }
 }
 
-/// The most threads that the memory limit allows. Twice as many threads need at most twice the
-/// memory. A trial near its limit borrows no threads.
+/// The most threads that the memory limit allows, assuming that twice as many threads need at most
+/// twice the memory. 0 near the limit, so that the trial borrows no threads.
 fn threads_within_memory(threads: usize, used_bytes: u64, bytes_max: u64) -> usize {
     if used_bytes <= bytes_max / 2 {
         2 * threads

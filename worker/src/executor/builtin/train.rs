@@ -1,4 +1,5 @@
-//! An attempt that trains a built-in model.
+//! An attempt that trains a built-in model. If several workers train together, one of them is the
+//! reporter: only the reporter sends results and writes checkpoints.
 
 mod advice;
 mod distributed;
@@ -20,8 +21,8 @@ use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::ends::before_uploads;
 
-use super::bin_cache::KeptBins;
-use super::epoch_totals::EpochTotals;
+use super::bin_cache::BinCache;
+use super::epoch_totals::{EpochTotals, RowCount};
 use super::hold::wait_while_held;
 use super::model_data::EvalSplit;
 use super::models::Models;
@@ -34,38 +35,39 @@ use objective::explain_missing;
 use timing::TimeReports;
 
 /// The name of the training loss. At the end of an epoch, its value is the weighted mean over the
-/// steps whose results were read.
+/// reported steps.
 const TRAIN_LOSS: &str = "train.loss";
 
 /// Trains from the checkpoint or the start to `order.target_epoch` epochs.
-pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut KeptBins) -> AttemptEnd {
-    match Training::start(trial, numerics.to_owned()) {
-        Ok(mut training) => {
-            training.log_start();
-            let end = training.run(bins);
-            // A checkpoint that is being written belongs to this attempt, so it is reported before
-            // the end.
-            let written = training.finish_writing();
-            training.report_last_time();
-            let end = match (end, written) {
-                (Ok(AttemptEnd::Reached | AttemptEnd::Yielded), Err(end)) | (Err(end), _) => end,
-                (Ok(end), _) => end,
-            };
-            eprintln!("at step {}: {}", training.step, before_uploads(&end));
-            end
-        }
+pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut BinCache) -> AttemptEnd {
+    let mut training = match Training::start(trial, numerics.to_owned()) {
+        Ok(training) => training,
         Err(end) => {
             eprintln!("before the first step: {}", before_uploads(&end));
-            end
+            return end;
         }
-    }
+    };
+
+    training.log_start();
+    let result = training.run(bins);
+
+    // A checkpoint that is being written belongs to this attempt, so it is reported before the end.
+    let write_result = training.finish_writing();
+    training.report_last_time();
+
+    let end = match (result, write_result) {
+        (Ok(AttemptEnd::Reached | AttemptEnd::Yielded), Err(end)) | (Err(end), _) => end,
+        (Ok(end), _) => end,
+    };
+    eprintln!("at step {}: {}", training.step, before_uploads(&end));
+    end
 }
 
 struct Training<'a> {
     trial: Trial<'a>,
     models: Models,
-    /// Number of rows in an epoch, and the sum of their marks if each row is used once.
-    rows_per_epoch: (u64, u64),
+    /// The row count and checksum that an epoch has if it uses each row once.
+    rows_per_epoch: RowCount,
     /// Set if several workers train the model.
     training_group: Option<TrainingGroup>,
     /// Whether this worker has just caught up by one step. The other workers have then already
@@ -83,12 +85,14 @@ struct Training<'a> {
     /// Whether the state is bit-identical to that of a trial that was never interrupted.
     exact: bool,
     numerics: String,
+    /// The digest of the trial's spec.
     spec: Digest,
     totals: EpochTotals,
     /// Writes a checkpoint while training continues.
     writer: Option<JoinHandle<std::io::Result<()>>>,
-    /// When metrics were last reported, and the number of samples since then.
+    /// When metrics were last reported.
     last_report: Instant,
+    /// Number of samples since `last_report`.
     samples: u64,
     /// The number of threads of the attempt's own slots. Borrowed threads are left out, because
     /// they would make the manifests of equal checkpoints differ.
@@ -100,8 +104,9 @@ struct Training<'a> {
 #[derive(Default)]
 struct Evaluation {
     metrics: Vec<(String, f64)>,
+    /// The value of the objective.
     value: Option<f64>,
-    /// Whether this may be the value that is shown for the trial.
+    /// Whether `value` may be the trial's best value.
     may_be_best: bool,
 }
 
@@ -138,8 +143,8 @@ impl<'a> Training<'a> {
             own_threads: bonfire_engine::threads() as u32,
             time_reports: TimeReports::default(),
         };
-        training.models.stopwatch.begin(Activity::Checkpoint);
 
+        training.models.stopwatch.begin(Activity::Checkpoint);
         training.resume()?;
         training.models.stopwatch.begin(Activity::Data);
         Ok(training)
@@ -148,15 +153,15 @@ impl<'a> Training<'a> {
     /// Logs a description of the trial.
     fn log_start(&self) {
         let manifest = self.models.manifest();
-        let from = match self.step {
+        let from_step = match self.step {
             0 => String::new(),
             step => format!("; from step {step}"),
         };
 
         let gpu = self.trial.begin.gpu.as_ref();
-        let on = gpu.map_or(String::new(), |gpu| format!(" on {}", gpu.numerics));
+        let on_gpu = gpu.map_or(String::new(), |gpu| format!(" on {}", gpu.numerics));
         eprintln!(
-            "{} with {} weights{on}; {} rows of train and {} of valid, {} steps an epoch{from}",
+            "{} with {} weights{on_gpu}; {} rows of train and {} of valid, {} steps an epoch{from_step}",
             self.trial.spec.model.kind(),
             self.models.parameters(),
             manifest.train.rows,
@@ -226,17 +231,20 @@ impl<'a> Training<'a> {
         self.totals = EpochTotals::from_manifest(&manifest.metrics);
 
         // A fork does not inherit its parent's best value.
-        self.best = manifest.best.filter(|_| is_same_spec);
+        self.best = if is_same_spec { manifest.best } else { None };
         self.exact = manifest.exact
             && is_repeatable(&self.trial.spec)
             && is_same(&manifest.numerics, &self.numerics);
         Ok(())
     }
 
-    fn run(&mut self, bins: &mut KeptBins) -> Result<AttemptEnd, AttemptEnd> {
+    /// Trains up to the target epoch. Both `Ok` and `Err` say how the attempt ends; `Err` lets `?`
+    /// end it early.
+    fn run(&mut self, bins: &mut BinCache) -> Result<AttemptEnd, AttemptEnd> {
         self.trial.report_started(self.step);
         self.trial.outbox.flush();
-        let until = self
+
+        let target_step = self
             .trial
             .begin
             .order
@@ -247,24 +255,26 @@ impl<'a> Training<'a> {
         match &self.trial.begin.member {
             Some(member) => {
                 self.training_group = Some(TrainingGroup::new(&self.trial, member)?);
-                let report = self.is_reported();
-                if let Some(step_report) = self.connect(None, until)?
-                    && self.complete_step(&step_report, report, until).epoch_ends
+                let is_reported = self.is_reported();
+                if let Some(step_report) = self.connect(None, target_step)?
+                    && self
+                        .complete_step(&step_report, is_reported, target_step)
+                        .epoch_ends
                 {
                     self.totals = EpochTotals::default();
                 }
             }
-            None => self.load(until)?,
+            None => self.load(target_step)?,
         }
 
         // The previous attempt may have had no time to evaluate after its last step.
         let from = self.trial.begin.order.from.as_ref();
         if from.is_some_and(|from| from.step == self.step && from.value.is_none()) {
-            self.repeat_evaluation(until)?;
+            self.repeat_evaluation(target_step)?;
         }
 
         self.last_report = Instant::now();
-        while self.step < until {
+        while self.step < target_step {
             wait_while_held(self.step, || {
                 self.trial.inbox.has_interrupt() || self.trial.requested_end().is_some()
             });
@@ -275,32 +285,23 @@ impl<'a> Training<'a> {
                 return Ok(AttemptEnd::on_order(save));
             }
 
-            let Some(at) = self.step_once(until)? else {
+            let Some(position) = self.step_once(target_step)? else {
                 continue;
             };
 
-            let evaluation = if !self.trial.evaluates_at(at) {
-                Ok(Evaluation::default())
-            } else if self.trial.is_reporter() {
-                self.evaluate(at)
-            } else if !self.caught_up {
-                self.help_evaluate(at)
-            } else {
-                Ok(Evaluation::default())
-            };
-
+            let evaluation = self.evaluate_if_scheduled(position);
             if let Err(AttemptEnd::Yielded) = evaluation {
                 self.write_checkpoint(Evaluation::default())?;
             }
 
             let evaluation = evaluation?;
-            if at.epoch_ends {
+            if position.epoch_ends {
                 self.totals = EpochTotals::default();
             }
 
             let checkpoint = self.trial.spec.checkpoint;
             let keeps_as_best = evaluation.may_be_best && checkpoint.keep_best > 0;
-            if at.last || at.completes(checkpoint.every) || keeps_as_best {
+            if position.last || position.completes(checkpoint.every) || keeps_as_best {
                 self.write_checkpoint(evaluation)?;
             }
 
@@ -311,30 +312,47 @@ impl<'a> Training<'a> {
         Ok(AttemptEnd::Reached)
     }
 
-    /// Trains one step. Returns the position after it, or `None` if there was no step because the
-    /// workers had to connect again, or the attempt must end.
-    fn step_once(&mut self, until: u64) -> Result<Option<Position>, AttemptEnd> {
-        self.balance(until)?;
+    /// Takes this worker's part in the evaluation, if the spec asks for one at this position.
+    fn evaluate_if_scheduled(&mut self, position: Position) -> Result<Evaluation, AttemptEnd> {
+        if !self.trial.evaluates_at(position) {
+            Ok(Evaluation::default())
+        } else if self.trial.is_reporter() {
+            self.evaluate(position)
+        } else if !self.caught_up {
+            self.help_evaluate(position)
+        } else {
+            Ok(Evaluation::default())
+        }
+    }
 
-        let asked = Instant::now();
+    /// Trains one step, and returns the position after it. `None` if there was no step: either the
+    /// workers had to connect again, or the attempt must end.
+    fn step_once(&mut self, target_step: u64) -> Result<Option<Position>, AttemptEnd> {
+        self.balance(target_step)?;
+
+        let wait_start = Instant::now();
         if !self.models.wait_for_rows(&self.trial, self.step)? {
             return Ok(None);
         }
         if let Some(training_group) = &mut self.training_group {
-            let waited = asked.elapsed();
-            training_group.count_work(waited, waited);
+            let waited = wait_start.elapsed();
+            training_group.record_work(waited, waited);
         }
 
         self.caught_up = false;
-        let report = self.is_reported();
+        let is_reported = self.is_reported();
         let step_report = match self.training_group {
-            Some(_) => match self.step_together(report, until)? {
+            Some(_) => match self.step_together(is_reported, target_step)? {
                 Some(step_report) => step_report,
                 None => return Ok(None),
             },
-            None => self.models.step(&self.trial, self.step, report)?,
+            None => self.models.step(&self.trial, self.step, is_reported)?,
         };
-        Ok(Some(self.complete_step(&step_report, report, until)))
+        Ok(Some(self.complete_step(
+            &step_report,
+            is_reported,
+            target_step,
+        )))
     }
 
     /// Whether the metrics of the current step are read and reported.
@@ -344,24 +362,29 @@ impl<'a> Training<'a> {
     }
 
     /// Counts the current step as completed, and reports its metrics if they were read.
-    fn complete_step(&mut self, step_report: &StepReport, report: bool, until: u64) -> Position {
+    fn complete_step(
+        &mut self,
+        step_report: &StepReport,
+        is_reported: bool,
+        target_step: u64,
+    ) -> Position {
         self.step += 1;
-        let at = self.position(until);
+        let position = self.position(target_step);
         self.samples += step_report.samples;
         self.totals.add_rows(step_report.samples, step_report.marks);
-        if report {
-            self.report_step(at, step_report);
+        if is_reported {
+            self.report_step(position, step_report);
         }
-        at
+        position
     }
 
     /// Starts to create batches from the current step on.
-    fn load(&mut self, until: u64) -> Result<(), AttemptEnd> {
+    fn load(&mut self, target_step: u64) -> Result<(), AttemptEnd> {
         self.models
-            .load(self.step, until, self.training_group.as_ref())
+            .load(self.step, target_step, self.training_group.as_ref())
     }
 
-    fn report_step(&mut self, at: Position, step_report: &StepReport) {
+    fn report_step(&mut self, position: Position, step_report: &StepReport) {
         let seconds = self.last_report.elapsed().as_secs_f64().max(1e-9);
         let mut values = vec![
             ("lr".to_owned(), step_report.lr),
@@ -376,39 +399,45 @@ impl<'a> Training<'a> {
         // the last batch.
         if let Some(loss) = step_report.loss {
             self.totals.add(TRAIN_LOSS, loss, step_report.samples);
-            let mean = self.totals.mean(TRAIN_LOSS).filter(|_| at.epoch_ends);
-            values.push((TRAIN_LOSS.to_owned(), mean.unwrap_or(loss)));
+            let reported_loss = if position.epoch_ends {
+                self.totals.mean(TRAIN_LOSS).unwrap_or(loss)
+            } else {
+                loss
+            };
+            values.push((TRAIN_LOSS.to_owned(), reported_loss));
         }
 
         self.totals.add_tally(&step_report.tally);
-        let metrics = if at.epoch_ends {
+        let metrics = if position.epoch_ends {
             self.models.metrics_of(self.totals.tally())
         } else {
             step_report.metrics.clone()
         };
 
-        if at.epoch_ends
-            && let Some(rows) = self.totals.rows()
+        if position.epoch_ends
+            && let Some(count) = self.totals.row_count()
         {
-            values.push((ROWS_COUNTED.to_owned(), rows.0 as f64));
-            let is_complete = f64::from(rows == self.rows_per_epoch);
+            values.push((ROWS_COUNTED.to_owned(), count.rows as f64));
+            let is_complete = f64::from(count == self.rows_per_epoch);
             values.push((ROWS_COMPLETE.to_owned(), is_complete));
         }
 
-        let metrics = metrics.into_iter();
-        values.extend(metrics.map(|(name, value)| (format!("train.{name}"), value)));
+        for (name, value) in metrics {
+            values.push((format!("train.{name}"), value));
+        }
+
         self.last_report = Instant::now();
         self.samples = 0;
-        self.report_metrics(at, values);
+        self.report_metrics(position, values);
         self.trial.outbox.flush();
     }
 
-    fn report_metrics(&self, at: Position, values: Vec<(String, f64)>) {
+    fn report_metrics(&self, position: Position, values: Vec<(String, f64)>) {
         let time = clock::wall();
-        let epoch = at.step as f64 / self.steps_per_epoch as f64;
+        let epoch = position.step as f64 / self.steps_per_epoch as f64;
         let point = |(key, value)| Point {
             key,
-            step: at.step,
+            step: position.step,
             epoch,
             value,
             time,
@@ -418,40 +447,49 @@ impl<'a> Training<'a> {
     }
 
     /// Evaluates a share of the rows for the worker that reports the results.
-    fn help_evaluate(&mut self, at: Position) -> Result<Evaluation, AttemptEnd> {
+    fn help_evaluate(&mut self, position: Position) -> Result<Evaluation, AttemptEnd> {
         if let Some(training_group) = &mut self.training_group {
-            self.models
-                .help_evaluate(&self.trial, EvalSplit::Valid, at.step, training_group)?;
+            self.models.help_evaluate(
+                &self.trial,
+                EvalSplit::Valid,
+                position.step,
+                training_group,
+            )?;
         }
         Ok(Evaluation::default())
     }
 
-    fn evaluate(&mut self, at: Position) -> Result<Evaluation, AttemptEnd> {
-        let training_group = self.training_group.as_mut().filter(|_| !self.caught_up);
+    fn evaluate(&mut self, position: Position) -> Result<Evaluation, AttemptEnd> {
+        // After this worker has caught up, the other workers are already past this evaluation.
+        let training_group = if self.caught_up {
+            None
+        } else {
+            self.training_group.as_mut()
+        };
         let split = EvalSplit::Valid;
         let metrics: Vec<(String, f64)> = self
             .models
-            .evaluate(&self.trial, split, at.step, training_group)?
+            .evaluate(&self.trial, split, position.step, training_group)?
             .into_iter()
             .map(|(name, value)| (format!("valid.{name}"), value))
             .collect();
-        self.report_metrics(at, metrics.clone());
+        self.report_metrics(position, metrics.clone());
 
         let objective = &self.trial.spec.objective;
-        let mut judged = metrics.clone();
-        judged.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
+        let mut judged_metrics = metrics.clone();
+        judged_metrics.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
 
-        let value = judged
+        let value = judged_metrics
             .iter()
             .find(|(key, _)| *key == objective.metric)
             .map(|(_, value)| *value)
             .or_else(|| self.train_metric(&objective.metric));
 
         // Within an epoch, training metrics may not be known yet.
-        let is_known = objective.metric.starts_with("valid.")
-            || (at.epoch_ends && self.totals.mean(TRAIN_LOSS).is_some());
-        if value.is_none() && is_known {
-            let detail = explain_missing(&objective.metric, &judged);
+        let must_have_value = objective.metric.starts_with("valid.")
+            || (position.epoch_ends && self.totals.mean(TRAIN_LOSS).is_some());
+        if value.is_none() && must_have_value {
+            let detail = explain_missing(&objective.metric, &judged_metrics);
             return Err(failed(Failure::Unusable, detail));
         }
 
@@ -459,13 +497,19 @@ impl<'a> Training<'a> {
         if let Some(value) = value {
             if !value.is_finite() {
                 let detail = format!("{} is {value}", objective.metric);
-                return Err(failed(Failure::NonFinite { step: at.step }, detail));
+                return Err(failed(
+                    Failure::NonFinite {
+                        step: position.step,
+                    },
+                    detail,
+                ));
             }
             may_be_best = self.record_value(value);
             if may_be_best && self.models.has_test() {
-                judged.extend(self.evaluate_test()?);
+                judged_metrics.extend(self.evaluate_test()?);
             }
-            self.trial.report_evaluation(at, value, judged);
+            self.trial
+                .report_evaluation(position, value, judged_metrics);
         }
 
         self.trial.outbox.flush();

@@ -1,5 +1,6 @@
-//! Trains one model on several workers. Each worker computes the gradients of some virtual shards,
-//! and all workers apply the same sum of gradients.
+//! Trains one model on several workers. Each batch is divided into a fixed number of virtual
+//! shards. Each worker computes the gradients of some shards, and all workers apply the same sum of
+//! gradients.
 //!
 //! When a worker is lost or added, the coordinator sends a new member list. The members reconnect,
 //! agree on the current step, and redistribute the shards. Training workers are at most one step
@@ -31,7 +32,7 @@ const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of steps between two checks whether all workers have the same weights.
 const WEIGHT_CHECK_STEPS: u64 = 1_000;
-/// This bit marks the tags of evaluations; the lower bits are the step.
+/// Each message has a tag. This bit marks the tags of evaluations; the lower bits are the step.
 const EVALUATION_BIT: u64 = 1 << 62;
 /// Tags of messages that do not belong to a step.
 const CHECKSUM_TAG: u64 = u64::MAX - 3;
@@ -50,14 +51,14 @@ pub(super) struct TrainingGroup {
     group: Option<Group>,
     /// The last member list from the coordinator.
     members: Vec<Peer>,
-    /// When this member began to reconnect without completing a step since. `None` if there has
+    /// Since when this member has been reconnecting without completing a step. `None` if there has
     /// been no error since the last successful step.
     failing_since: Option<Instant>,
     /// The report of the last step, for members that have missed it.
     last_report: Option<StepReport>,
     virtual_shards: u32,
-    /// Whether members wait until the first member has received all predictions. Workers of earlier
-    /// versions, which only run other specs, do not wait.
+    /// Whether members wait until the first member has received all predictions. Only set for specs
+    /// with sharded rows: other specs may run on workers of earlier versions, which do not wait.
     confirms_predictions: bool,
     /// Which member computes which shards.
     division: Division,
@@ -65,7 +66,7 @@ pub(super) struct TrainingGroup {
 }
 
 /// The numbers of steps that the members have completed.
-pub(super) struct Steps {
+pub(super) struct CompletedSteps {
     pub highest: u64,
     pub lowest: u64,
     /// Rank of a member that has completed `highest` steps.
@@ -79,9 +80,10 @@ impl TrainingGroup {
     /// Returns how the attempt ends if this member cannot listen.
     pub fn new(trial: &Trial<'_>, member: &MemberInfo) -> Result<TrainingGroup, AttemptEnd> {
         let identity = Identity::new(member.encrypts).map_err(|e| failed(Failure::Io, e))?;
+        let (listener, _port_claim) = peers::listen(trial, member, identity.key())?;
         Ok(TrainingGroup {
             member_id: member.id,
-            listener: peers::listen(trial, member, identity.key())?.0,
+            listener,
             identity,
             group: None,
             members: Vec::new(),
@@ -110,7 +112,9 @@ impl TrainingGroup {
         self.group = None; // members that wait for this one get an error
         match peers::wait(trial, error.map(|_| MEMBER_LIST_TIMEOUT)) {
             Ok(members) => self.members = members,
+            // The attempt must end.
             Err(Some(_)) => return Ok(None),
+            // No new member list has arrived in time.
             Err(None) => {
                 let failing_for = self.failing_since.map(|since| since.elapsed());
                 if let (Some(time), Some(error)) = (failing_for, error)
@@ -133,22 +137,29 @@ impl TrainingGroup {
             &self.listener,
         );
         Ok(Some(connected.map(|group| {
-            #[cfg(debug_assertions)]
-            let group = install_failpoint(group);
-            match self.members.len() {
-                1 => eprintln!("one worker trains it"),
-                several => eprintln!("{several} workers train it"),
-            }
-            if let local @ 1.. = group.local_members() {
-                eprintln!("{} of them exchange through shared memory", local + 1);
-            }
-            self.division = Division::even(self.virtual_shards, group.size());
-            self.measurement = Measurement::default();
-            self.group = Some(group);
+            self.use_group(group);
             if error.is_none() {
-                self.failing_since = None; // the first step may take long
+                self.failing_since = None; // no timeout at the start: the first step may take long
             }
         })))
+    }
+
+    /// Starts to use new connections, with the shards divided evenly among the members.
+    fn use_group(&mut self, group: Group) {
+        #[cfg(debug_assertions)]
+        let group = install_failpoint(group);
+
+        match self.members.len() {
+            1 => eprintln!("one worker trains it"),
+            several => eprintln!("{several} workers train it"),
+        }
+        if let local @ 1.. = group.local_members() {
+            eprintln!("{} of them exchange through shared memory", local + 1);
+        }
+
+        self.division = Division::even(self.virtual_shards, group.size());
+        self.measurement = Measurement::default();
+        self.group = Some(group);
     }
 
     fn group(&mut self) -> Result<&mut Group, GroupError> {
@@ -164,8 +175,8 @@ impl TrainingGroup {
 
     /// Sums the gradients of all members. Returns `None` if no member has any gradients.
     ///
-    /// - `parameters`, `length`: number of trainable parameters, and of all values including batch
-    ///   statistics.
+    /// - `parameters`: the number of trainable parameters.
+    /// - `length`: the number of all values, including batch statistics.
     /// - `gradients`: this member's gradients, each with its node in the reduction tree.
     ///
     /// # Errors
@@ -180,11 +191,11 @@ impl TrainingGroup {
         stopwatch: &mut Stopwatch,
     ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
         let started = Instant::now();
-        let mut reading = Duration::ZERO;
+        let mut read_time = Duration::ZERO;
         let virtual_shards = self.virtual_shards;
         let on_gpu: Vec<DeviceSums> = gradients
             .iter_mut()
-            .filter_map(|(_, g)| g.on_device.take())
+            .filter_map(|(_, gradient)| gradient.on_device.take())
             .collect();
         let sums = gradients
             .into_iter()
@@ -198,12 +209,12 @@ impl TrainingGroup {
             Ok(group) => {
                 let scalars = sums.map(|(node, sums)| (node, sums.scalars)).collect();
                 let read = |chunk: Range<usize>| {
-                    let asked = Instant::now();
+                    let read_start = Instant::now();
                     let chunks = on_gpu
                         .iter()
                         .map(|sums| sums.read(chunk.clone()))
                         .collect::<Result<_, _>>();
-                    reading += asked.elapsed();
+                    read_time += read_start.elapsed();
                     chunks
                 };
                 group.all_reduce_while_reading(step, virtual_shards, length, scalars, read)?
@@ -211,9 +222,9 @@ impl TrainingGroup {
         };
 
         // A read waits for the GPU to finish, so the time spent reading counts as computing.
-        stopwatch.count_as(Activity::Computing, reading);
-        self.count_work(reading, Duration::ZERO);
-        self.count_waiting(started.elapsed().saturating_sub(reading));
+        stopwatch.count_as(Activity::Computing, read_time);
+        self.record_work(read_time, Duration::ZERO);
+        self.record_exchange(started.elapsed().saturating_sub(read_time));
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
     }
 
@@ -241,7 +252,7 @@ impl TrainingGroup {
             gradients,
             rounds_sum,
         );
-        self.count_waiting(started.elapsed());
+        self.record_exchange(started.elapsed());
         sum
     }
 
@@ -280,9 +291,10 @@ impl TrainingGroup {
         predictions: &[f32],
         lengths: &[usize],
     ) -> Vec<f32> {
-        let (Some(group), tag) = (&mut self.group, EVALUATION_BIT | step) else {
+        let Some(group) = &mut self.group else {
             return Vec::new();
         };
+        let tag = EVALUATION_BIT | step;
 
         match group.gather(tag, predictions, lengths) {
             Ok(received) => {
@@ -320,17 +332,20 @@ impl TrainingGroup {
         let checksum = checksum();
         // An f64 can represent each half exactly.
         let halves = [checksum >> 32, checksum & u64::from(u32::MAX)].map(|half| half as f64);
-        let all = self
+        let gathered = self
             .group()
             .and_then(|group| group.all_gather(CHECKSUM_TAG, &halves));
-        let Ok(all) = all else {
+        let Ok(checksums) = gathered else {
             return Ok(()); // the next step fails with the same error
         };
 
-        let votes = |one: &Vec<f64>| all.iter().filter(|other| *other == one).count();
-        let most_votes = all.iter().map(votes).max();
-        let right = all.iter().find(|one| Some(votes(one)) == most_votes);
-        if right.is_none_or(|right| *right == halves) {
+        let votes =
+            |candidate: &Vec<f64>| checksums.iter().filter(|vote| *vote == candidate).count();
+        let most_votes = checksums.iter().map(votes).max();
+        let winner = checksums
+            .iter()
+            .find(|candidate| Some(votes(candidate)) == most_votes);
+        if winner.is_none_or(|winner| *winner == halves) {
             Ok(())
         } else {
             Err(failed(
@@ -356,13 +371,13 @@ impl TrainingGroup {
     ///
     /// # Errors
     /// The connection to another member has failed.
-    pub fn gather_steps(&mut self, step: u64) -> Result<Steps, GroupError> {
+    pub fn gather_steps(&mut self, step: u64) -> Result<CompletedSteps, GroupError> {
         let steps = self
             .group()?
             .all_gather(COMPLETED_STEPS_TAG, &[step as f64])?;
         let steps: Vec<u64> = steps.iter().flatten().map(|step| *step as u64).collect();
         let highest = steps.iter().copied().max().unwrap_or(step);
-        Ok(Steps {
+        Ok(CompletedSteps {
             highest,
             lowest: steps.iter().copied().min().unwrap_or(step),
             source: steps.iter().position(|step| *step == highest).unwrap_or(0),
@@ -394,14 +409,13 @@ fn connect(
         .iter()
         .filter_map(|peer| Member::parse(&peer.address))
         .collect();
-    let rank = peers
-        .iter()
-        .position(|peer| peer.number == member_id)
-        .filter(|_| members.len() == peers.len())
-        .ok_or_else(|| {
+    let rank = match peers.iter().position(|peer| peer.number == member_id) {
+        Some(rank) if members.len() == peers.len() => rank,
+        _ => {
             let text = "the member list from the coordinator is invalid";
-            GroupError::Connect(std::io::Error::other(text))
-        })?;
+            return Err(GroupError::Connect(std::io::Error::other(text)));
+        }
+    };
 
     trial.set_reporter(rank == 0);
 
@@ -409,10 +423,9 @@ fn connect(
     // members counts as progress.
     let inbox = trial.inbox.clone();
     let report_progress = trial.outbox.progress_reporter();
-    let is_interrupted = move || {
+    let is_interrupted = Box::new(move || {
         report_progress();
         inbox.has_interrupt()
-    };
-    let is_interrupted = Box::new(is_interrupted);
+    });
     peers::connect(trial, rank, &members, identity, listener, is_interrupted)
 }

@@ -5,8 +5,9 @@ use bonfire_domain::spec::Precision;
 use super::training::Trained;
 use crate::gpus::task::GpuTaskError;
 
-/// The gradient of some parameters is zero except for rounding. So a difference is divided by at
-/// least this fraction of the norm of all gradients.
+/// The gradient of some parameters is zero except for rounding errors, so dividing by its norm
+/// would give a huge difference. The denominator is therefore at least this fraction of the norm of
+/// all gradients.
 const NORM_SHARE_MIN: f64 = 0.01;
 
 /// Relative differences from the CPU.
@@ -21,23 +22,27 @@ pub(super) struct Differences {
     pub gradient: f64,
     /// The path of the parameter whose gradient differs most.
     parameter: String,
-    /// All compared numbers, as lines of a report. They show in which step and in which layer a
-    /// fault begins.
+    /// All compared numbers, as lines of a report. The numbers show in which step and in which
+    /// layer a fault begins.
     details: Vec<String>,
 }
 
 impl Differences {
     pub fn between(gpu: &Trained, cpu: &Trained) -> Differences {
         let [loss, norm] = [0, 1].map(|i| {
-            let pairs = cpu.steps.iter().zip(&gpu.steps);
-            let differences = pairs.map(|(cpu, gpu)| ((gpu[i] - cpu[i]) / cpu[i]).abs());
-            differences.fold(0.0, f64::max)
+            cpu.steps
+                .iter()
+                .zip(&gpu.steps)
+                .map(|(cpu, gpu)| ((gpu[i] - cpu[i]) / cpu[i]).abs())
+                .fold(0.0, f64::max)
         });
 
-        let all = cpu.gradients.iter().flat_map(|(_, values)| values);
-        let norm_min = NORM_SHARE_MIN * norm_of(all.copied());
-        let pairs = cpu.gradients.iter().zip(&gpu.gradients);
-        let gradients: Vec<_> = pairs
+        let cpu_values = cpu.gradients.iter().flat_map(|(_, values)| values);
+        let norm_min = NORM_SHARE_MIN * norm_of(cpu_values.copied());
+        let gradients: Vec<_> = cpu
+            .gradients
+            .iter()
+            .zip(&gpu.gradients)
             .map(|((path, cpu), (_, gpu))| (relative_difference(gpu, cpu, norm_min), path.clone()))
             .collect();
         let predictions = relative_difference(&gpu.predictions, &cpu.predictions, 0.0);
@@ -50,7 +55,9 @@ impl Differences {
             ));
         }
 
-        let largest = gradients.into_iter().max_by(|a, b| a.0.total_cmp(&b.0));
+        let largest = gradients
+            .into_iter()
+            .max_by(|(a, _), (b, _)| a.total_cmp(b));
         let (gradient, parameter) = largest.unwrap_or_default();
         Differences {
             loss,
@@ -74,10 +81,10 @@ impl Differences {
         }
     }
 
-    /// The first difference that is above `share` of its tolerance.
+    /// Describes the first difference that exceeds its tolerance. `share` scales all tolerances.
     ///
-    /// TF32, in which GPUs multiply matrices of f32, has three correct digits like f16; bf16 has
-    /// two. Rounding also changes which values pass a ReLU or a pooling layer, which affects
+    /// GPUs multiply f32 matrices in TF32, which has three correct digits, like f16. bf16 has two.
+    /// Rounding also changes which values pass a ReLU or a pooling layer, and that affects
     /// gradients much more than losses.
     pub fn problem(&self, precision: Precision, share: f64) -> Option<String> {
         let tolerances = match precision {
@@ -90,11 +97,14 @@ impl Differences {
             ("predictions", self.predictions),
             (&format!("gradients of {}", self.parameter), self.gradient),
         ];
-        let mut pairs = differences.into_iter().zip(tolerances);
-        let ((what, difference), _) = pairs.find(|((_, found), most)| *found > share * most)?;
+
+        let ((quantity, difference), _) = differences
+            .into_iter()
+            .zip(tolerances)
+            .find(|((_, difference), tolerance)| *difference > share * tolerance)?;
         let percent = 100.0 * difference;
         Some(format!(
-            "the {what} differ from those of the CPU by {percent:.1} %"
+            "the {quantity} differ from those of the CPU by {percent:.1} %"
         ))
     }
 }
@@ -111,11 +121,11 @@ fn describe_steps(gpu: &Trained, cpu: &Trained) -> Vec<String> {
     lines
 }
 
-/// The norm of the difference, divided by that of `expected`, or by `norm_min` if that is larger.
-/// Infinite if a value is not finite.
-pub fn relative_difference(found: &[f32], expected: &[f32], norm_min: f64) -> f64 {
-    let difference = norm_of(found.iter().zip(expected).map(|(a, b)| a - b));
-    if !difference.is_finite() || found.len() != expected.len() {
+/// The norm of `actual - expected`, divided by the norm of `expected` or by `norm_min`, whichever
+/// is larger. Infinite if a value is not finite.
+pub fn relative_difference(actual: &[f32], expected: &[f32], norm_min: f64) -> f64 {
+    let difference = norm_of(actual.iter().zip(expected).map(|(a, b)| a - b));
+    if !difference.is_finite() || actual.len() != expected.len() {
         return f64::INFINITY;
     }
     let norm = norm_of(expected.iter().copied()).max(norm_min);

@@ -43,6 +43,15 @@ pub const CASES: [(CheckModel, Precision); 16] = [
     (CheckModel::OddTransformer, Precision::F16),
 ];
 
+struct ModelDescription {
+    /// The model's kind and settings, as in a spec.
+    settings: &'static str,
+    /// The shape of a row.
+    input: InputShape,
+    /// The rows in a batch.
+    rows: usize,
+}
+
 impl CheckModel {
     pub fn name(self) -> &'static str {
         match self {
@@ -56,7 +65,7 @@ impl CheckModel {
     }
 
     /// Whether the check also resumes this model and measures its speed.
-    pub fn is_resumed(self, precision: Precision) -> bool {
+    pub fn checks_resume(self, precision: Precision) -> bool {
         precision == Precision::F32
             && matches!(
                 self,
@@ -64,9 +73,8 @@ impl CheckModel {
             )
     }
 
-    /// The settings of the model in a spec, the shape of a row, and the rows in a batch.
-    fn describe(self) -> (&'static str, InputShape, usize) {
-        match self {
+    fn describe(self) -> ModelDescription {
+        let (settings, input, rows) = match self {
             CheckModel::Mlp => ("mlp, hidden: [256, 128]", InputShape::Features(64), 64),
             CheckModel::Cnn => ("cnn, channels: [16, 32]", InputShape::Image([1, 8, 8]), 32),
             CheckModel::Transformer => (
@@ -89,11 +97,16 @@ impl CheckModel {
                 InputShape::Bytes { context: 11 },
                 7,
             ),
+        };
+        ModelDescription {
+            settings,
+            input,
+            rows,
         }
     }
 
     pub fn input(self) -> InputShape {
-        self.describe().1
+        self.describe().input
     }
 
     pub fn output(self) -> OutputShape {
@@ -112,7 +125,11 @@ impl CheckModel {
     /// # Errors
     /// See [`read_spec`].
     pub fn spec(self, dropout: f64) -> Result<Spec, TrainError> {
-        let (kind, input, _) = self.describe();
+        let ModelDescription {
+            settings: kind,
+            input,
+            ..
+        } = self.describe();
         let column = match input {
             InputShape::Features(_) => String::new(),
             InputShape::Image(shape) => format!("image: {{ column: x, shape: {shape:?} }}"),
@@ -130,12 +147,12 @@ impl CheckModel {
 
     /// The batch of all steps but the last, so that the loss falls quickly.
     pub fn batch(self) -> Batch {
-        let (_, input, rows) = self.describe();
+        let ModelDescription { input, rows, .. } = self.describe();
         batch(&input, &self.output(), rows)
     }
 
-    /// The batch of the last step. A short batch reuses kernels that were fused for other sizes,
-    /// and memory that has old values.
+    /// The batch of the last step. For the models with odd sizes, this batch is short. It then
+    /// tests kernels that were fused for other sizes, and memory that still holds old values.
     pub fn last_batch(self) -> Batch {
         match self {
             CheckModel::Mlp | CheckModel::Cnn | CheckModel::Transformer => self.batch(),

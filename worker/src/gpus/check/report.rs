@@ -145,9 +145,9 @@ impl GpuReport {
     }
 }
 
-/// The file behind the worker's link to NVRTC.
+/// The real path of CUDA's compiler NVRTC. The worker's `CUDA_PATH` holds only a symlink to it.
 fn compiler_of(gpu: &Gpu) -> Option<String> {
-    let variables = &gpu.for_models.as_ref()?.variables;
+    let variables = &gpu.for_builtin_models.as_ref()?.variables;
     let (_, links) = variables.iter().find(|(name, _)| name == "CUDA_PATH")?;
     let file = fs::canonicalize(format!("{links}/lib/libnvrtc.so")).ok()?;
     Some(file.display().to_string())

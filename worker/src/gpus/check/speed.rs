@@ -22,8 +22,8 @@ use super::training::{Trained, first_pass, measure};
 pub const ROWS: usize = 32;
 /// The minimum duration of a speed measurement.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
-/// The number of sums into which a parameter's gradient is folded. The number is prime, so that
-/// rows or columns do not fall into the same sums.
+/// The number of sums to which [`fold`] reduces a parameter's gradient. The number is prime, so
+/// that the values of one row or column do not fall into the same sums.
 const FOLDED_VALUES: usize = 1_021;
 
 /// The name, the layers and the input of each network.
@@ -52,7 +52,7 @@ pub fn networks() -> [(&'static str, Architecture, InputShape); 2] {
     ]
 }
 
-/// Trains all of a network, as a pretrained model with `train: all` does, starting with random
+/// Trains all layers of a network, like a pretrained model with `train: all`, but from random
 /// weights.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::gpus) struct SpeedTest {
@@ -94,15 +94,17 @@ impl SpeedTest {
             sizes.dropout = 0.0;
             sizes.attention_dropout = 0.0;
         }
+
         let mut trainer = self.build(
             architecture,
             "optimizer: { kind: sgd, lr: 1.0, momentum: 0.0, weight_decay: 0.0, clip_norm: none }\n\
              schedule: { kind: constant, warmup: 0.0 }",
         )?;
         fill_head(trainer.as_mut())?;
+
         let (mut trained, loss) = first_pass(trainer.as_mut(), &self.batch(), fold)?;
-        let all = trained.gradients.iter().flat_map(|(_, values)| values);
-        trained.steps = vec![[loss, norm_of(all.copied())]];
+        let gradient_values = trained.gradients.iter().flat_map(|(_, values)| values);
+        trained.steps = vec![[loss, norm_of(gradient_values.copied())]];
         Ok(trained)
     }
 
@@ -110,7 +112,7 @@ impl SpeedTest {
         batch(&self.input, &classes(), self.rows)
     }
 
-    /// - `settings`: further lines of the spec.
+    /// Builds the trainer. `settings`: further lines of the spec.
     fn build(
         &self,
         architecture: Architecture,
@@ -120,6 +122,7 @@ impl SpeedTest {
             "data: {{ dataset: d, label: y }}\ntask: classification\nmodel: {{ kind: pretrained, name: random, train: all }}\n{settings}\n"
         ))?;
         spec.train.precision = self.precision;
+
         let weights = random_weights(&architecture);
         if let ModelSpec::Pretrained(model) = &mut spec.model {
             model.network = Some(Box::new(Network {
@@ -134,6 +137,7 @@ impl SpeedTest {
                 architecture,
             }));
         }
+
         build_network(&TrainerConfig {
             spec: &spec,
             input: &self.input,
@@ -146,15 +150,19 @@ impl SpeedTest {
     }
 }
 
-/// The head starts as zeros, so all other gradients would be zero. An update with a made-up
-/// gradient gives the head the same weights on all devices.
+/// Gives weights to the head, the network's last layer. The head starts as zeros, so all other
+/// gradients would be zero. An update with a made-up gradient gives the head the same weights on
+/// all devices.
 fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
     let mut sum = vec![0.0; trainer.parameters()];
     let parameters = trainer.info().parameter_ranges();
     for (_, range) in parameters.filter(|(path, _)| *path == "head.weight") {
         let size = (range.len() as f32).sqrt().recip();
-        range.for_each(|at| sum[at] = size * sign(at));
+        for index in range {
+            sum[index] = size * sign(index);
+        }
     }
+
     let gradient = ShardGradient {
         sum,
         weight: 1.0,
@@ -170,16 +178,16 @@ fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
 /// Source: Charikar et al. 2002, "Finding frequent items in data streams" (count sketch).
 fn fold(values: &[f32]) -> Vec<f32> {
     let mut sums = vec![0.0; values.len().min(FOLDED_VALUES)];
-    for (at, value) in values.iter().enumerate() {
-        sums[at % FOLDED_VALUES] += sign(at) * value;
+    for (index, value) in values.iter().enumerate() {
+        sums[index % FOLDED_VALUES] += sign(index) * value;
     }
     sums
 }
 
 /// 1 or -1, from a hash of the position.
-fn sign(at: usize) -> f32 {
+fn sign(index: usize) -> f32 {
     const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
-    let mixed = (at as u64).wrapping_mul(ODD);
+    let mixed = (index as u64).wrapping_mul(ODD);
     match (mixed ^ (mixed >> 32)).wrapping_mul(ODD) >> 63 {
         0 => 1.0,
         _ => -1.0,

@@ -33,15 +33,15 @@ pub(in crate::gpus) struct CheckTraining {
 pub(in crate::gpus) enum TrainingPart {
     /// Without dropout, whose random numbers differ between devices.
     Compared { measures_speed: bool },
-    /// Writes a checkpoint to this file on the way.
+    /// Trains all steps, and writes a checkpoint to this file after half of them.
     Uninterrupted(PathBuf),
-    /// Continues from that checkpoint.
+    /// Continues from the checkpoint in this file.
     Resumed(PathBuf),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::gpus) struct Trained {
-    /// What an evaluation computes for each row, before the first step.
+    /// The predictions for each row before the first step.
     pub predictions: Vec<f32>,
     /// The path and the gradient of each parameter in the first step.
     pub gradients: Vec<(String, Vec<f32>)>,
@@ -71,12 +71,12 @@ impl CheckTraining {
             TrainingPart::Uninterrupted(file) => {
                 train(trainer, &batch, 0..STEPS / 2, STEPS / 2)?;
                 let Saved { weights, optimizer } = trainer.save()?;
-                let bytes = postcard::to_stdvec(&(weights, optimizer)).map_err(failed)?;
-                std::fs::write(file, bytes).map_err(failed)?;
+                let bytes = postcard::to_stdvec(&(weights, optimizer)).map_err(backend_error)?;
+                std::fs::write(file, bytes).map_err(backend_error)?;
             }
             TrainingPart::Resumed(file) => {
-                let bytes = std::fs::read(file).map_err(failed)?;
-                let (weights, optimizer) = postcard::from_bytes(&bytes).map_err(failed)?;
+                let bytes = std::fs::read(file).map_err(backend_error)?;
+                let (weights, optimizer) = postcard::from_bytes(&bytes).map_err(backend_error)?;
                 trainer.load(&Saved { weights, optimizer })?;
             }
         }
@@ -117,16 +117,16 @@ fn results_to_compare(
     Ok(Trained { steps, ..first })
 }
 
-/// The predictions and the gradients, without an update. Also returns the loss.
+/// Computes the predictions, the gradients and the loss, without updating the weights.
 ///
-/// - `keep`: what is kept of the gradient of a parameter.
+/// - `summarize`: turns the gradient of a parameter into the values that are returned.
 ///
 /// # Errors
 /// The trainer fails, or a result is not finite.
 pub(super) fn first_pass(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,
-    keep: fn(&[f32]) -> Vec<f32>,
+    summarize: fn(&[f32]) -> Vec<f32>,
 ) -> Result<(Trained, f64), TrainError> {
     let predictions = trainer.predict(&mut batch.clone())?;
     let mut shard = ShardGradient::default();
@@ -137,14 +137,15 @@ pub(super) fn first_pass(
         None => shard.sum,
     };
 
-    let parameters = trainer.info().parameter_ranges();
-    let gradients: Vec<_> = parameters
-        .map(|(path, range)| (path.to_owned(), keep(&gradient[range])))
+    let gradients: Vec<_> = trainer
+        .info()
+        .parameter_ranges()
+        .map(|(path, range)| (path.to_owned(), summarize(&gradient[range])))
         .collect();
 
-    let kept = gradients.iter().flat_map(|(_, values)| values);
+    let gradient_values = gradients.iter().flat_map(|(_, values)| values);
     // JSON cannot represent NaN or infinity.
-    if !shard.loss.is_finite() || !kept.chain(&predictions).all(|x| x.is_finite()) {
+    if !shard.loss.is_finite() || !gradient_values.chain(&predictions).all(|x| x.is_finite()) {
         let what = "a prediction or a gradient";
         return Err(TrainError::NonFinite { step: 0, what });
     }
@@ -157,7 +158,7 @@ pub(super) fn first_pass(
     Ok((trained, shard.loss / shard.weight))
 }
 
-/// Reads the results of each `log_every`th step.
+/// Trains `steps`. Returns the loss and the norm of the gradient of each `log_every`th step.
 fn train(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,
@@ -166,16 +167,24 @@ fn train(
 ) -> Result<Vec<[f64; 2]>, TrainError> {
     let mut results = Vec::new();
     for step in steps {
-        let report = (step + 1).is_multiple_of(log_every);
-        let report = train_step(trainer, step, [(0, batch.clone())].into_iter(), 1, report)?;
-        results.extend(report.loss.map(|loss| [loss, report.grad_norm]));
+        let is_reported = (step + 1).is_multiple_of(log_every);
+        let report = train_step(
+            trainer,
+            step,
+            [(0, batch.clone())].into_iter(),
+            1,
+            is_reported,
+        )?;
+        if let Some(loss) = report.loss {
+            results.push([loss, report.grad_norm]);
+        }
     }
     Ok(results)
 }
 
-/// Measures samples per second in the first round that takes at least `time`. Each round has twice
-/// the steps of the previous round, and ends when the device has computed them. Two warm-up steps
-/// compile the kernels first.
+/// Measures samples per second. After two warm-up steps, which compile the kernels, it trains in
+/// rounds that double in length. The result is that of the first round that takes at least `time`.
+/// A round ends when the device has computed its steps.
 ///
 /// # Errors
 /// The trainer fails.
@@ -187,9 +196,9 @@ pub(super) fn measure(
     let mut steps = 2;
     train(trainer, batch, 0..steps, steps)?;
     loop {
-        let began = Instant::now();
+        let start = Instant::now();
         train(trainer, batch, 0..steps, steps.min(UNREAD_STEPS_MAX))?;
-        let elapsed = began.elapsed();
+        let elapsed = start.elapsed();
         if elapsed >= time {
             return Ok((steps * batch.rows as u64) as f64 / elapsed.as_secs_f64());
         }
@@ -197,7 +206,7 @@ pub(super) fn measure(
     }
 }
 
-fn failed(error: impl ToString) -> TrainError {
+fn backend_error(error: impl ToString) -> TrainError {
     TrainError::Backend(error.to_string())
 }
 

@@ -1,10 +1,11 @@
 //! Loads NVIDIA's management library once, since some versions leave a file open each time they are
 //! loaded.
 //!
-//! A single permanent session of the library is not enough, for two reasons. First, a GPU cannot be
-//! reset during a session, so sessions are short while a GPU is broken. Second, a loaded library
-//! keeps working after a driver update that prevents new processes from starting. So the library is
-//! reloaded when its file is replaced, and after a failure.
+//! One permanent session (an initialised `Nvml`) is not enough, for two reasons:
+//!
+//! - A GPU cannot be reset during a session. So sessions are short while a GPU is broken.
+//! - After a driver update, new processes may be unable to use the GPUs, while the loaded library
+//!   still works. So the library is reloaded when its file is replaced, and after a failure.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +37,7 @@ pub fn reload() {
     MUST_RELOAD.store(true, Ordering::Release);
 }
 
-/// Notices an update of the driver.
+/// Schedules a reload if an update of the driver has replaced the library's file.
 pub(super) fn reload_if_replaced() {
     let mapped = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let is_replaced = |line: &str| line.contains("/libnvidia-ml.so") && line.ends_with("(deleted)");
@@ -56,6 +57,7 @@ pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
     if library.session.is_some() {
         return Ok(library.session.clone());
     }
+
     match Nvml::init().inspect_err(|_| library.loaded = None) {
         Ok(nvml) => {
             // SAFETY: the library is already loaded, so none of its code runs.
@@ -67,21 +69,22 @@ pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
             | NvmlError::FailedToLoadSymbol(_)
             | NvmlError::NotSupported,
         ) => Ok(None),
-        Err(error) => Err(super::not_started(&error)),
+        Err(error) => Err(super::start_error_text(&error)),
     }
 }
 
-/// Keeps the session in which a GPU was read for further queries, unless any GPU is broken.
-pub(super) fn keep(session: Arc<Nvml>, device: &str, is_broken: bool) {
+/// Records whether a GPU is broken. Caches the session for further queries if no GPU is broken.
+pub(super) fn cache_session(session: Arc<Nvml>, device: &str, is_broken: bool) {
     let mut library = lock();
     if is_broken {
         library.broken.insert(device.to_owned());
     } else {
         library.broken.remove(device);
     }
-    // Without `loaded`, a start has failed since this session began.
-    let may_keep = library.broken.is_empty() && library.loaded.is_some();
-    library.session = may_keep.then_some(session);
+
+    // If `loaded` is `None`, opening another session has failed since this session began.
+    let may_cache = library.broken.is_empty() && library.loaded.is_some();
+    library.session = may_cache.then_some(session);
 }
 
 fn lock() -> MutexGuard<'static, Library> {

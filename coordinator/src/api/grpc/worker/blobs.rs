@@ -5,9 +5,13 @@ use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::{AttemptId, Digest};
 
 /// An event with its sequence number.
-pub(super) type Numbered = (u64, WorkerEvent);
-/// An attempt, and the missing blobs of its checkpoint.
-type MissingCheckpointBlobs = (AttemptId, Vec<Digest>);
+pub(super) type NumberedEvent = (u64, WorkerEvent);
+
+/// A checkpoint whose blobs are not all stored.
+pub(super) struct IncompleteCheckpoint {
+    pub(super) id: AttemptId,
+    pub(super) missing_chunks: Vec<Digest>,
+}
 
 /// The blobs that an event refers to. `None` if the event's manifest is invalid.
 pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
@@ -24,24 +28,27 @@ pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
     })
 }
 
-/// Splits off the checkpoint events whose blobs are missing from all other events. `missing` must
-/// be sorted.
+/// Splits events into those that can be forwarded, and the checkpoints that lack blobs. Other
+/// events that lack blobs lose their manifest, or the missing files. `missing` must be sorted.
 pub(super) fn separate_incomplete(
-    events: Vec<Numbered>,
+    events: Vec<NumberedEvent>,
     missing: &[Digest],
-) -> (Vec<Numbered>, Vec<MissingCheckpointBlobs>) {
+) -> (Vec<NumberedEvent>, Vec<IncompleteCheckpoint>) {
     let is_missing = |digest: &Digest| missing.binary_search(digest).is_ok();
     let mut complete = Vec::new();
     let mut incomplete = Vec::new();
 
     for (sequence, mut event) in events {
         let digests = |blobs: Vec<BlobRef>| blobs.into_iter().map(|blob| blob.digest);
-        let lacking: Option<Vec<Digest>> =
+        let missing_chunks: Option<Vec<Digest>> =
             blobs_of(&event).map(|blobs| digests(blobs).filter(is_missing).collect());
-        match (&mut event, lacking) {
-            (_, Some(lacking)) if lacking.is_empty() => {}
-            (WorkerEvent::Checkpointed { id, .. }, Some(lacking)) => {
-                incomplete.push((*id, lacking));
+        match (&mut event, missing_chunks) {
+            (_, Some(missing_chunks)) if missing_chunks.is_empty() => {}
+            (WorkerEvent::Checkpointed { id, .. }, Some(missing_chunks)) => {
+                incomplete.push(IncompleteCheckpoint {
+                    id: *id,
+                    missing_chunks,
+                });
                 continue;
             }
             (WorkerEvent::Prepared { manifest, .. }, _) => manifest.clear(),

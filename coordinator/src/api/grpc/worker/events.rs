@@ -1,7 +1,7 @@
 //! Forwards a worker's events to the main loop, each after checking that the event's blobs exist.
 //!
-//! The control stream does not wait long for a check, because the store may be unreachable, or a
-//! checkpoint may be huge. The event is postponed instead
+//! A check can be slow, because the object store may be unreachable, or a checkpoint may be huge.
+//! The control stream does not wait long for it. The event is postponed instead
 //! (`crates/domain/src/cluster/attempt/event_order.rs`), and its check continues in the background.
 //! A failed check starts again when the worker resends the event.
 
@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Session;
-use super::blobs::{Numbered, blobs_of, separate_incomplete};
+use super::blobs::{NumberedEvent, blobs_of, separate_incomplete};
 
 /// How long the stream waits for the checks of one message.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(super) struct EventChecks {
 }
 
 impl EventChecks {
-    pub(super) async fn pass_on(&mut self, session: &Session, events: Vec<Numbered>) {
+    pub(super) async fn forward(&mut self, session: &Session, events: Vec<NumberedEvent>) {
         let worker = session.worker;
         let deadline = Instant::now() + WAIT_MAX;
         let mut without_blobs = Vec::new();
@@ -40,12 +40,12 @@ impl EventChecks {
 
             if !without_blobs.is_empty() {
                 let events = std::mem::take(&mut without_blobs);
-                session.pass_on(leader::Input::Events { worker, events });
+                session.forward(leader::Input::Events { worker, events });
             }
 
             let numbered = (sequence, event.clone());
             if !self.check(session, numbered, deadline).await {
-                session.pass_on(leader::Input::EventWaits {
+                session.forward(leader::Input::EventWithUnconfirmedBlobs {
                     worker,
                     sequence,
                     event,
@@ -55,7 +55,7 @@ impl EventChecks {
 
         if !without_blobs.is_empty() {
             let events = without_blobs;
-            session.pass_on(leader::Input::Events { worker, events });
+            session.forward(leader::Input::Events { worker, events });
         }
     }
 
@@ -66,17 +66,17 @@ impl EventChecks {
 
     /// Starts the check of an event, unless a check of this event is already running. Returns
     /// whether the check has forwarded the event by the time this function returns.
-    async fn check(&mut self, session: &Session, event: Numbered, deadline: Instant) -> bool {
-        let sequence = event.0;
-        let earlier = self.postponed.get(&sequence);
-        if earlier.is_some_and(|check| !check.is_finished()) {
+    async fn check(&mut self, session: &Session, event: NumberedEvent, deadline: Instant) -> bool {
+        let (sequence, _) = event;
+        let earlier_check = self.postponed.get(&sequence);
+        if earlier_check.is_some_and(|check| !check.is_finished()) {
             return false;
         }
 
-        // Waiting for every resent event, or for each of many slow checks, would delay the stream,
-        // including its heartbeats.
-        let may_wait = earlier.is_none() && self.postponed.values().all(|c| c.is_finished());
-        let check = tokio::spawn(check_and_pass_on(session.clone(), event));
+        // Wait only for an event's first check, and only if no other check is running. Waiting more
+        // often would delay the stream, including its heartbeats.
+        let may_wait = earlier_check.is_none() && self.postponed.values().all(|c| c.is_finished());
+        let check = tokio::spawn(check_and_forward(session.clone(), event));
         let mut check = AbortOnDropHandle::new(check);
         if may_wait && matches!(timeout_at(deadline, &mut check).await, Ok(Ok(true))) {
             return true;
@@ -90,22 +90,24 @@ impl EventChecks {
     }
 }
 
-/// Checks the blobs of an event, and returns whether the event was forwarded. The event is not
-/// forwarded while the store is unreachable, or if blobs of its checkpoint are missing; the worker
-/// is told to upload the missing blobs again. An event about prepared data with missing blobs is
-/// forwarded without the manifest, so the data will be prepared again. Kept files whose blob is
-/// missing are left out.
-async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
+/// Checks the blobs of an event, and returns whether the event was forwarded. Nothing is forwarded
+/// while the object store is unreachable. If blobs are missing, the kind of event decides:
+///
+/// - A checkpoint is not forwarded, and the worker is told to upload the missing blobs again.
+/// - Prepared data is forwarded without its manifest, so the data will be prepared again.
+/// - A list of kept output files is forwarded without the missing files.
+async fn check_and_forward(session: Session, (sequence, event): NumberedEvent) -> bool {
     let context = &session.context;
     let worker = session.worker;
     let _guard = context.blobs.checks.begin().await;
-    let blobs = blobs_of(&event.1).unwrap_or_default();
+    let blobs = blobs_of(&event).unwrap_or_default();
 
-    // Blobs that are marked for deletion count as missing: the log would refuse a checkpoint with
-    // such blobs, and deleting them needs the store.
-    let digests = blobs.iter().map(|blob| blob.digest);
-    let is_checkpoint = matches!(event.1, WorkerEvent::Checkpointed { .. });
-    let marked_blobs: Vec<_> = digests
+    // A checkpoint's blobs count as missing if they are marked for deletion. The log would refuse
+    // the checkpoint, and the mark may stay for long, because deleting needs the object store.
+    let is_checkpoint = matches!(event, WorkerEvent::Checkpointed { .. });
+    let marked_blobs: Vec<_> = blobs
+        .iter()
+        .map(|blob| blob.digest)
         .filter(|digest| is_checkpoint && context.app.is_marked_for_deletion(*digest))
         .collect();
 
@@ -115,21 +117,21 @@ async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
 
     missing.extend(marked_blobs);
     missing.sort_unstable();
-    let sequence = event.0;
-    let (events, incomplete) = separate_incomplete(vec![event], &missing);
-    for (id, chunks) in incomplete {
+    let (events, incomplete) = separate_incomplete(vec![(sequence, event)], &missing);
+    for checkpoint in incomplete {
+        let chunks = checkpoint.missing_chunks;
         tracing::info!(%worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
-        session.pass_on(leader::Input::BlobsMissing {
+        session.forward(leader::Input::BlobsMissing {
             worker,
             sequence,
-            id,
+            id: checkpoint.id,
             chunks,
         });
     }
 
     let is_complete = !events.is_empty();
     if is_complete {
-        session.pass_on(leader::Input::Events { worker, events });
+        session.forward(leader::Input::Events { worker, events });
     }
 
     is_complete

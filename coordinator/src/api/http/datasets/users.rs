@@ -1,4 +1,5 @@
-//! Decides what still uses versions of a dataset. No I/O.
+//! Decides what still depends on versions of a dataset. Here, the "users" of a dataset are these
+//! dependents, not people. No I/O.
 
 use std::fmt;
 
@@ -45,8 +46,8 @@ pub(super) struct Deletion<'a> {
 }
 
 impl Deletion<'_> {
-    /// All dependents of these versions, except for the dependents that only the descriptions of
-    /// registered models reveal.
+    /// The dependents of these versions. The caller must add the dependents that are only known
+    /// from the descriptions of registered models.
     ///
     /// - `sources`: the sources of datasets, and the feature views, by name.
     pub fn users(
@@ -81,6 +82,8 @@ impl Deletion<'_> {
         users
     }
 
+    /// Whether the next update from `source` needs one of these versions.
+    ///
     /// - `name`, `newest`: the dataset that has this source, and its newest version.
     fn is_used_by_source(&self, name: &str, source: &Value, newest: Option<Digest>) -> bool {
         if name == self.name {
@@ -93,7 +96,7 @@ impl Deletion<'_> {
         }
 
         // The rows that an import has left out are in the datasets NAME.quarantine and
-        // NAME.unreadable. Long names are shortened.
+        // NAME.unreadable. A long NAME is shortened there, so only its start is compared.
         let Some((origin, kind @ ("quarantine" | "unreadable"))) = self.name.rsplit_once('.')
         else {
             return false;
@@ -115,12 +118,13 @@ impl Deletion<'_> {
         (self.is_whole && uses_newest) || self.includes(valid.and_then(parse_version))
     }
 
-    /// Whether a retraining that has yet to register its model has chosen one of these versions.
-    /// The retraining's jobs ask for the rows by dataset name.
+    /// Whether an unfinished retraining has chosen one of these versions, and has not registered
+    /// its model yet. Its jobs ask for the rows by this dataset's name, so a copy elsewhere does
+    /// not help.
     fn is_chosen_by_retraining(&self, deployment: &Deployment) -> bool {
         let last = Retraining::read_all(&deployment.retrainings).pop();
-        let open = last.filter(|last| !last.has_ended() && last.version.is_none());
-        let Some(data) = open.and_then(|open| open.data) else {
+        let unfinished = last.filter(|last| !last.has_ended() && last.version.is_none());
+        let Some(data) = unfinished.and_then(|unfinished| unfinished.data) else {
             return false;
         };
         let chosen = [Some(data.all), data.held_out, data.held_out_of_served];
@@ -130,10 +134,10 @@ impl Deletion<'_> {
     }
 
     /// Whether no dataset has `version` after this deletion.
-    pub fn loses(&self, cluster: &Cluster, version: Digest) -> bool {
-        let mut all = cluster.library().datasets().iter();
+    pub fn removes_last_copy(&self, cluster: &Cluster, version: Digest) -> bool {
+        let mut datasets = cluster.library().datasets().iter();
         self.versions.contains(&version)
-            && !all.any(|(name, versions)| name != self.name && versions.contains(&version))
+            && !datasets.any(|(name, versions)| name != self.name && versions.contains(&version))
     }
 
     fn includes(&self, version: Option<Digest>) -> bool {

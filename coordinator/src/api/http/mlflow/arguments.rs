@@ -36,8 +36,9 @@ impl Arguments {
 
     /// Like [`Arguments::text`], but missing and empty arguments are errors.
     pub fn required_text(&self, name: &str) -> Result<String, Failure> {
-        let text = self.text(name).filter(|text| !text.is_empty());
-        text.ok_or_else(|| Failure::invalid(format!("the argument {name} is missing")))
+        self.text(name)
+            .filter(|text| !text.is_empty())
+            .ok_or_else(|| Failure::invalid(format!("the argument {name} is missing")))
     }
 
     /// `None` if the argument is missing or null.
@@ -76,10 +77,11 @@ impl Arguments {
     /// The values of an argument that is a string or a list of strings.
     pub fn texts(&self, name: &str) -> Vec<String> {
         match self.0.get(name) {
-            Some(Value::Array(items)) => {
-                let texts = items.iter().filter_map(Value::as_str);
-                texts.map(str::to_owned).collect()
-            }
+            Some(Value::Array(items)) => items
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
             Some(Value::String(text)) => vec![text.clone()],
             _ => Vec::new(),
         }
@@ -94,22 +96,15 @@ impl Arguments {
 
     /// A list of parameters or tags.
     pub fn pairs(&self, name: &str) -> Result<Vec<Pair>, Failure> {
-        let pair = |item: &Value| {
-            let key = item["key"].as_str()?.to_owned();
-            let value = match &item["value"] {
-                Value::Null => String::new(),
-                Value::String(text) => text.clone(),
-                other => other.to_string(),
-            };
-            Some(Pair { key, value })
-        };
         let pairs: Option<Vec<Pair>> = self.items(name).iter().map(pair).collect();
         pairs.ok_or_else(|| Failure::invalid(format!("an entry of {name} has no key")))
     }
 
     pub fn metrics(&self) -> Result<Vec<Metric>, Failure> {
-        let items = self.items("metrics").iter();
-        items.map(|item| metric(&|name| item.get(name))).collect()
+        self.items("metrics")
+            .iter()
+            .map(|item| metric(&|name| item.get(name)))
+            .collect()
     }
 
     /// The metric of a `log-metric` call.
@@ -137,6 +132,17 @@ pub(super) fn shorten(pairs: &mut [Pair], characters_max: usize) {
             value.truncate(end);
         }
     }
+}
+
+/// Parses a parameter or a tag. `None` if the item has no key.
+fn pair(item: &Value) -> Option<Pair> {
+    let key = item["key"].as_str()?.to_owned();
+    let value = match &item["value"] {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    Some(Pair { key, value })
 }
 
 fn integer(value: &Value) -> Option<i64> {
@@ -193,7 +199,7 @@ fn from_query(query: &str) -> Map<String, Value> {
         match fields.get_mut(&name) {
             None => _ = fields.insert(name, value),
             Some(Value::Array(items)) => items.push(value),
-            Some(one) => *one = Value::Array(vec![one.take(), value]),
+            Some(first) => *first = Value::Array(vec![first.take(), value]),
         }
     }
     fields

@@ -1,4 +1,4 @@
-//! MLflow's calls for files of runs: upload, download, delete and list.
+//! MLflow's calls for the artifacts of runs: upload, download, delete and list.
 
 use std::sync::atomic::Ordering;
 
@@ -27,7 +27,7 @@ use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::deletion_guard;
-use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
+use crate::api::http::blobs::{READ_BYTES, UploadOutcome, too_large, write_body};
 use crate::blobs::store::Store;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::replicator::BlobStore;
@@ -36,13 +36,10 @@ use crate::tracking::owners::check_file;
 const PATH_BYTES_MAX: usize = 4_096;
 
 pub(super) fn routes() -> Router<Context> {
-    let routes_of_file = get(download).put(upload).delete(delete);
+    let file_routes = get(download).put(upload).delete(delete);
     Router::new()
         .route("/api/2.0/mlflow-artifacts/artifacts", get(list))
-        .route(
-            "/api/2.0/mlflow-artifacts/artifacts/{*path}",
-            routes_of_file,
-        )
+        .route("/api/2.0/mlflow-artifacts/artifacts/{*path}", file_routes)
         .layer(DefaultBodyLimit::disable()) // `write_body` limits the size
 }
 
@@ -86,24 +83,28 @@ async fn upload(
     check_path(&path).map_err(IntoResponse::into_response)?;
     // Checks the submitter's permission early. The database write checks it too, but only after the
     // upload.
-    if let Some(who) = submitter() {
+    if let Some(submitter) = submitter() {
         let file = path.clone();
         let run = calling_run();
-        let checked = context
+        context
             .runs
-            .read(move |db| check_file(db, &who, run.as_deref(), &file));
-        checked
+            .read(move |db| check_file(db, &submitter, run.as_deref(), &file))
             .await
             .map_err(|e| Failure::from(e).into_response())?;
     }
 
-    // A trial that resumes may log the files of its own run again.
+    // A trial must not change the files of a registered model. The files of its own run are exempt,
+    // because a trial that resumes may log them again.
     if calling_run().is_some_and(|run| path.split('/').nth(1) != Some(&run)) {
         let file = path.clone();
-        let found = context.runs.read(move |db| runs::is_model_file(db, &file));
-        if found.await.map_err(|e| Failure::from(e).into_response())? {
-            let what = "changing the files of a registered model";
-            require(Group::Control, what).map_err(|error| error.response(true))?;
+        let is_model_file = context
+            .runs
+            .read(move |db| runs::is_model_file(db, &file))
+            .await
+            .map_err(|e| Failure::from(e).into_response())?;
+        if is_model_file {
+            let action = "changing the files of a registered model";
+            require(Group::Control, action).map_err(|error| error.response(true))?;
         }
     }
 
@@ -118,7 +119,7 @@ async fn upload(
 
     let blob = match stored? {
         Ok(blob) => blob,
-        Err(Upload::TooLarge) => return Err(too_large(context.limits.blob_bytes_max)),
+        Err(UploadOutcome::TooLarge) => return Err(too_large(context.limits.blob_bytes_max)),
         Err(_) => return Err(Failure::invalid("the request body is incomplete").into_response()),
     };
 
@@ -127,14 +128,20 @@ async fn upload(
         content: Some((blob.digest.hex(), blob.bytes)),
         time: context.milliseconds(),
     };
-    let written = context.runs.write(write).await;
-    written.map_err(|e| Failure::from(e).into_response())?;
+    context
+        .runs
+        .write(write)
+        .await
+        .map_err(|e| Failure::from(e).into_response())?;
     Ok(axum::Json(json!({})))
 }
 
 /// Stores a body on a majority of the coordinators. The inner error says why the body is
 /// incomplete.
-async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, Upload>, Failure> {
+async fn store_on_disk(
+    context: &Context,
+    body: Body,
+) -> Result<Result<BlobRef, UploadOutcome>, Failure> {
     let blobs = context.runs.files().clone();
     let bytes_max = context.limits.blob_bytes_max;
     // The digest is only known after the upload. Until then, the digest of a random id names the
@@ -143,10 +150,10 @@ async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, 
     let stored = spawn_blocking(move || {
         let mut writer = blobs.begin(Digest::of(id.as_bytes()), 0)?;
         match write_body(body, &mut writer, bytes_max)? {
-            Upload::Complete => writer.finish_with_computed_digest().map(Ok),
-            end => {
+            UploadOutcome::Complete => writer.finish_with_computed_digest().map(Ok),
+            outcome => {
                 writer.abandon();
-                Ok::<_, StoreError>(Err(end))
+                Ok::<_, StoreError>(Err(outcome))
             }
         }
     });
@@ -181,14 +188,14 @@ async fn list(
     State(context): State<Context>,
     Query(folder): Query<FolderQuery>,
 ) -> Result<axum::Json<serde_json::Value>, Failure> {
-    let found = context
+    let files = context
         .runs
         .read(move |db| runs::files(db, &folder.path))
         .await?;
-    Ok(axum::Json(if found.is_empty() {
+    Ok(axum::Json(if files.is_empty() {
         json!({})
     } else {
-        json!({ "files": found })
+        json!({ "files": files })
     }))
 }
 
@@ -220,8 +227,8 @@ async fn download(
         }
     };
 
-    // The file is always sent as an attachment, so that a browser never shows a logged file as a
-    // part of the web interface.
+    // The file is always sent as an attachment, so that a browser never shows an artifact as a part
+    // of the web interface.
     let file_name: String = name
         .chars()
         .map(|c| match c {

@@ -236,19 +236,7 @@ impl Call<'_> {
                 Ok(Some(page("runs", read.await?)))
             }
             ("POST", "log-inputs") => {
-                let link = |item: &Value| {
-                    let dataset = &item["dataset"];
-                    // A run may use one dataset in several contexts, such as training and
-                    // evaluation.
-                    let mut tags = item["tags"].as_array().into_iter().flatten();
-                    let context = tags
-                        .find(|tag| tag["key"] == "mlflow.data.context")
-                        .map(|tag| format!("@{}", tag["value"]))
-                        .unwrap_or_default();
-                    let name = format!("{}@{}{context}", dataset["name"], dataset["digest"]);
-                    (name, item.to_string())
-                };
-                let datasets = arguments.items("datasets").iter().map(link);
+                let datasets = arguments.items("datasets").iter().map(dataset_link);
                 let models = arguments.items("models").iter().map(model_link);
                 let write = Write::Link {
                     run: arguments.run()?,
@@ -285,20 +273,20 @@ impl Call<'_> {
             .and_then(|limit| usize::try_from(limit).ok());
         let from = self.arguments.text("page_token").unwrap_or_default();
         let id = run.clone();
-        let wanted = key.clone();
+        let metric_key = key.clone();
         let read = self.runs.read(move |db| {
-            let found = runs::history(db, &id, &wanted, limit, &from)?;
-            let trial = if found.entries.is_empty() {
+            let history = runs::history(db, &id, &metric_key, limit, &from)?;
+            let trial = if history.entries.is_empty() {
                 runs::trial_of(db, &id)?
             } else {
                 None
             };
-            Ok((found, trial))
+            Ok((history, trial))
         });
-        let (found, trial) = read.await?;
+        let (history, trial) = read.await?;
 
         let Some(trial) = trial else {
-            return Ok(Some(page("metrics", found)));
+            return Ok(Some(page("metrics", history)));
         };
 
         // If the trial has no such metric, the history is empty.
@@ -324,8 +312,10 @@ impl Call<'_> {
             let root = runs::run_info(db, &run)?.artifact_uri;
             let root_path = root.trim_start_matches("mlflow-artifacts:/");
             let mut files = runs::files(db, &format!("{root_path}/{folder}"))?;
-            for file in files.iter_mut().filter(|_| !folder.is_empty()) {
-                file.path = format!("{}/{}", folder.trim_matches('/'), file.path);
+            if !folder.is_empty() {
+                for file in &mut files {
+                    file.path = format!("{}/{}", folder.trim_matches('/'), file.path);
+                }
             }
             Ok((root, files))
         });
@@ -335,8 +325,8 @@ impl Call<'_> {
 
     async fn create_run(&self) -> CallResult {
         let arguments = &self.arguments;
-        // MLflow does not have the argument `run_id`. With it, runs that are imported from another
-        // server keep their ids.
+        // The argument `run_id` is an extension of bonfire. It lets runs that are imported from
+        // another server keep their ids.
         let id = match arguments.text("run_id") {
             Some(id) => {
                 let run_id = id.clone();
@@ -372,6 +362,21 @@ impl Call<'_> {
     }
 }
 
+fn dataset_link(item: &Value) -> (String, String) {
+    let dataset = &item["dataset"];
+    // A run may use one dataset in several contexts, such as training and
+    // evaluation.
+    let context = item["tags"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|tag| tag["key"] == "mlflow.data.context")
+        .map(|tag| format!("@{}", tag["value"]))
+        .unwrap_or_default();
+    let name = format!("{}@{}{context}", dataset["name"], dataset["digest"]);
+    (name, item.to_string())
+}
+
 /// The name and the JSON of a model that a run uses or has logged.
 fn model_link(item: &Value) -> (String, String) {
     (item["model_id"].to_string(), item.to_string())
@@ -391,6 +396,6 @@ fn parse_experiment_id(id: &str) -> Result<i64, Failure> {
 fn status_name(status: &str) -> String {
     let names = ["RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILLED"];
     let number = status.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
-    let name = number.and_then(|at| names.get(at));
+    let name = number.and_then(|index| names.get(index));
     name.map_or_else(|| status.to_owned(), |name| (*name).to_owned())
 }

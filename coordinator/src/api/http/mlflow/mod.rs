@@ -27,7 +27,7 @@ use arguments::{Arguments, MetricsBatch};
 use calls::Call;
 
 const API: &str = "/api/2.0/mlflow/";
-/// Maximum size of a body. The description of a dataset may have 16 MB.
+/// Maximum size of a body. MLflow allows 16 MB for the description of a dataset alone.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
 pub(super) fn routes() -> Router<Context> {
@@ -101,8 +101,8 @@ async fn handle(
     if !matches!(&result, Err(failure) if failure.status == StatusCode::NOT_FOUND) {
         return result;
     }
-    // The run may be a trial that was created after the last update. If the update fails, the run
-    // is still missing.
+    // Each trial is mirrored as a run, and the missing run may be a trial that is not mirrored yet.
+    // So update the mirror and try again. If the update fails, the response is 404 again.
     let _ = context.trial_runs.update(Duration::ZERO).await;
     answer(&context, &method, &uri, &body).await
 }

@@ -26,7 +26,8 @@ fn dataset(item: &Value) -> Option<DatasetFilter> {
     })
 }
 
-/// An order of logged models, written like one of runs, and its dataset.
+/// Converts an `order_by` entry for logged models to the text that a search for runs uses. Also
+/// returns the dataset that the entry names.
 fn order(item: &Value) -> Option<(String, Option<DatasetFilter>)> {
     let field = item["field_name"].as_str()?;
     let field = match field.split_once('.') {
@@ -148,10 +149,10 @@ impl Call<'_> {
             ("GET" | "POST", "search") => {
                 let search = self.search("view_type")?;
                 let read = self.runs.read(move |db| runs::models(db, &search));
-                let found = read.await?;
+                let models = read.await?;
                 respond(ModelsPage {
-                    registered_models: found.entries,
-                    next_page_token: found.next,
+                    registered_models: models.entries,
+                    next_page_token: models.next,
                 })
             }
             ("POST", "rename") => {
@@ -212,10 +213,10 @@ impl Call<'_> {
                 let stages = arguments.texts("stages");
                 let read = self.runs.read(move |db| runs::model(db, &name));
                 let mut versions = read.await?.latest_versions;
-                versions.retain(|found| {
-                    let is_wanted =
-                        |stage: &String| stage.eq_ignore_ascii_case(&found.current_stage);
-                    stages.is_empty() || stages.iter().any(is_wanted)
+                versions.retain(|version| {
+                    let matches_stage =
+                        |stage: &String| stage.eq_ignore_ascii_case(&version.current_stage);
+                    stages.is_empty() || stages.iter().any(matches_stage)
                 });
                 Ok(Some(json!({ "model_versions": versions })))
             }
@@ -240,7 +241,7 @@ impl Call<'_> {
     pub async fn versions(&self, method: &str, call: &str) -> CallResult {
         let arguments = &self.arguments;
         let time = self.now;
-        let named = || {
+        let name_and_version = || {
             Ok::<_, Failure>((
                 arguments.required_text("name")?,
                 arguments.required_integer("version")?,
@@ -266,27 +267,27 @@ impl Call<'_> {
                 }
             }
             ("GET", "get") => {
-                let (name, version) = named()?;
+                let (name, version) = name_and_version()?;
                 self.version(name, version).await
             }
             ("GET" | "POST", "search") => {
                 let search = self.search("view_type")?;
                 let read = self.runs.read(move |db| runs::versions(db, &search));
-                let found = read.await?;
+                let versions = read.await?;
                 respond(VersionsPage {
-                    model_versions: found.entries,
-                    next_page_token: found.next,
+                    model_versions: versions.entries,
+                    next_page_token: versions.next,
                 })
             }
             ("GET", "get-download-uri") => {
-                let (name, version) = named()?;
+                let (name, version) = name_and_version()?;
                 let read = self
                     .runs
                     .read(move |db| Version::open(db, &name, version)?.location(db));
                 Ok(Some(json!({ "artifact_uri": read.await? })))
             }
             ("PATCH", "update") => {
-                let (name, version) = named()?;
+                let (name, version) = name_and_version()?;
                 let write = ModelWrite::DescribeVersion {
                     name: name.clone(),
                     version,
@@ -297,7 +298,7 @@ impl Call<'_> {
                 self.version(name, version).await
             }
             ("POST", "transition-stage") => {
-                let (name, version) = named()?;
+                let (name, version) = name_and_version()?;
                 let write = ModelWrite::StageVersion {
                     name: name.clone(),
                     version,
@@ -309,7 +310,7 @@ impl Call<'_> {
                 self.version(name, version).await
             }
             ("DELETE", "delete") => {
-                let (name, version) = named()?;
+                let (name, version) = name_and_version()?;
                 let write = ModelWrite::DeleteVersion {
                     name,
                     version,

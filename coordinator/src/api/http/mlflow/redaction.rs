@@ -1,4 +1,5 @@
-//! Prevents a submitter from reading the `env` in the files of another user's registered model.
+//! Hides the environment variables (`env`) in the files of another user's registered model from a
+//! caller with the role `submitter`.
 
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::Digest;
@@ -15,7 +16,7 @@ use crate::tracking::owners::check_file;
 /// The files that `bonfire model register` writes: the model's description, and the archive of the
 /// program's files.
 const DESCRIPTION: &str = "model.json";
-const FILES: &str = "files.tar.zst";
+const PROGRAM_ARCHIVE: &str = "files.tar.zst";
 
 /// The response that the caller gets in place of a file. `None` if the caller may read the original
 /// file.
@@ -24,19 +25,25 @@ pub(super) async fn replacement(
     path: &str,
 ) -> Result<Option<Response>, Failure> {
     let (folder, name) = path.rsplit_once('/').unwrap_or_default();
-    let may_have_env = folder.starts_with("registered/") && [DESCRIPTION, FILES].contains(&name);
-    let Some(who) = submitter().filter(|_| may_have_env) else {
+    let may_have_env =
+        folder.starts_with("registered/") && [DESCRIPTION, PROGRAM_ARCHIVE].contains(&name);
+    if !may_have_env {
+        return Ok(None);
+    }
+    let Some(submitter) = submitter() else {
         return Ok(None);
     };
 
-    let described = format!("{folder}/{DESCRIPTION}");
+    let description_path = format!("{folder}/{DESCRIPTION}");
     let read = context.runs.read(move |db| {
-        let is_own = check_file(db, &who, None, &described).is_ok();
-        Ok((is_own, runs::file(db, &described)?.0))
+        let is_own = check_file(db, &submitter, None, &description_path).is_ok();
+        let (digest, _) = runs::file(db, &description_path)?;
+        Ok((is_own, digest))
     });
-    let (false, digest) = read.await? else {
+    let (is_own, digest) = read.await?;
+    if is_own {
         return Ok(None);
-    };
+    }
 
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
     let json = context

@@ -1,5 +1,5 @@
-//! Files of runs in a store. MLflow's client does not use signed URLs here, so the files pass
-//! through the coordinator.
+//! Artifacts of runs in the object store. MLflow's client does not use signed URLs here, so the
+//! files pass through the coordinator.
 
 use axum::body::Body;
 use bonfire_domain::Digest;
@@ -7,7 +7,7 @@ use bonfire_domain::dataset::BlobRef;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use crate::api::context::Context;
-use crate::api::http::blobs::{Upload, next_chunk};
+use crate::api::http::blobs::{UploadOutcome, next_chunk};
 use crate::api::http::stored_blobs;
 use crate::blobs::store::{Area, Store};
 use crate::config::store::StoreFault;
@@ -17,31 +17,32 @@ pub(super) async fn upload(
     context: &Context,
     store: &Store,
     mut body: Body,
-) -> Result<Result<BlobRef, Upload>, StoreFault> {
+) -> Result<Result<BlobRef, UploadOutcome>, StoreFault> {
     // The object names contain the digest, so the file is buffered on disk until the digest is
     // known.
     let file = tempfile::tempfile_in(&context.data).map_err(StoreFault::unavailable)?;
     let mut file = tokio::fs::File::from_std(file);
-    let mut hash = blake3::Hasher::new();
+    let mut hasher = blake3::Hasher::new();
 
     loop {
         let chunk = match next_chunk(&mut body).await {
             Ok(chunk) => chunk,
-            Err(Upload::Complete) => break,
-            Err(end) => return Ok(Err(end)),
+            Err(UploadOutcome::Complete) => break,
+            Err(outcome) => return Ok(Err(outcome)),
         };
-        if hash.update(&chunk).count() > context.limits.blob_bytes_max {
-            return Ok(Err(Upload::TooLarge));
+        if hasher.update(&chunk).count() > context.limits.blob_bytes_max {
+            return Ok(Err(UploadOutcome::TooLarge));
         }
-        let written = file.write_all(&chunk).await;
-        written.map_err(StoreFault::unavailable)?;
+        file.write_all(&chunk)
+            .await
+            .map_err(StoreFault::unavailable)?;
     }
 
     file.flush().await.map_err(StoreFault::unavailable)?;
     file.rewind().await.map_err(StoreFault::unavailable)?;
     let blob = BlobRef {
-        digest: Digest(*hash.finalize().as_bytes()),
-        bytes: hash.count(),
+        digest: Digest(*hasher.finalize().as_bytes()),
+        bytes: hasher.count(),
     };
     store.put_file(Area::Files, blob, file).await?;
     Ok(Ok(blob))

@@ -10,10 +10,10 @@ use similar::TextDiff;
 
 /// Maximum unpacked size of an archive. Clients pack less than this.
 const UNPACKED_BYTES_MAX: u64 = 768 << 20;
-/// Maximum size of the text that is compared line by line: for one file, and for all changed files
-/// of one archive.
-const TEXT_BYTES_MAX: u64 = 1 << 20;
-const TEXTS_BYTES_MAX: u64 = 8 << 20;
+/// Maximum size of one file that is compared line by line.
+const FILE_TEXT_BYTES_MAX: u64 = 1 << 20;
+/// Maximum size of all files of one archive that are compared line by line.
+const TOTAL_TEXT_BYTES_MAX: u64 = 8 << 20;
 /// Time limit for finding minimal diffs. After the limit, patches are still correct, but may be
 /// longer than necessary.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
@@ -44,35 +44,43 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
     let new = read(new, &changed)?;
     let deadline = Instant::now() + SEARCH_TIME_MAX;
 
-    let compare = |name: &String| {
-        let sides = [old.get(name), new.get(name)];
-        let change = match sides {
-            [None, _] => "added",
-            [_, None] => "removed",
-            [Some(old), Some(new)] if old.digest == new.digest => "mode changed",
-            _ => "changed",
-        };
-        let [old, new] = sides.map(|side| side.map_or(Some(""), |entry| entry.text.as_deref()));
-        let patch = old.zip(new).map(|(old, new)| {
-            TextDiff::configure()
-                .deadline(deadline)
-                .diff_lines(old, new)
-                .unified_diff()
-                .to_string()
-        });
-        FileDiff {
-            name: name.clone(),
-            change: change.to_owned(),
-            patch,
-        }
-    };
-    Ok(changed.into_iter().map(compare).collect())
+    Ok(changed
+        .into_iter()
+        .map(|name| diff_file(name, [old.get(name), new.get(name)], deadline))
+        .collect())
 }
 
-/// Reads the entries of an archive. Keeps the text only of the files in `wanted`.
-fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, ArchivedFile>> {
+/// Compares the old and the new version of a file.
+fn diff_file(name: &str, sides: [Option<&ArchivedFile>; 2], deadline: Instant) -> FileDiff {
+    let change = match sides {
+        [None, _] => "added",
+        [_, None] => "removed",
+        [Some(old), Some(new)] if old.digest == new.digest => "mode changed",
+        _ => "changed",
+    };
+
+    let [old, new] = sides.map(|side| side.map_or(Some(""), |entry| entry.text.as_deref()));
+    let patch = old.zip(new).map(|(old, new)| {
+        TextDiff::configure()
+            .deadline(deadline)
+            .diff_lines(old, new)
+            .unified_diff()
+            .to_string()
+    });
+    FileDiff {
+        name: name.to_owned(),
+        change: change.to_owned(),
+        patch,
+    }
+}
+
+/// Reads the entries of an archive. Keeps the text only of the files in `text_names`.
+fn read(
+    archive: &[u8],
+    text_names: &BTreeSet<&String>,
+) -> io::Result<BTreeMap<String, ArchivedFile>> {
     let mut entries = BTreeMap::new();
-    let mut room = TEXTS_BYTES_MAX;
+    let mut text_budget = TOTAL_TEXT_BYTES_MAX;
     if archive.is_empty() {
         return Ok(entries);
     }
@@ -90,14 +98,16 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
         let mut hasher = blake3::Hasher::new();
         let mut text = None;
 
-        if wanted.contains(&name) && bytes <= TEXT_BYTES_MAX.min(room) {
+        if text_names.contains(&name) && bytes <= FILE_TEXT_BYTES_MAX.min(text_budget) {
             let mut content = Vec::new();
             file.read_to_end(&mut content)?;
             hasher.update(&content);
             text = String::from_utf8(content)
                 .ok()
                 .filter(|text| !text.contains('\0'));
-            room -= text.as_ref().map_or(0, |_| bytes);
+            if text.is_some() {
+                text_budget -= bytes;
+            }
         }
 
         let digest = hasher.update_reader(file)?.finalize();

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tar::EntryType;
 use tokio::runtime::Handle;
 
-use crate::api::http::blobs::{Upload, next_chunk};
+use crate::api::http::blobs::{UploadOutcome, next_chunk};
 
 /// Maximum size of all files together.
 const CONTENTS_BYTES_MAX: u64 = 512 << 20;
@@ -28,10 +28,10 @@ const PATH_BYTES_MAX: usize = 1_024;
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the zeros after the last entry.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
-/// The modification time of all packed files, and the zstd level. Both match the CLI's values, so
-/// that the CLI and the coordinator pack equal files into the same blob.
-const MODIFIED: u64 = 946_684_800;
-const COMPRESSION: i32 = 3;
+/// The modification time of all packed files. This and `ZSTD_LEVEL` match the CLI's values, so that
+/// the CLI and the coordinator pack equal files into the same blob.
+const PACKED_MTIME: u64 = 946_684_800;
+const ZSTD_LEVEL: i32 = 3;
 
 /// The files of an archive.
 pub(super) struct Archive {
@@ -72,14 +72,17 @@ impl Archive {
             files: BTreeMap::new(),
             packed: tempfile::tempfile_in(folder)?,
         };
-        let allowed = Cell::new(HEADERS_BYTES_MAX);
+        let read_budget = Cell::new(HEADERS_BYTES_MAX);
         let inner = decompress(BodyReader::new(body))?;
-        let mut tar = tar::Archive::new(Limited(inner, &allowed));
-        let mut total: u64 = 0;
+        let mut tar = tar::Archive::new(LimitedReader {
+            inner,
+            remaining: &read_budget,
+        });
+        let mut total_bytes: u64 = 0;
 
         for (count, entry) in tar.entries()?.enumerate() {
             let mut entry = entry.map_err(|error| match (count, error.kind()) {
-                // The error message of the `tar` crate would quote the raw bytes.
+                // Replace the error of the `tar` crate, whose message would quote the raw bytes.
                 (0, ErrorKind::Other) => invalid("it is no tar archive"),
                 _ => error,
             })?;
@@ -96,19 +99,20 @@ impl Archive {
             }
 
             // A hard link counts with the size of its target.
-            let original = archive.original_of(&entry)?;
-            total = total.saturating_add(original.map_or(size, |file| file.bytes.max(size)));
-            if total > CONTENTS_BYTES_MAX {
+            let link_target = archive.hard_link_target(&entry)?;
+            total_bytes =
+                total_bytes.saturating_add(link_target.map_or(size, |file| file.bytes.max(size)));
+            if total_bytes > CONTENTS_BYTES_MAX {
                 return Err(too_large(&format!("{} MiB", CONTENTS_BYTES_MAX >> 20)));
             }
 
-            allowed.set(size);
+            read_budget.set(size);
             let offset = archive.contents.stream_position()?;
             if io::copy(&mut entry, &mut archive.contents)? < size {
                 return Err(invalid("it ends within a file"));
             }
 
-            allowed.set(HEADERS_BYTES_MAX);
+            read_budget.set(HEADERS_BYTES_MAX);
             let content = match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                     SubmittedEntry::File(Content {
@@ -118,7 +122,7 @@ impl Archive {
                     })
                 }
                 EntryType::Link | EntryType::Symlink => {
-                    original.map_or(SubmittedEntry::Link, SubmittedEntry::File)
+                    link_target.map_or(SubmittedEntry::Link, SubmittedEntry::File)
                 }
                 EntryType::Directory => SubmittedEntry::Folder,
                 // These entries have no content. The CLI skips pipes and devices, too.
@@ -128,12 +132,14 @@ impl Archive {
                 // For example, the continuation of a file from another volume.
                 _ => return Err(unsupported(&entry.path()?, "is not an ordinary file")),
             };
-            archive.files.insert(inner_path(&entry.path()?)?, content);
+            archive
+                .files
+                .insert(normalize_path(&entry.path()?)?, content);
         }
 
-        // Reading to the end verifies the checksum of the compression. An archive that was
-        // truncated between two files lacks the trailing zeros.
-        allowed.set(PADDING_BYTES_MAX);
+        // Read to the end, which verifies the checksum of the compression. A complete archive ends
+        // with zeros. If nothing is left to read, the archive was cut off between two files.
+        read_budget.set(PADDING_BYTES_MAX);
         match io::copy(&mut tar.into_inner(), &mut io::sink())? {
             0 => Err(invalid("it is empty, or its end is missing")),
             _ => Ok(archive),
@@ -141,12 +147,16 @@ impl Archive {
     }
 
     /// The target file of an entry, if the entry is a hard link.
-    fn original_of(&self, entry: &tar::Entry<'_, impl Read>) -> io::Result<Option<Content>> {
-        let is_hard = entry.header().entry_type() == EntryType::Link;
-        let Some(target) = entry.link_name()?.filter(|_| is_hard) else {
+    fn hard_link_target(&self, entry: &tar::Entry<'_, impl Read>) -> io::Result<Option<Content>> {
+        let is_hard_link = entry.header().entry_type() == EntryType::Link;
+        let Some(target) = entry.link_name()? else {
             return Ok(None);
         };
-        match self.files.get(&inner_path(&target)?) {
+        if !is_hard_link {
+            return Ok(None);
+        }
+
+        match self.files.get(&normalize_path(&target)?) {
             Some(SubmittedEntry::File(content)) => Ok(Some(*content)),
             _ => Ok(None),
         }
@@ -158,10 +168,12 @@ impl Archive {
     /// # Errors
     /// There is no such file.
     pub(super) fn take_spec(&mut self, path: &str) -> io::Result<Vec<u8>> {
-        let path = inner_path(Path::new(path))?;
+        let path = normalize_path(Path::new(path))?;
         let Some(SubmittedEntry::File(content)) = self.files.get(&path).copied() else {
-            let mut paths = self.files.keys();
-            let other = paths.find(|other| **other != path && other.ends_with(&path));
+            let other = self
+                .files
+                .keys()
+                .find(|other| **other != path && other.ends_with(&path));
             let hint = other.map_or_else(String::new, |other| format!("; did you mean {other:?}?"));
             return Err(invalid(&format!("it has no file {path:?}{hint}")));
         };
@@ -171,16 +183,15 @@ impl Archive {
         self.contents.read_exact_at(&mut text, content.offset)?;
 
         let folder = path.parent().unwrap_or(Path::new(""));
-        let inside = |(path, content): (PathBuf, _)| {
-            Some((path.strip_prefix(folder).ok()?.to_owned(), content))
-        };
-        let all = std::mem::take(&mut self.files);
-        self.files = all.into_iter().filter_map(inside).collect();
+        self.files = std::mem::take(&mut self.files)
+            .into_iter()
+            .filter_map(|(path, entry)| Some((path.strip_prefix(folder).ok()?.to_owned(), entry)))
+            .collect();
         Ok(text)
     }
 
     /// Whether an entry starts like the `format` file of a bonfire data directory.
-    pub(super) fn is_format_of_data(&self, entry: SubmittedEntry) -> bool {
+    pub(super) fn is_data_directory_marker(&self, entry: SubmittedEntry) -> bool {
         const START: &[u8] = b"bonfire-data ";
         let mut start = [0; START.len()];
         let SubmittedEntry::File(content) = entry else {
@@ -201,7 +212,7 @@ impl Archive {
             return Ok(None);
         }
 
-        let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), COMPRESSION)?;
+        let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), ZSTD_LEVEL)?;
         let mut tar = tar::Builder::new(encoder);
         for (path, content) in &self.files {
             let SubmittedEntry::File(content) = content else {
@@ -209,7 +220,7 @@ impl Archive {
             };
             let mut header = tar::Header::new_gnu();
             header.set_size(content.bytes);
-            header.set_mtime(MODIFIED);
+            header.set_mtime(PACKED_MTIME);
             header.set_mode(if content.is_executable { 0o755 } else { 0o644 });
             self.contents.seek(SeekFrom::Start(content.offset))?;
             tar.append_data(&mut header, path, (&self.contents).take(content.bytes))?;
@@ -225,24 +236,26 @@ impl Archive {
 
 /// Removes the `.` components of a path. Fails if the path is too long, is absolute or contains
 /// `..`.
-pub(super) fn inner_path(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn normalize_path(path: &Path) -> io::Result<PathBuf> {
     if path.as_os_str().len() > PATH_BYTES_MAX {
         let text = format!("a path has more than {PATH_BYTES_MAX} bytes");
         return Err(invalid(&text));
     }
 
-    let parts = path.components().filter(|part| *part != Component::CurDir);
-    let checked = parts.map(|part| match part {
-        Component::Normal(name) => Ok(name),
-        _ => Err(invalid(&format!("{path:?} is absolute, or has .. in it"))),
-    });
-    checked.collect()
+    path.components()
+        .filter(|part| *part != Component::CurDir)
+        .map(|part| match part {
+            Component::Normal(name) => Ok(name),
+            _ => Err(invalid(&format!("{path:?} is absolute, or has .. in it"))),
+        })
+        .collect()
 }
 
 /// Whether an entry is a sparse file in the pax format. The `tar` crate does not support such a
 /// file: the crate would return the map of holes as the content, under another name.
 fn is_sparse_in_pax(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<bool> {
-    // The extensions of a global header are its content, which is read later.
+    // Skip a global header: asking for its extensions would consume its content, which the caller
+    // still has to read.
     if entry.header().entry_type() == EntryType::XGlobalHeader {
         return Ok(false);
     }
@@ -260,11 +273,11 @@ fn unsupported(path: &Path, what: &str) -> io::Error {
 fn decompress(mut body: BodyReader) -> io::Result<Box<dyn Read>> {
     let mut start = Vec::new();
     body.by_ref().take(4).read_to_end(&mut start)?;
-    let all = Cursor::new(start.clone()).chain(body);
+    let stream = Cursor::new(start.clone()).chain(body);
     Ok(match start[..] {
-        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(all)),
-        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(all)?),
-        _ => Box::new(all),
+        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(stream)),
+        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(stream)?),
+        _ => Box::new(stream),
     })
 }
 
@@ -301,7 +314,7 @@ impl Read for BodyReader {
         while self.chunk.is_empty() {
             self.chunk = match Handle::current().block_on(next_chunk(&mut self.body)) {
                 Ok(chunk) => chunk,
-                Err(Upload::Complete) => return Ok(0),
+                Err(UploadOutcome::Complete) => return Ok(0),
                 Err(_) => return Err(invalid("the request body is incomplete")),
             };
             self.received += self.chunk.len() as u64;
@@ -315,15 +328,18 @@ impl Read for BodyReader {
     }
 }
 
-/// Fails if more bytes are read than the cell allows.
-struct Limited<'a>(Box<dyn Read>, &'a Cell<u64>);
+/// A reader that fails if more than `remaining` bytes are read.
+struct LimitedReader<'a> {
+    inner: Box<dyn Read>,
+    remaining: &'a Cell<u64>,
+}
 
-impl Read for Limited<'_> {
+impl Read for LimitedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(buffer)?;
-        let left = self.1.get().checked_sub(count as u64);
+        let count = self.inner.read(buffer)?;
+        let remaining = self.remaining.get().checked_sub(count as u64);
         let too_long = || invalid("a header, or what follows the last file, is too long");
-        self.1.set(left.ok_or_else(too_long)?);
+        self.remaining.set(remaining.ok_or_else(too_long)?);
         Ok(count)
     }
 }

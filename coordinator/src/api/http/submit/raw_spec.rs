@@ -7,11 +7,13 @@ use bonfire_domain::spec::{Problem, Spec, nearest};
 
 /// Returns a problem for each setting that only the CLI can handle, because the setting requires
 /// reading rows, downloading files or access to the user's shell.
-pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
+pub(super) fn client_only_problems(spec: &Spec) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut refuse = |path: &str, is_set: bool, why: &str| {
-        let message = format!("{why}: submit this spec with bonfire sweep submit");
-        problems.extend(is_set.then(|| Problem::at_path(path, message)));
+        if is_set {
+            let message = format!("{why}: submit this spec with bonfire sweep submit");
+            problems.push(Problem::at_path(path, message));
+        }
     };
 
     let network = "the coordinator downloads no pretrained networks";
@@ -50,7 +52,7 @@ pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
 ///
 /// # Errors
 /// The datasets or versions that the fleet does not have.
-pub(super) fn name_versions(
+pub(super) fn pin_versions(
     spec: &mut Spec,
     library: &Library,
 ) -> Result<Option<Digest>, Vec<Problem>> {
@@ -58,7 +60,7 @@ pub(super) fn name_versions(
         return Ok(None);
     }
     let Some(data) = &mut spec.data else {
-        return name_file_versions(spec, library).map(|()| None);
+        return pin_file_versions(spec, library).map(|()| None);
     };
 
     let mut training = None;
@@ -85,7 +87,7 @@ pub(super) fn name_versions(
 }
 
 /// Pins each dataset name in `data.files` to a version.
-fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
+fn pin_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
     let mut versions = Vec::new();
     let mut problems = Vec::new();
     for source in spec.file_sources() {
@@ -110,15 +112,15 @@ fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Prob
 
 /// Finds the dataset version for `NAME` or `NAME@VERSION`. The name must be complete, but a prefix
 /// of the version is enough.
-fn find(library: &Library, written: &str) -> Result<(String, Digest), String> {
-    let (name, prefix) = match written.split_once('@') {
+fn find(library: &Library, reference: &str) -> Result<(String, Digest), String> {
+    let (name, prefix) = match reference.split_once('@') {
         Some((name, prefix)) => (name, Some(prefix)),
-        None => (written, None),
+        None => (reference, None),
     };
     let Some(versions) = library.datasets().get(name) else {
         let names = library.datasets().keys().map(String::as_str);
         return Err(match nearest(name, names) {
-            Some(near) => format!("the fleet has no dataset with this name; did you mean {near}?"),
+            Some(suggestion) => format!("the fleet has no dataset with this name; did you mean {suggestion}?"),
             None => "the fleet has no dataset with this name, and the coordinator reads no files: add them with bonfire dataset add, and write the dataset's name here".to_owned(),
         });
     };

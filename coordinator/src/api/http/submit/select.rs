@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::admission::Notices;
-use bonfire_domain::admission::leftover_checkpoints::LeftOver;
+use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::admission::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
 
-use super::archive::{Archive, SubmittedEntry, inner_path};
+use super::archive::{Archive, SubmittedEntry, normalize_path};
 
 /// Names of files and folders that are never stored.
 const PRIVATE: [&str; 3] = [".git", "__pycache__", ".env"];
 /// Maximum number of paths that a note names.
-const NAMED_MAX: usize = 5;
+const LISTED_PATHS_MAX: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Selection {
@@ -23,21 +23,23 @@ pub(super) struct Selection {
 }
 
 /// Removes from an archive the private files, the files that the program's `files` does not list,
-/// and checkpoints of earlier runs.
+/// and checkpoints that are left over from running the program earlier.
 pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     let mut selection = Selection::default();
     let private = find_private(archive);
-    archive.files.retain(|path, _| !is_in(&private, path));
-    selection.notices.notes.extend(private_note(&private));
+    archive.files.retain(|path, _| !is_under(&private, path));
+    if let Some(note) = private_note(&private) {
+        selection.notices.notes.push(note);
+    }
 
     let mut listed = BTreeSet::new();
     for (i, entry) in program.files.iter().enumerate() {
-        let message = match inner_path(Path::new(entry)) {
+        let message = match normalize_path(Path::new(entry)) {
             Err(_) => "must be in the folder of the spec: move the spec up in the archive",
-            Ok(path) if is_in(&private, &path) => {
+            Ok(path) if is_under(&private, &path) => {
                 "is never stored; list environment variables in secrets:, and install packages with setup:"
             }
-            Ok(path) if !has(archive, &path) => {
+            Ok(path) if !contains_path(archive, &path) => {
                 "the archive has no such file or folder beside the spec"
             }
             Ok(path) => {
@@ -50,26 +52,37 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
             .push(Problem::at_path(format!("files[{i}]"), message));
     }
 
-    // Empty folders are not stored, and a program cannot miss anything in them.
+    // Drop the entries of folders. Only empty folders are lost that way, and these hold no files.
     archive
         .files
         .retain(|_, entry| !matches!(entry, SubmittedEntry::Folder));
 
-    // Finds the paths that the command names, and that the archive has before the selection but not
-    // after.
-    let named = program.command.iter().flat_map(|argument| words(argument));
-    let mut left_out: BTreeSet<_> = named.filter_map(relative_path).collect();
-    left_out.retain(|path| has(archive, path));
-    archive.files.retain(|path, _| is_in(&listed, path));
-    left_out.retain(|path| !has(archive, path));
+    // Keep only the listed files. `unlisted` gets the paths that this removes although the command
+    // names them.
+    let mut unlisted: BTreeSet<_> = program
+        .command
+        .iter()
+        .flat_map(|argument| words(argument))
+        .filter_map(relative_path)
+        .collect();
+    unlisted.retain(|path| contains_path(archive, path));
+    archive.files.retain(|path, _| is_under(&listed, path));
+    unlisted.retain(|path| !contains_path(archive, path));
 
-    let mut left_over = LeftOver::new(program, listed.into_iter().collect());
-    archive.files.retain(|path, _| left_over.keeps(path));
-    selection.notices.warnings.extend(left_over.warnings());
+    let mut old_checkpoints = LeftoverFilter::new(program, listed.into_iter().collect());
+    archive.files.retain(|path, _| old_checkpoints.keeps(path));
+    selection
+        .notices
+        .warnings
+        .extend(old_checkpoints.warnings());
 
-    // `setup` may create the script.
-    let script = script_of(&program.command).filter(|_| program.setup.is_none());
-    for path in left_out {
+    // An unlisted script is an error, unless there is a `setup`, which may create the script.
+    let script = if program.setup.is_none() {
+        script_of(&program.command)
+    } else {
+        None
+    };
+    for path in unlisted {
         let text = format!(
             "{} is in the archive, but is not stored, because files does not list it",
             path.display()
@@ -95,47 +108,55 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
 
 /// Whether an archive has a path, or something below that path. In sort order, the contents of a
 /// folder come right after the folder itself.
-fn has(archive: &Archive, path: &Path) -> bool {
+fn contains_path(archive: &Archive, path: &Path) -> bool {
     let next = archive.files.range(path.to_owned()..).next();
     next.is_some_and(|(next, _)| next.starts_with(path))
 }
 
 /// Whether `path` is in `paths`, or below one of `paths`.
-fn is_in(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
+fn is_under(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
     path.ancestors().any(|part| paths.contains(part))
 }
 
 /// Finds the paths that must not be stored: repositories, caches, secrets, virtual environments,
-/// and data directories with their tokens. All readers of the fleet can download the files of a
-/// program.
+/// and data directories with their tokens. They are private because everybody who may read the
+/// fleet can download the files of a program.
 fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
     let mut private = BTreeSet::new();
     for (path, entry) in &archive.files {
         for part in path.ancestors() {
             let name = part.file_name().and_then(|name| name.to_str());
-            let found = match name.unwrap_or_default() {
+            let private_path = match name.unwrap_or_default() {
                 name if PRIVATE.contains(&name) => Some(part),
                 "pyvenv.cfg" | "conda-meta" => part.parent(),
-                "format" if part == path && archive.is_format_of_data(*entry) => part.parent(),
+                "format" if part == path && archive.is_data_directory_marker(*entry) => {
+                    part.parent()
+                }
                 _ => None,
             };
-            let found = found.filter(|found| !found.as_os_str().is_empty());
-            private.extend(found.map(Path::to_owned));
+            if let Some(private_path) = private_path
+                && !private_path.as_os_str().is_empty()
+            {
+                private.insert(private_path.to_owned());
+            }
         }
     }
     private
 }
 
 fn private_note(private: &BTreeSet<PathBuf>) -> Option<String> {
-    let is_outermost =
-        |path: &&PathBuf| !path.parent().is_some_and(|parent| is_in(private, parent));
+    let is_outermost = |path: &&PathBuf| {
+        !path
+            .parent()
+            .is_some_and(|parent| is_under(private, parent))
+    };
     let mut names: Vec<_> = private
         .iter()
         .filter(is_outermost)
         .map(|path| path.display().to_string())
         .collect();
-    if names.len() > NAMED_MAX {
-        let more = names.split_off(NAMED_MAX).len();
+    if names.len() > LISTED_PATHS_MAX {
+        let more = names.split_off(LISTED_PATHS_MAX).len();
         names.push(format!("and {more} more"));
     }
     (!names.is_empty()).then(|| format!("these files are not stored: {}", names.join(", ")))

@@ -1,4 +1,4 @@
-//! Conditional writes, and the ways in which stores differ in supporting them.
+//! Conditional writes, and the ways in which object stores differ in supporting them.
 
 use std::sync::atomic::Ordering;
 
@@ -11,10 +11,9 @@ use crate::config::store::StoreFault;
 
 /// The outcome of a conditional write.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Written {
-    Yes,
-    /// The condition does not hold.
-    No,
+enum WriteOutcome {
+    Written,
+    ConditionFailed,
     /// The store has refused the request because it does not support conditional writes.
     Unsupported,
 }
@@ -29,29 +28,30 @@ impl Client {
         version: Option<UpdateVersion>,
     ) -> Result<bool, StoreFault> {
         let path = self.path(name)?;
-        let written = match version {
+        let outcome = match version {
             None => self.put_if(&path, &content, PutMode::Create).await?,
             Some(UpdateVersion {
                 e_tag: None,
                 version: None,
-            }) => Written::Unsupported,
+            }) => WriteOutcome::Unsupported,
             Some(version) => self.put_if_unchanged(&path, &content, version).await?,
         };
-        match written {
-            Written::Unsupported => self.put(name, content).await.map(|()| true),
-            written => Ok(written == Written::Yes),
+        match outcome {
+            WriteOutcome::Written => Ok(true),
+            WriteOutcome::ConditionFailed => Ok(false),
+            WriteOutcome::Unsupported => self.put(name, content).await.map(|()| true),
         }
     }
 
-    /// Warns if the store lets a write replace the probe although its condition is false.
+    /// Writes the test object [`PROBE`] under a false condition, and warns if the write succeeds.
     pub(super) async fn check_conditions(&self, content: Bytes) {
-        // The condition is not "if the object does not exist", because another coordinator may have
-        // deleted the probe a moment ago.
-        let wrong = UpdateVersion {
+        // The test uses a wrong version. "If the object does not exist" might be true, because
+        // another coordinator may have deleted the probe a moment ago.
+        let wrong_version = UpdateVersion {
             e_tag: Some(format!("\"{}\"", "0".repeat(32))),
             version: Some("1".to_owned()),
         };
-        if let Ok(true) = self.replace(PROBE, content, Some(wrong)).await {
+        if let Ok(true) = self.replace(PROBE, content, Some(wrong_version)).await {
             tracing::warn!(
                 "the store {} ignores conditional writes (If-Match), so two data directories that start at the same moment may both use it, and delete each other's files: never start a copy of this one",
                 self.address
@@ -66,27 +66,30 @@ impl Client {
         path: &Path,
         content: &Bytes,
         version: UpdateVersion,
-    ) -> Result<Written, StoreFault> {
-        let mut bare = version.clone();
-        bare.e_tag = bare.e_tag.map(|tag| tag.trim_matches('"').to_owned());
-        let has_quotes = bare != version;
-        let needs_bare = self.needs_bare_tags.load(Ordering::Relaxed);
-        let (first, second) = if needs_bare {
-            (bare, version)
+    ) -> Result<WriteOutcome, StoreFault> {
+        let mut unquoted = version.clone();
+        unquoted.e_tag = unquoted.e_tag.map(|tag| tag.trim_matches('"').to_owned());
+        let has_quotes = unquoted != version;
+        let needs_unquoted = self.needs_unquoted_etags.load(Ordering::Relaxed);
+        let (first, second) = if needs_unquoted {
+            (unquoted, version)
         } else {
-            (version, bare)
+            (version, unquoted)
         };
-        let written = self.put_if(path, content, PutMode::Update(first)).await?;
-        if written != Written::No || !has_quotes {
-            return Ok(written);
+
+        let outcome = self.put_if(path, content, PutMode::Update(first)).await?;
+        if outcome != WriteOutcome::ConditionFailed || !has_quotes {
+            return Ok(outcome);
         }
+
         // The first answer has shown that the store supports conditions. If the store refuses the
         // other form of the tag, the first answer stands.
-        if self.put_if(path, content, PutMode::Update(second)).await? != Written::Yes {
-            return Ok(Written::No);
+        if self.put_if(path, content, PutMode::Update(second)).await? != WriteOutcome::Written {
+            return Ok(WriteOutcome::ConditionFailed);
         }
-        self.needs_bare_tags.store(!needs_bare, Ordering::Relaxed);
-        Ok(Written::Yes)
+        self.needs_unquoted_etags
+            .store(!needs_unquoted, Ordering::Relaxed);
+        Ok(WriteOutcome::Written)
     }
 
     async fn put_if(
@@ -94,16 +97,18 @@ impl Client {
         path: &Path,
         content: &Bytes,
         mode: PutMode,
-    ) -> Result<Written, StoreFault> {
+    ) -> Result<WriteOutcome, StoreFault> {
         let put = async {
             let store = &self.bucket.store;
             match store
                 .put_opts(path, content.clone().into(), mode.into())
                 .await
             {
-                Ok(_) => Ok(Written::Yes),
-                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(Written::No),
-                Err(error) if lacks_conditions(&error) => Ok(Written::Unsupported),
+                Ok(_) => Ok(WriteOutcome::Written),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
+                    Ok(WriteOutcome::ConditionFailed)
+                }
+                Err(error) if is_unsupported_condition(&error) => Ok(WriteOutcome::Unsupported),
                 Err(error) => Err(error),
             }
         };
@@ -111,7 +116,7 @@ impl Client {
     }
 }
 
-fn lacks_conditions(error: &Error) -> bool {
+fn is_unsupported_condition(error: &Error) -> bool {
     let text = error.to_string();
     let is_refused = ["400 Bad Request", "501 Not Implemented"]
         .iter()

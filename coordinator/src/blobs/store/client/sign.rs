@@ -1,11 +1,11 @@
-//! Signs the URLs with which clients access the store directly. Without a signed URL, a client's
-//! blobs pass through the coordinator.
+//! Signs the URLs with which clients access the object store directly. Without a signed URL, a
+//! client's blobs pass through the coordinator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bonfire_proto::backoff::Pauses;
+use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
 use bonfire_web::Url;
 use bonfire_web::bucket::CLOCK_DIFFERENCE_MAX;
@@ -14,35 +14,42 @@ use http::{HeaderName, HeaderValue, Method};
 use object_store::Error;
 use object_store::signer::SignedUrlOptions;
 
-use super::{Client, PROBE, TIMEOUT, kind_of};
+use super::{Client, PROBE, TIMEOUT, fault_kind};
 use crate::config::store::{FaultKind, StoreFault};
 
-/// How long a signed URL is valid. Ten minutes remain if the store's clock is ahead.
-const SIGNED_FOR: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
+/// How long a signed URL is valid. Even if the store's clock is ahead, the URL lasts ten minutes.
+const URL_LIFETIME: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
 /// Time between a failure to sign and the next attempt.
 const SIGN_PAUSE: Duration = Duration::from_secs(60);
 const PROBE_ATTEMPTS: u32 = 3;
-const PROBE_PAUSES: Pauses = Pauses::new(Duration::from_millis(200), Duration::from_secs(1));
+const PROBE_PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(1));
 
 #[derive(Default)]
 pub(super) struct Signing {
     /// The store refused signed URLs at startup.
     is_refused: AtomicBool,
-    /// When signing last failed. Some credentials need a remote service for signing.
-    failed: Mutex<Option<Instant>>,
-    is_logged: AtomicBool,
+    /// When signing last failed. Signing can fail because some credentials need a remote service.
+    last_failure: Mutex<Option<Instant>>,
+    is_failure_logged: AtomicBool,
 }
 
 impl Signing {
-    fn is_off(&self) -> bool {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+    fn is_disabled(&self) -> bool {
+        let last_failure = self
+            .last_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         self.is_refused.load(Ordering::Relaxed)
-            || failed.is_some_and(|at| at.elapsed() < SIGN_PAUSE)
+            || last_failure.is_some_and(|time| time.elapsed() < SIGN_PAUSE)
     }
 
     fn note_failure(&self, problem: &str) {
-        *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-        if !self.is_logged.swap(true, Ordering::Relaxed) {
+        *self
+            .last_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        if !self.is_failure_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 problem,
                 "there are no signed addresses of the store: blobs pass through the coordinator"
@@ -52,8 +59,8 @@ impl Signing {
 }
 
 impl Client {
-    /// Writes and reads the probe as clients will. If the store refuses these requests, no more
-    /// URLs are signed.
+    /// Writes and reads the test object [`PROBE`] as clients will. If the object store refuses
+    /// these requests, no more URLs are signed.
     pub(super) async fn check_signed(&self, content: Bytes) {
         let signed = SignedClient::default();
         let checksum = checksum(&content);
@@ -66,16 +73,17 @@ impl Client {
             let (Ok(Some(write)), Ok(Some(read))) = (write, self.sign_get(PROBE).await) else {
                 return;
             };
-            let used = async {
+            let round_trip = async {
                 signed.put(&write, content.clone(), &checksum, 0).await?;
                 signed.get(&read, None).await
             };
-            match used.await {
+            match round_trip.await {
                 Ok(_) => return,
                 Err(error) => problem = error.text,
             }
         }
-        if kind_of(&problem) == FaultKind::Denied {
+
+        if fault_kind(&problem) == FaultKind::Denied {
             self.signing.is_refused.store(true, Ordering::Relaxed);
             self.signing.note_failure(&format!(
                 "{problem}; check that the bucket's policy allows signed addresses, and that this machine's clock is right"
@@ -108,7 +116,7 @@ impl Client {
     ) -> Result<Option<Url>, StoreFault> {
         let path = self.path(name)?;
         let signer = match &self.bucket.signer {
-            _ if self.signing.is_off() => return Ok(None),
+            _ if self.signing.is_disabled() => return Ok(None),
             Ok(signer) => signer,
             Err(reason) => {
                 self.signing.note_failure(reason);
@@ -116,12 +124,12 @@ impl Client {
             }
         };
         let signed = async {
-            let signed = signer.signed_url_opts(method.clone(), &path, SIGNED_FOR, &options);
+            let signed = signer.signed_url_opts(method.clone(), &path, URL_LIFETIME, &options);
             match signed.await {
                 Err(Error::NotSupported { .. }) => {
-                    signer.signed_url(method, &path, SIGNED_FOR).await
+                    signer.signed_url(method, &path, URL_LIFETIME).await
                 }
-                other => other,
+                result => result,
             }
         };
         let signed = self.call("sign addresses of", TIMEOUT, signed).await;

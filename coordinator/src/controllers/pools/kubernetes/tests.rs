@@ -6,18 +6,18 @@ use crate::config::pools::kinds::check_template;
 
 #[track_caller]
 fn check(pod_status: Value, expected: JobState) {
-    let metadata = json!({ "name": "bonfire-a-1", "labels": { JOB: "a-1" } });
+    let metadata = json!({ "name": "bonfire-a-1", "labels": { JOB_NAME_LABEL: "a-1" } });
     let message = "Error creating: pods \"bonfire-a-1-x\" is forbidden: exceeded quota: gpus";
     let mut objects = vec![
         json!({ "kind": "Job", "metadata": metadata, "spec": { "template": { "spec": { "containers": [{ "name": "worker" }] } } } }),
         json!({ "kind": "Event", "involvedObject": { "name": "bonfire-a-1" }, "message": message }),
     ];
-    let metadata = json!({ "name": "bonfire-a-1-x", "labels": { JOB: "a-1" } });
+    let metadata = json!({ "name": "bonfire-a-1-x", "labels": { JOB_NAME_LABEL: "a-1" } });
     objects.extend(
         (!pod_status.is_null())
             .then(|| json!({ "kind": "Pod", "metadata": metadata, "status": pod_status })),
     );
-    assert_eq!(read_list(&objects), [("a-1".to_owned(), expected)].into());
+    assert_eq!(job_states(&objects), [("a-1".to_owned(), expected)].into());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn only_the_secret_has_the_token() {
     let pod = &items[1]["spec"]["template"];
     assert_eq!(
         pod["metadata"]["labels"],
-        json!({ POOL: "a-b", JOB: "a-b-1" })
+        json!({ POOL_LABEL: "a-b", JOB_NAME_LABEL: "a-b-1" })
     );
     assert_eq!(
         pod["spec"]["containers"][0]["command"][1],
@@ -157,13 +157,13 @@ fn evictions_for_what_a_pod_uses_have_their_reason() {
     check(ended("Succeeded", "OOMKilled", 0), JobState::Ended);
 
     let with_event = |status: Value| {
-        let metadata = |name: &str| json!({ "name": name, "labels": { JOB: "a-1" } });
+        let metadata = |name: &str| json!({ "name": name, "labels": { JOB_NAME_LABEL: "a-1" } });
         let objects = [
             json!({ "kind": "Job", "metadata": metadata("bonfire-a-1") }),
             json!({ "kind": "Pod", "metadata": metadata("bonfire-a-1-x"), "status": status }),
             json!({ "kind": "Event", "involvedObject": { "name": "bonfire-a-1-x" }, "message": "Why." }),
         ];
-        read_list(&objects).remove("a-1").unwrap()
+        job_states(&objects).remove("a-1").unwrap()
     };
     assert_eq!(with_event(json!({ "phase": "Running" })), JobState::Running);
     assert_eq!(

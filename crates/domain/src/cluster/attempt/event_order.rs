@@ -1,8 +1,8 @@
 //! The order in which the events of a worker are applied.
 //!
 //! Events are applied by sequence number, without gaps. The exception is an event whose blobs
-//! cannot be confirmed now, for example because the store is unreachable. Such an event is
-//! postponed: later events proceed, and the postponed event is applied when the worker sends it
+//! cannot be confirmed to exist, for example because the object store is unreachable. Such an event
+//! is postponed: later events proceed, and the postponed event is applied when the worker sends it
 //! again. The checkpoints, files and end of one attempt keep their order, so an attempt never ends
 //! before its checkpoint is recorded.
 
@@ -26,18 +26,18 @@ pub(crate) enum EventTiming {
     Past,
     Now,
     /// The event must wait for a postponed event of the same attempt.
-    Behind,
+    BehindPostponed,
     /// The event must wait for earlier events that have not arrived.
     AfterGap,
 }
 
 impl WorkerState {
-    pub(crate) fn turn_of(&self, sequence: u64, event: &WorkerEvent) -> EventTiming {
+    pub(crate) fn timing_of(&self, sequence: u64, event: &WorkerEvent) -> EventTiming {
         let mut earlier = self.postponed.range(..sequence);
         if self.has_applied(sequence) {
             EventTiming::Past
         } else if keeps_order(event) && earlier.any(|(_, attempt)| *attempt == event.attempt()) {
-            EventTiming::Behind
+            EventTiming::BehindPostponed
         } else if sequence > self.next_event {
             EventTiming::AfterGap
         } else {
@@ -74,12 +74,14 @@ impl Cluster {
 
     /// The postponed events of each worker, as a section of a snapshot.
     pub(in crate::cluster) fn postponed(&self) -> Vec<(WorkerId, &Postponed)> {
-        let workers = self.workers().filter(|state| !state.postponed.is_empty());
-        workers.map(|w| (w.id(), &w.postponed)).collect()
+        self.workers()
+            .filter(|worker| !worker.postponed.is_empty())
+            .map(|worker| (worker.id(), &worker.postponed))
+            .collect()
     }
 
-    pub(in crate::cluster) fn set_postponed(&mut self, all: Vec<(WorkerId, Postponed)>) {
-        for (worker, postponed) in all {
+    pub(in crate::cluster) fn set_postponed(&mut self, by_worker: Vec<(WorkerId, Postponed)>) {
+        for (worker, postponed) in by_worker {
             if let Some(state) = self.fleet.workers.get_mut(&worker) {
                 state.postponed = postponed;
             }

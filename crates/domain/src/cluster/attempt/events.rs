@@ -27,10 +27,10 @@ impl Cluster {
         let acknowledgement = order(Order::Acknowledge { sequence });
         // A lost worker must join again before its events count. An event after a gap in the
         // sequence is ignored, and the worker sends that event again.
-        match self.worker(worker).map(|w| w.turn_of(sequence, &event)) {
+        match self.worker(worker).map(|w| w.timing_of(sequence, &event)) {
             Some(EventTiming::Past) => return vec![acknowledgement],
             Some(EventTiming::Now) => {}
-            Some(EventTiming::Behind) => {
+            Some(EventTiming::BehindPostponed) => {
                 self.postpone(worker, sequence, event.attempt());
                 return vec![];
             }
@@ -73,18 +73,14 @@ impl Cluster {
                 metrics,
                 steps,
             } => {
-                let mut effects: Vec<_> = self
-                    .discard_evaluations(id, &steps, step)
-                    .into_iter()
-                    .collect();
+                let mut effects = Vec::from_iter(self.discard_evaluations(id, &steps, step));
                 let observation = observation(step, epoch, value);
                 effects.extend(self.add_evaluation(id, observation, &metrics, at));
                 effects
             }
-            WorkerEvent::Withdrawn { id, step, .. } => self
-                .discard_evaluations(id, &(step..=step), step)
-                .into_iter()
-                .collect::<Vec<_>>(),
+            WorkerEvent::Withdrawn { id, step, .. } => {
+                Vec::from_iter(self.discard_evaluations(id, &(step..=step), step))
+            }
             WorkerEvent::KeptLarge {
                 id,
                 files,
@@ -122,7 +118,7 @@ impl Cluster {
                 vec![]
             }
             WorkerEvent::CountsEpochs { id, from_zero } => {
-                self.set_first_epoch(id, from_zero);
+                self.record_first_epoch(id, from_zero);
                 vec![]
             }
             WorkerEvent::Prepared { key, manifest } => {
@@ -139,8 +135,8 @@ impl Cluster {
         effects
     }
 
-    /// Removes the evaluations that the evaluation at `step` replaces. The sampler must then be
-    /// rebuilt. The scheduler keeps what it has seen.
+    /// Removes the evaluation at `step`, and the evaluations within `steps`. The returned effect
+    /// makes the leader rebuild the sampler. The scheduler keeps what it has seen.
     fn discard_evaluations(
         &mut self,
         id: AttemptId,
@@ -151,7 +147,9 @@ impl Cluster {
         let index = self.applied;
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
         // In a mean over instances every result counts, so no result is discarded.
-        if sweep.spec.is_mean_over_instances() || !sweep.discard(id.trial.number, steps, step) {
+        if sweep.spec.is_mean_over_instances()
+            || !sweep.remove_evaluations(id.trial.number, steps, step)
+        {
             return None;
         }
 
@@ -170,11 +168,11 @@ impl Cluster {
             return vec![];
         };
 
-        let averages = sweep.spec.is_mean_over_instances();
+        let is_mean = sweep.spec.is_mean_over_instances();
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
-        if !trial.is_current(attempt) || trial.repeats_step(observation.step) {
+        if !trial.is_current(attempt) || trial.has_observed_step(observation.step) {
             return vec![];
         }
 
@@ -183,9 +181,10 @@ impl Cluster {
             return vec![];
         }
 
-        // If values are results on instances, the sampler learns the mean at the end of the trial.
-        let best_candidate = best_candidate.filter(|_| !averages);
-        let verdict = if sweep.promoted_early.contains(&id.number) {
+        // If the values are results on instances (folds or seeds), only their mean counts. The
+        // sampler learns the mean at the end of the trial.
+        let best_candidate = if is_mean { None } else { best_candidate };
+        let verdict = if sweep.speculative_trials.contains(&id.number) {
             Verdict::Continue
         } else {
             sweep.scheduler.observe(&event)
@@ -198,7 +197,7 @@ impl Cluster {
             sweep.update_best(id.number, value);
         }
 
-        if !averages && !sweep.learns_final_values() {
+        if !is_mean && !sweep.learns_final_values() {
             effects.push(Effect::SamplerEvent {
                 sweep: id.sweep,
                 event,
@@ -250,15 +249,16 @@ impl Cluster {
             return Ok(());
         }
 
-        let replaces_newest = trial.skips_newest();
+        // An attempt that skipped an unloadable newest checkpoint replaces it (see `fallback.rs`).
+        let replaces_newest = trial.skips_newest_checkpoint();
         let remaining = trial.checkpoints.len() - usize::from(replaces_newest);
-        let is_same = |known: &Checkpoint| known.step == checkpoint.step;
-        if let Some(at) = trial.checkpoints[..remaining].iter().position(is_same) {
+        let is_same_step = |stored: &Checkpoint| stored.step == checkpoint.step;
+        if let Some(index) = trial.checkpoints[..remaining].iter().position(is_same_step) {
             // A program may save a checkpoint before it reports the value. The worker then
             // publishes the checkpoint again.
             if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
-                let known = &mut trial.checkpoints[at];
-                known.value = known.value.or(checkpoint.value);
+                let stored = &mut trial.checkpoints[index];
+                stored.value = stored.value.or(checkpoint.value);
             }
             return Ok(());
         }
@@ -287,14 +287,16 @@ impl Cluster {
             return;
         };
 
-        let keep = sweep.spec.checkpoint;
+        let policy = sweep.spec.checkpoint;
         let goal = sweep.spec.objective.goal;
         let fork_step = sweep.fork_step(id.number);
         // Other checkpoints may have a better value but violate `search.require`.
-        let best_step = sweep
-            .best_checkpoint(id.number)
-            .filter(|_| keep.keep_best > 0);
-        let is_watched = sweep
+        let best_step = if policy.keep_best > 0 {
+            sweep.best_checkpoint(id.number)
+        } else {
+            None
+        };
+        let script_writes_checkpoints = sweep
             .spec
             .program
             .iter()
@@ -309,9 +311,9 @@ impl Cluster {
             pinned.extend(trial.checkpoints.last().map(|c| c.step));
         }
 
-        // The files that a script writes itself are not verified, so `fallback.rs` may need the
-        // second newest checkpoint.
-        if is_watched && trial.state == crate::cluster::TrialState::Running {
+        // Checkpoint files that a script writes itself are not verified, and may not load. So keep
+        // the second newest checkpoint, to which `fallback.rs` can return.
+        if script_writes_checkpoints && trial.state == crate::cluster::TrialState::Running {
             pinned.extend(trial.checkpoints.iter().rev().nth(1).map(|c| c.step));
         }
 
@@ -322,8 +324,8 @@ impl Cluster {
             .collect();
         let steps = decide_retention(
             &checkpoints,
-            keep.keep_last,
-            keep.keep_best,
+            policy.keep_last,
+            policy.keep_best,
             &pinned,
             |a, b| goal.order(a, b),
         );
@@ -348,8 +350,9 @@ impl Cluster {
             let Ok(sweep) = self.sweep_mut(id) else {
                 continue;
             };
-            let trials = sweep.trials().into_iter();
-            let affected: Vec<u32> = trials
+            let affected: Vec<u32> = sweep
+                .trials()
+                .into_iter()
                 .filter(|t| t.checkpoints.iter().any(is_lost))
                 .map(|t| t.number)
                 .collect();
@@ -365,8 +368,11 @@ impl Cluster {
 
     /// Releases the blobs of removed checkpoints.
     pub(in crate::cluster) fn release_checkpoints(&mut self, removed: &[Checkpoint]) {
-        let blobs = removed.iter().flat_map(|c| c.blobs());
-        let digests: Vec<Digest> = blobs.map(|b| b.digest).collect();
+        let digests: Vec<Digest> = removed
+            .iter()
+            .flat_map(|checkpoint| checkpoint.blobs())
+            .map(|blob| blob.digest)
+            .collect();
         self.library.blobs.release(&digests);
     }
 

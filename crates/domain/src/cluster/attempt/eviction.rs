@@ -1,5 +1,5 @@
-//! Records why a cluster has ended the job of an attempt, and fails a trial that is evicted
-//! repeatedly without making progress.
+//! Records evictions: a cluster, such as Slurm or Kubernetes, has ended the job in which an
+//! attempt's worker ran. A trial fails if it is evicted repeatedly without making progress.
 
 use crate::cluster::{AttemptRecord, Cluster, Trial, TrialState};
 use crate::id::{AttemptId, WallMs};
@@ -25,15 +25,18 @@ impl Cluster {
         at: WallMs,
     ) -> Option<Vec<Effect>> {
         let attempt = id.attempt.without_member();
-        let is_open = |trial: &Trial| !trial.state.is_terminal() && !trial.is_current(attempt);
-        if !is_open(self.sweep(id.trial.sweep)?.live_trial(id.trial.number)?) {
+        let awaits_restart =
+            |trial: &Trial| !trial.state.is_terminal() && !trial.is_current(attempt);
+        if !awaits_restart(self.sweep(id.trial.sweep)?.live_trial(id.trial.number)?) {
             return None;
         }
 
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
         let trial = sweep.live_mut(id.trial.number).ok()?;
-        let mut records = trial.history.iter_mut();
-        let record = records.find(|record| record.attempt.without_member() == attempt)?;
+        let record = trial
+            .history
+            .iter_mut()
+            .find(|record| record.attempt.without_member() == attempt)?;
         let (_, end) = record.ended.as_mut()?;
 
         // An attempt that ended in any other way keeps its own reason.
@@ -68,17 +71,17 @@ impl Cluster {
 
 impl Trial {
     /// Whether one more eviction could fail the trial.
-    pub(crate) fn has_no_eviction_left(&self) -> bool {
+    pub(crate) fn may_fail_at_next_eviction(&self) -> bool {
         self.evictions_without_progress() + 1 >= OVER_LIMIT_MAX
     }
 
     fn evictions_without_progress(&self) -> usize {
         let step = self.last_checkpoint().map_or(0, |c| c.step);
-        let counts = |record: &&AttemptRecord| {
+        let is_eviction = |record: &&AttemptRecord| {
             let end = record.ended.as_ref().map(|(_, end)| end);
             record.from_step == step
                 && matches!(end, Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
         };
-        self.history.iter().filter(counts).count()
+        self.history.iter().filter(is_eviction).count()
     }
 }

@@ -1,6 +1,8 @@
 //! Attempts that run on several workers: their members, and what happens when a member ends.
 //!
-//! No list of members is stored: each slot that has the attempt stands for one member.
+//! No list of members is stored: each slot that has the attempt stands for one member. The member
+//! with the lowest number reports the results. An attempt is *elastic* if members can join and
+//! leave while it trains.
 
 use crate::cluster::sweep::{Sweep, SweepState};
 use crate::cluster::trial::{StopRequest, Trial};
@@ -37,7 +39,7 @@ impl Fleet {
         workers.dedup();
         match workers.len() {
             0 | 1 => name.to_owned(),
-            several => format!("{name} and {} more", several - 1),
+            count => format!("{name} and {} more", count - 1),
         }
     }
 }
@@ -48,8 +50,8 @@ impl Cluster {
         sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1)
     }
 
-    /// Whether the member that reports results has finished an elastic attempt, whose members can
-    /// change. Without this check, a member that joined too late would train again, alone, from the
+    /// Whether an elastic attempt is already finished, so that its remaining members have no work.
+    /// Without this check, a member that joined too late would train again, alone, from the
     /// checkpoint that it started with.
     pub(crate) fn has_only_idle_members(&self, id: AttemptId) -> bool {
         let record = self.current(id).and_then(|trial| trial.history.last());
@@ -65,7 +67,7 @@ impl Cluster {
         let workers = self.fleet.worker_names(slots);
         let place = self.adjacent_place(id.trial, slot);
         self.check_free(id.trial, &place, &[])?;
-        self.check_open(&place)?;
+        self.check_not_cordoned(&place)?;
 
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let workers_max = sweep.spec.resources.workers;
@@ -92,9 +94,14 @@ impl Cluster {
         Ok(vec![self.fleet.occupy(&place, id.of_member(number))])
     }
 
-    /// Whether an attempt can continue with `others` members after one member has ended with `end`.
-    /// A built-in model can continue if enough members are left.
-    pub(crate) fn can_continue_with(&self, others: usize, id: TrialId, end: &AttemptEnd) -> bool {
+    /// Whether an attempt can continue with `remaining` members after one member has ended with
+    /// `end`. Only a built-in model can, and only if enough members are left.
+    pub(crate) fn can_continue_with(
+        &self,
+        remaining: usize,
+        id: TrialId,
+        end: &AttemptEnd,
+    ) -> bool {
         let Some(sweep) = self.sweeps.all.get(&id.sweep) else {
             return false;
         };
@@ -102,14 +109,14 @@ impl Cluster {
         let should_run = sweep
             .live_trial(id.number)
             .is_some_and(|t| t.stop_request.is_none());
-        // A failure that is not retried with backoff would hit all members.
+        // A failure that is retried with backoff may be local. Any other would hit all members.
         let concerns_one_member = match end {
             AttemptEnd::Reached => false,
             AttemptEnd::Failed { failure, .. } => failure.fault().retry == Retry::Backoff,
             _ => true,
         };
         let members_min = usize::from(sweep.spec.resources.min_workers());
-        is_built_in && should_run && concerns_one_member && others >= members_min
+        is_built_in && should_run && concerns_one_member && remaining >= members_min
     }
 
     /// Records that an attempt counts as yielded, however its first member ends. The first member
@@ -169,7 +176,7 @@ impl Cluster {
         let workers = self
             .fleet
             .worker_names(members.iter().map(|(_, slot)| *slot));
-        let has_others = !members.is_empty();
+        let has_other_members = !members.is_empty();
         let continues = self.can_continue_with(members.len(), id.trial, &end);
 
         let Ok(sweep) = self.sweep_mut(id.trial.sweep) else {
@@ -210,19 +217,21 @@ impl Cluster {
 
         // See `fail_member`. The last member ends the attempt with the recorded failure, below.
         let is_failing = trial.is_failing();
-        if is_failing && has_others {
+        if is_failing && has_other_members {
             return vec![stop(false)];
         }
 
         let has_failed = matches!(end, AttemptEnd::Failed { .. } | AttemptEnd::Lost(_));
         if has_failed && !is_failing {
             let mut effects = self.end_attempt(worker, id, end, at);
-            effects.extend(has_others.then(|| stop(false)));
+            if has_other_members {
+                effects.push(stop(false));
+            }
             return effects;
         }
 
         let record = trial.history.last_mut();
-        if !has_others {
+        if !has_other_members {
             // The end of the first member, if it is recorded, decides how the attempt ended.
             let first_end = record.and_then(|record| record.ended.take());
             let end = match first_end {
@@ -243,8 +252,8 @@ impl Cluster {
 
         if is_elastic && end == AttemptEnd::Reached {
             // The member with the lowest number reports the results.
-            let has_reported = members.iter().all(|(other, _)| *other > id);
-            if has_reported && (id.attempt.member() == 0 || is_saved_at_target(trial)) {
+            let is_reporter = members.iter().all(|(other, _)| *other > id);
+            if is_reporter && (id.attempt.member() == 0 || is_saved_at_target(trial)) {
                 trial.record_end(at, end);
                 return vec![stop(false)];
             }
@@ -266,8 +275,11 @@ impl Cluster {
             trial.stop_request = Some(StopRequest::Yield);
         }
 
-        let stops = (pauses || leaves).then(|| stop(leaves));
-        stops.into_iter().collect()
+        if pauses || leaves {
+            vec![stop(leaves)]
+        } else {
+            vec![]
+        }
     }
 
     /// Replaces each stop order for an attempt on several workers with one stop order per member.

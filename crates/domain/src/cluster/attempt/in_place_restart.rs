@@ -1,9 +1,10 @@
 //! A trial that runs in place, in the user's own folder, restarts only when a restart is safe (I24,
 //! decision 0047).
 //!
-//! Attempt numbers fence events, but not the files in a user's folder. So an interrupted trial is
-//! paused while its old copy may still run, and also if a restart would begin from scratch and
-//! overwrite the trial's weights. Only the owner can override the pause.
+//! Attempt numbers let the coordinator ignore the events of an old attempt, but cannot stop that
+//! attempt from writing to the user's folder. So an interrupted trial is paused while its old copy
+//! may still run on a lost worker (the attempt is *stranded*). It is also paused if a restart would
+//! begin from scratch and overwrite the trial's weights. Only the owner can override the pause.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,7 @@ impl Cluster {
         }
 
         for id in members {
-            let attempt = self.strand(id.without_member(), worker);
+            let attempt = self.stranded_attempt(id.without_member(), worker);
             if let Some(interruption) = self.interrupt_in_place(id) {
                 interruption.attempt = attempt;
                 interruption.stranded_on.insert(worker, name.clone());
@@ -58,17 +59,12 @@ impl Cluster {
         id: AttemptId,
     ) -> Option<&mut Interruption> {
         self.current(id)?;
-        let sweep = self
-            .sweep_mut(id.trial.sweep)
-            .ok()
-            .filter(|sweep| sweep.restarts_in_place())?;
-        Some(
-            sweep
-                .named
-                .interruptions
-                .entry(id.trial.number)
-                .or_default(),
-        )
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        if !sweep.restarts_in_place() {
+            return None;
+        }
+        let interruptions = &mut sweep.named.interruptions;
+        Some(interruptions.entry(id.trial.number).or_default())
     }
 
     /// See [`Command::ConfirmEnd`](crate::messages::command::Command::ConfirmEnd).
@@ -78,8 +74,10 @@ impl Cluster {
         worker: WorkerId,
         at: WallMs,
     ) -> Option<Vec<Effect>> {
-        self.trial(id.trial)
-            .filter(|trial| trial.attempt == id.attempt)?;
+        if self.trial(id.trial)?.attempt != id.attempt {
+            return None;
+        }
+
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
         let interruption = sweep.named.interruptions.get_mut(&id.trial.number)?;
         interruption.stranded_on.remove(&worker)?;
@@ -104,19 +102,15 @@ impl Cluster {
                 && let Ok(sweep) = self.sweep_mut(sweep)
             {
                 sweep.set_state(number, TrialState::Paused);
-                sweep
-                    .named
-                    .interruptions
-                    .entry(number)
-                    .or_default()
-                    .is_paused = true;
+                let interruption = sweep.named.interruptions.entry(number).or_default();
+                interruption.is_paused = true;
             }
         }
     }
 
     /// Pauses the open in-place sweeps after a restore. Since the backup was taken, any trial of
     /// such a sweep may have run on any worker, even a trial that the backup does not contain.
-    pub(in crate::cluster) fn pause_restored_in_place(&mut self, at: WallMs) {
+    pub(in crate::cluster) fn pause_in_place_sweeps_after_restore(&mut self, at: WallMs) {
         let is_open =
             |sweep: &&Sweep| matches!(sweep.state, SweepState::Running | SweepState::Paused);
         let ids: Vec<SweepId> = self
@@ -148,22 +142,20 @@ impl Sweep {
     }
 
     fn must_pause(&self, number: u32) -> bool {
-        let pending = self
-            .live_trial(number)
-            .filter(|trial| trial.state == TrialState::Pending);
-        self.named
-            .interruptions
-            .get(&number)
-            .zip(pending)
-            .is_some_and(|(interruption, trial)| {
-                !interruption.stranded_on.is_empty()
-                    || (self.would_overwrite(trial) && !interruption.is_restart_wanted)
-            })
+        let Some(trial) = self.live_trial(number) else {
+            return false;
+        };
+        let Some(interruption) = self.named.interruptions.get(&number) else {
+            return false;
+        };
+        let may_still_run = !interruption.stranded_on.is_empty();
+        let needs_consent = self.would_overwrite(trial) && !interruption.is_restart_wanted;
+        trial.state == TrialState::Pending && (may_still_run || needs_consent)
     }
 
-    /// Allows a restart because the owner resumes the trial. Only a paused trial has warned the
-    /// owner, in its reason, that an old copy may still run. So an ended trial still waits for the
-    /// old copy.
+    /// Allows a restart because the owner resumes the trial. If the trial is paused, its reason has
+    /// warned the owner that an old copy may still run, so the trial may start at once. The owner
+    /// of an ended trial has seen no warning, so that trial still waits for the old copy to end.
     pub(in crate::cluster) fn allow_restart(&mut self, number: u32) {
         if self.is_paused_in_place(number) {
             self.named.interruptions.remove(&number);
@@ -204,7 +196,7 @@ impl Sweep {
             })
     }
 
-    pub(crate) fn returnable_in_place(&self) -> impl Iterator<Item = &StrandedAttempt> {
+    pub(crate) fn resumable_in_place(&self) -> impl Iterator<Item = &StrandedAttempt> {
         self.named
             .interruptions
             .values()
@@ -212,11 +204,15 @@ impl Sweep {
     }
 
     /// Why a new sweep must not run the program `new`: a lost worker may still run the same job for
-    /// this sweep. Cancelling this sweep does not reach that worker.
+    /// this sweep. Even cancelling this sweep does not help, because the worker gets no orders.
     pub fn why_still_writing(&self, new: &Program) -> Option<String> {
-        let mut interruptions = self.named.interruptions.iter();
-        let (number, worker) = interruptions
-            .find_map(|(number, one)| Some((number, one.stranded_on.values().next()?)))?;
+        let (number, worker) =
+            self.named
+                .interruptions
+                .iter()
+                .find_map(|(number, interruption)| {
+                    Some((number, interruption.stranded_on.values().next()?))
+                })?;
         let old = self.spec.program.as_ref()?;
         // With `{trial}` in its command, each job has its own files.
         let is_same_job = old.here.as_ref()?.folder == new.here.as_ref()?.folder
@@ -236,15 +232,15 @@ impl Sweep {
     pub(crate) fn why_paused_in_place(&self) -> Option<String> {
         let (number, _) = self.paused_in_place().next()?;
         let reason = self.why_trial_paused_in_place(self.live_trial(*number)?)?;
-        let for_owner = self
+        let awaiting_owner = self
             .paused_in_place()
-            .filter(|(_, one)| one.stranded_on.is_empty())
+            .filter(|(_, interruption)| interruption.stranded_on.is_empty())
             .count();
-        let is_stuck = for_owner == self.unfinished_count()
+        let is_stuck = awaiting_owner == self.unfinished_count()
             && self.trials_left() == 0
             && self.next_move().is_none();
-        let start = if is_stuck { AWAITS_OWNER } else { "" };
-        Some(format!("{start}trial {number} is {reason}"))
+        let prefix = if is_stuck { AWAITS_OWNER } else { "" };
+        Some(format!("{prefix}trial {number} is {reason}"))
     }
 
     pub(crate) fn why_trial_paused_in_place(&self, trial: &Trial) -> Option<String> {
@@ -252,7 +248,7 @@ impl Sweep {
             .named
             .interruptions
             .get(&trial.number)
-            .filter(|one| one.is_paused)?;
+            .filter(|interruption| interruption.is_paused)?;
         let mut reason = PAUSED_IN_PLACE.to_owned();
 
         if interruption.stranded_on.is_empty() {

@@ -1,5 +1,6 @@
-//! Extra facts about attempts: their GPUs, and which failures do not count. These facts are kept
-//! apart from the attempt records, whose stored format cannot change.
+//! Extra facts about attempts: their GPUs, and whether a failure is *excused*, so that it does not
+//! count against `retry.attempts`. These facts are kept apart from the attempt records, whose
+//! stored format cannot change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +35,10 @@ pub struct AttemptGpu {
 
 impl Sweep {
     pub fn attempt_note(&self, number: u32, attempt: Attempt) -> Option<&AttemptNote> {
-        let mut notes = self.attempt_notes.get(&number)?.iter();
-        notes.find(|note| note.attempt == attempt.without_member())
+        self.attempt_notes
+            .get(&number)?
+            .iter()
+            .find(|note| note.attempt == attempt.without_member())
     }
 
     pub(in crate::cluster) fn is_excused(&self, number: u32, attempt: Attempt) -> bool {
@@ -47,15 +50,15 @@ impl Sweep {
         let attempt = id.attempt.without_member();
         let notes = Arc::make_mut(self.attempt_notes.entry(id.trial.number).or_default());
         notes.retain(|note| note.attempt.0 as usize + ATTEMPTS_KEPT > attempt.0 as usize);
-        let at = notes.partition_point(|note| note.attempt < attempt);
-        if notes.get(at).is_none_or(|note| note.attempt != attempt) {
+        let index = notes.partition_point(|note| note.attempt < attempt);
+        if notes.get(index).is_none_or(|note| note.attempt != attempt) {
             let note = AttemptNote {
                 attempt,
                 ..AttemptNote::default()
             };
-            notes.insert(at, note);
+            notes.insert(index, note);
         }
-        &mut notes[at]
+        &mut notes[index]
     }
 }
 
@@ -70,47 +73,68 @@ impl Cluster {
             device: device.to_owned(),
         };
 
-        let devices = place.devices(worker).into_iter();
-        let mut gpus: Vec<AttemptGpu> = devices.filter(|one| *one != CPU).map(gpu).collect();
+        let mut gpus: Vec<AttemptGpu> = place
+            .devices(worker)
+            .into_iter()
+            .filter(|device| *device != CPU)
+            .map(gpu)
+            .collect();
         if !gpus.is_empty()
             && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
         {
-            let known = &mut sweep.attempt_note_mut(id).gpus;
-            gpus.retain(|gpu| !known.contains(gpu));
-            known.extend(gpus);
+            let recorded = &mut sweep.attempt_note_mut(id).gpus;
+            gpus.retain(|gpu| !recorded.contains(gpu));
+            recorded.extend(gpus);
         }
     }
 
     /// See [`Command::Excuse`](crate::messages::command::Command::Excuse). Repeating the command
     /// changes nothing.
-    pub(in crate::cluster) fn excuse(&mut self, id: AttemptId, reason: String) -> Option<()> {
+    pub(in crate::cluster) fn excuse(&mut self, id: AttemptId, reason: String) {
         let number = id.trial.number;
         let attempt = id.attempt.without_member();
-        let sweep = self.sweep(id.trial.sweep)?;
-        let trial = sweep.live_trial(number)?;
-        let mut records = trial.history.iter();
-        let record = records.find(|record| record.attempt.without_member() == attempt)?;
+        let Some(sweep) = self.sweep(id.trial.sweep) else {
+            return;
+        };
+        let Some(trial) = sweep.live_trial(number) else {
+            return;
+        };
+        let Some(record) = trial
+            .history
+            .iter()
+            .find(|record| record.attempt.without_member() == attempt)
+        else {
+            return;
+        };
         if trial.state.is_terminal() || sweep.is_excused(number, attempt) {
-            return None;
+            return;
         }
 
-        let has_counted = !trial.is_current(attempt)
-            && matches!(&record.ended, Some((_, AttemptEnd::Failed { failure, .. })) if failure.fault().blame == Blame::User);
-        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        let is_user_fault = match &record.ended {
+            Some((_, AttemptEnd::Failed { failure, .. })) => failure.fault().blame == Blame::User,
+            _ => false,
+        };
+        let was_counted = is_user_fault && !trial.is_current(attempt);
+
+        let Ok(sweep) = self.sweep_mut(id.trial.sweep) else {
+            return;
+        };
         sweep.attempt_note_mut(id).excuse = Some(reason);
-        let trial = sweep.live_mut(number).ok()?;
-        trial.faults = trial.faults.saturating_sub(has_counted.into());
-        Some(())
+        if let Ok(trial) = sweep.live_mut(number) {
+            trial.faults = trial.faults.saturating_sub(was_counted.into());
+        }
     }
 
     /// The notes of each sweep, as a section of a snapshot.
     pub(in crate::cluster) fn attempt_notes(&self) -> Vec<(SweepId, &AttemptNotes)> {
-        let sweeps = self.sweeps().filter(|s| !s.attempt_notes.is_empty());
-        sweeps.map(|s| (s.id, &s.attempt_notes)).collect()
+        self.sweeps()
+            .filter(|sweep| !sweep.attempt_notes.is_empty())
+            .map(|sweep| (sweep.id, &sweep.attempt_notes))
+            .collect()
     }
 
-    pub(in crate::cluster) fn set_attempt_notes(&mut self, all: Vec<(SweepId, AttemptNotes)>) {
-        for (id, notes) in all {
+    pub(in crate::cluster) fn set_attempt_notes(&mut self, by_sweep: Vec<(SweepId, AttemptNotes)>) {
+        for (id, notes) in by_sweep {
             if let Some(sweep) = self.sweeps.all.get_mut(&id) {
                 sweep.attempt_notes = notes;
             }

@@ -1,5 +1,7 @@
-//! The slots that the members of attempts occupy. Adjacent slots are derived from the first slot
-//! and the spec, so only scattered slots are stored.
+//! The *place* of each member of an attempt: the slots that the member occupies on one worker.
+//!
+//! Adjacent slots can be derived from the first slot and the spec. So the state stores the full
+//! list only for *scattered* slots, which are not adjacent.
 
 use std::collections::BTreeMap;
 
@@ -50,11 +52,11 @@ impl Cluster {
     pub(in crate::cluster) fn start_adjacent(
         &mut self,
         id: AttemptId,
-        firsts: &[SlotId],
+        first_slots: &[SlotId],
         at: WallMs,
     ) -> Outcome {
         let place = |first: &SlotId| self.adjacent_place(id.trial, *first);
-        let places: Vec<Place> = firsts.iter().map(place).collect();
+        let places: Vec<Place> = first_slots.iter().map(place).collect();
         self.start_attempt(id, &places, at)
     }
 
@@ -91,21 +93,23 @@ impl Cluster {
         let is_single = |sweep: Option<&Sweep>, place: &Place| {
             place.slots.len() == 1 && sweep.is_none_or(|sweep| sweep.spec.resources.workers == 1)
         };
-        let may_wait = is_single(self.sweep(trial.sweep), place);
+        let may_queue = is_single(self.sweep(trial.sweep), place);
         let is_taken = worker.holders().any(|(first, id)| {
             let sweep = self.sweep(id.trial.sweep);
             let used = place_of(worker, sweep, first, id);
-            used.overlaps(place) && !(may_wait && is_single(sweep, &used))
+            used.overlaps(place) && !(may_queue && is_single(sweep, &used))
         });
 
-        let mut others = places.iter().filter(|other| other.first() != place.first());
-        is_taken || others.any(|other| other.overlaps(place))
+        let mut other_members = places.iter().filter(|other| other.first() != place.first());
+        is_taken || other_members.any(|other| other.overlaps(place))
     }
 
     /// The scattered slots of each worker, as a section of a snapshot.
     pub(in crate::cluster) fn scattered(&self) -> Vec<(WorkerId, &Scattered)> {
-        let workers = self.workers().filter(|state| !state.scattered.is_empty());
-        workers.map(|w| (w.id(), &w.scattered)).collect()
+        self.workers()
+            .filter(|worker| !worker.scattered.is_empty())
+            .map(|worker| (worker.id(), &worker.scattered))
+            .collect()
     }
 
     pub(in crate::cluster) fn set_scattered(&mut self, all: Vec<(WorkerId, Scattered)>) {

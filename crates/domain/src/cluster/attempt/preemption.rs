@@ -16,10 +16,10 @@ pub(in crate::cluster) struct Preemption {
 
 impl Cluster {
     pub(in crate::cluster) fn preempt(&mut self, id: AttemptId, by: SweepId) -> Outcome {
-        let urgent = self.sweep(by).ok_or(Refusal::NoSuchSweep)?;
-        let by = urgent.name.clone();
-        let priority = urgent.spec.resources.priority;
-        let may_preempt = urgent.runs_on_workers() && urgent.spec.resources.preempt;
+        let preemptor = self.sweep(by).ok_or(Refusal::NoSuchSweep)?;
+        let by = preemptor.name.clone();
+        let priority = preemptor.spec.resources.priority;
+        let may_preempt = preemptor.runs_on_workers() && preemptor.spec.resources.preempt;
         let is_running = self.current(id).is_some_and(|t| t.stop_request.is_none());
 
         let sweep = self.sweep_mut(id.trial.sweep)?;
@@ -33,28 +33,27 @@ impl Cluster {
         let number = id.trial.number;
         let attempt = id.attempt.without_member();
         sweep
-            .steering
+            .edit_history
             .preempted
             .insert(number, Preemption { attempt, by });
 
-        Ok(sweep
-            .stop_attempt(number, StopRequest::Yield)
-            .into_iter()
-            .collect::<Vec<_>>())
+        Ok(Vec::from_iter(
+            sweep.stop_attempt(number, StopRequest::Yield),
+        ))
     }
 }
 
 impl Sweep {
     /// Names the sweep that preempted the trial's latest attempt.
     pub fn why_preempted(&self, trial: &Trial) -> Option<String> {
-        let Preemption { attempt, by } = self.steering.preempted.get(&trial.number)?;
+        let Preemption { attempt, by } = self.edit_history.preempted.get(&trial.number)?;
         (*attempt == trial.attempt)
             .then(|| format!("interrupted for {by}, which has a higher priority"))
     }
 
     /// Whether any attempt of a trial was preempted.
     pub fn was_preempted(&self, number: u32) -> bool {
-        self.steering.preempted.contains_key(&number)
+        self.edit_history.preempted.contains_key(&number)
     }
 
     /// Whether a trial loses little or no work if it is told to save and end. A program qualifies
@@ -72,8 +71,9 @@ impl Cluster {
         let queue = trial
             .slot
             .and_then(|slot| self.worker(slot.worker)?.slots.get(&slot.slot));
-        let mut waiting = queue.into_iter().flatten().skip(1);
-        waiting.any(|id| id.trial == sweep.id_of(trial.number))
-            && queue.is_some_and(|queue| queue[0].trial != sweep.id_of(trial.number))
+        let id = sweep.id_of(trial.number);
+        queue.is_some_and(|queue| {
+            queue.iter().skip(1).any(|queued| queued.trial == id) && queue[0].trial != id
+        })
     }
 }

@@ -21,24 +21,28 @@ pub(crate) struct StrandedAttempt {
 impl Cluster {
     /// Describes an attempt before its lost worker is removed. Returns `None` if the attempt could
     /// not be given back to that worker.
-    pub(crate) fn strand(&self, id: AttemptId, worker: WorkerId) -> Option<StrandedAttempt> {
+    pub(crate) fn stranded_attempt(
+        &self,
+        id: AttemptId,
+        worker: WorkerId,
+    ) -> Option<StrandedAttempt> {
         let trial = self.current(id)?;
         let ids = self.fleet.members(id).into_iter().map(|(id, _)| id);
         let members: Vec<(AttemptId, Place)> = ids.zip(self.places_of(id)).collect();
-        let is_whole = members.iter().all(|(_, on)| on.worker == worker);
-        // A pause or a drain only needs the slot, so the attempt may go on. A member that ended
-        // earlier may already have decided how the attempt ends.
-        let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
-        let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
+        let is_on_one_worker = members.iter().all(|(_, place)| place.worker == worker);
+        // A pause or a drain (`Yield`) only asks for the slot, so the attempt may go on after it.
+        let may_continue = matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        // A member that ended earlier may already have recorded how the attempt ends.
+        let is_undecided = may_continue && trial.history.last()?.ended.is_none();
         let settings = self.fixed_settings(id)?;
-        (is_whole && is_undecided).then_some(StrandedAttempt {
+        (is_on_one_worker && is_undecided).then_some(StrandedAttempt {
             id,
             members,
             settings,
         })
     }
 
-    pub(crate) fn can_give_back(&self, stranded: &StrandedAttempt) -> bool {
+    pub(crate) fn can_resume_stranded(&self, stranded: &StrandedAttempt) -> bool {
         self.can_resume(stranded.id) && self.fixed_settings(stranded.id) == Some(stranded.settings)
     }
 
@@ -71,8 +75,8 @@ impl Cluster {
             && matches!(end, Some((_, AttemptEnd::Lost(LostCause::WorkerGone))))
     }
 
-    /// Undoes the loss of an attempt. The attempt does not start anew, so its place may be
-    /// cordoned. If the trial may not run now, the attempt is told to save and end.
+    /// Undoes the loss of an attempt. A cordon only prevents new starts, so it does not prevent
+    /// this. If the trial may not run now, the attempt is told to save and end.
     pub(in crate::cluster) fn resume_attempt(
         &mut self,
         members: &[(AttemptId, Place)],
@@ -103,7 +107,7 @@ impl Cluster {
         sweep.set_state(id.trial.number, TrialState::Pending);
         sweep.set_state(id.trial.number, TrialState::Running);
         let stop = if may_run {
-            sweep.running_since.get_or_insert(at); // after `Command::StopClock`
+            sweep.running_since.get_or_insert(at); // restarts the clock after `Command::StopClock`
             None
         } else {
             sweep.stop_attempt(id.trial.number, StopRequest::Yield)

@@ -19,13 +19,21 @@ impl Cluster {
             let mut places = self.places_on(worker);
             places.any(|(other, _, place)| other == id && self.covers(cordon, &place))
         };
-        let mut own = self.cordons().iter().filter(|c| c.worker == worker.id());
-        worker.admission == Admission::Draining || own.any(|c| c.drains && has_member(c))
+        let mut cordons = self
+            .cordons()
+            .iter()
+            .filter(|cordon| cordon.worker == worker.id());
+        worker.admission == Admission::Draining
+            || cordons.any(|cordon| cordon.drains && has_member(cordon))
     }
 
     /// Refuses a start that was proposed before its slots were cordoned.
-    pub(in crate::cluster) fn check_open(&self, place: &Place) -> Result<(), Refusal> {
-        if self.cordons().iter().any(|one| self.covers(one, place)) {
+    pub(in crate::cluster) fn check_not_cordoned(&self, place: &Place) -> Result<(), Refusal> {
+        if self
+            .cordons()
+            .iter()
+            .any(|cordon| self.covers(cordon, place))
+        {
             Err(Refusal::SlotTaken)
         } else {
             Ok(())
@@ -37,17 +45,17 @@ impl Cluster {
         cordon.worker == place.worker && self.worker(place.worker).is_some_and(is_covered)
     }
 
-    pub(in crate::cluster) fn close(&mut self, mut cordon: Cordon) -> Vec<Effect> {
+    pub(in crate::cluster) fn add_cordon(&mut self, mut cordon: Cordon) -> Vec<Effect> {
         let worker = cordon.worker;
         let mut leaving: Vec<(Slot, AttemptId)> = Vec::new();
         if let Some(state) = self.worker(worker) {
             // An attempt that is queued behind another attempt has not started yet, and must not
             // start on a cordoned slot.
-            let runs = |id: AttemptId| self.running_on(state).any(|(other, ..)| other == id);
+            let is_running = |id: AttemptId| self.running_on(state).any(|(other, ..)| other == id);
             for (id, _, place) in self.places_on(state) {
                 if self.covers(&cordon, &place)
                     && self.current(id).is_some()
-                    && (cordon.drains || !runs(id))
+                    && (cordon.drains || !is_running(id))
                 {
                     leaving.push((place.first().slot, id));
                 }
@@ -55,14 +63,16 @@ impl Cluster {
         }
 
         let earlier = self.remove_cordon(worker, cordon.device.as_deref());
-        if let Some(earlier) = earlier.filter(|_| cordon.reason.is_empty()) {
+        if let Some(earlier) = earlier
+            && cordon.reason.is_empty()
+        {
             cordon.reason = earlier.reason;
         }
         self.fleet.cordons.push(cordon);
         self.evict(worker, &leaving)
     }
 
-    pub(in crate::cluster) fn reopen_worker(
+    pub(in crate::cluster) fn uncordon(
         &mut self,
         worker: WorkerId,
         device: Option<String>,
@@ -77,7 +87,8 @@ impl Cluster {
         Ok(effects)
     }
 
-    pub(in crate::cluster) fn keep_closed(&mut self, from: WorkerId, to: WorkerId, name: &str) {
+    /// Moves the cordons of the worker `from` to the worker `to`, whose name is `name`.
+    pub(in crate::cluster) fn move_cordons(&mut self, from: WorkerId, to: WorkerId, name: &str) {
         for cordon in self.fleet.cordons.iter_mut().filter(|c| c.worker == from) {
             cordon.worker = to;
             cordon.name = name.to_owned();
@@ -85,8 +96,9 @@ impl Cluster {
     }
 
     fn remove_cordon(&mut self, worker: WorkerId, device: Option<&str>) -> Option<Cordon> {
-        let is_same = |one: &Cordon| one.worker == worker && one.device.as_deref() == device;
-        let at = self.fleet.cordons.iter().position(is_same)?;
-        Some(self.fleet.cordons.remove(at))
+        let is_same =
+            |cordon: &Cordon| cordon.worker == worker && cordon.device.as_deref() == device;
+        let index = self.fleet.cordons.iter().position(is_same)?;
+        Some(self.fleet.cordons.remove(index))
     }
 }

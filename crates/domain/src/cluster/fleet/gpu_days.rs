@@ -11,8 +11,8 @@ use super::gpu_use::User;
 use crate::id::WallMs;
 use crate::model::gpu_time::{DAY_MS, Day, GpuTime};
 
-/// The longest time span that is recorded. A meter is read every few minutes, so a much longer span
-/// comes from a wrong clock, and must not fill the state with entries for days.
+/// The longest time span that is recorded. GPU time is added every few minutes, so a much longer
+/// span comes from a wrong clock. The limit keeps such a span from adding countless days.
 const SPAN_DAYS_MAX: u64 = 366;
 
 /// GPU time by day and user. Clones of the state share the entry of each day.
@@ -44,14 +44,11 @@ impl GpuDays {
             let day = Day::of(from);
             let to = until.min(Day(day.0 + 1).start());
             let held = (to.0 - from.0) * u64::from(share);
-            self.add(
-                day,
-                user.clone(),
-                GpuTime {
-                    held,
-                    ..GpuTime::default()
-                },
-            );
+            let time = GpuTime {
+                held,
+                ..GpuTime::default()
+            };
+            self.add(day, user.clone(), time);
             from = to;
         }
     }

@@ -38,7 +38,9 @@ struct Meter {
 /// The GPU usage of one user.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct UserGpus {
+    /// The number of GPUs that the user holds now.
     pub now: f64,
+    /// The user's total GPU hours.
     pub hours: f64,
 }
 
@@ -68,7 +70,7 @@ impl GpuUse {
 }
 
 /// The workers on which a command may start or end attempts, and the command's timestamp.
-pub(in crate::cluster) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
+pub(in crate::cluster) fn affected_workers(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
     Some(match command {
         Command::StartAttempt { slot, at, .. } | Command::JoinAttempt { slot, at, .. } => {
             (vec![slot.worker], *at)
@@ -79,7 +81,10 @@ pub(in crate::cluster) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>
         Command::StartScattered { places, at, .. } => {
             (places.iter().map(|place| place.worker).collect(), *at)
         }
-        Command::ResumeAttempt { members, at } => (vec![members.first()?.1.worker], *at),
+        Command::ResumeAttempt { members, at } => {
+            let (_, place) = members.first()?;
+            (vec![place.worker], *at)
+        }
         Command::Report { worker, at, .. }
         | Command::ReleaseSlot { worker, at, .. }
         | Command::Lose { worker, at }
@@ -97,13 +102,13 @@ impl Cluster {
         for meter in meters.values() {
             meter.add_to(&mut totals, at);
         }
-        let of_user = |(user, total): (User, u64)| {
+        let usage_of = |(user, total): (User, u64)| {
             let shares = meters.values().filter_map(|meter| meter.shares.get(&user));
             let now = f64::from(shares.sum::<u32>()) / 100.0;
             let hours = total as f64 / PER_GPU_HOUR;
             (user, UserGpus { now, hours })
         };
-        totals.into_iter().map(of_user).collect()
+        totals.into_iter().map(usage_of).collect()
     }
 
     /// The GPU time of each day, up to `at`.
@@ -123,11 +128,11 @@ impl Cluster {
         for load in loads {
             self.named.gpu_days.add(load.day, load.user, load.time);
         }
-        // Read all meters now. An outage of the coordinator shifts the start of each meter, which
-        // would take hours that are not yet recorded away from earlier days.
+        // Read all meters now. After an outage of the coordinator, the start of each meter moves
+        // forward. Hours that were not yet recorded would move too, perhaps to a later day.
         let workers: Vec<WorkerId> = self.fleet.gpu_use.meters.keys().copied().collect();
         for worker in workers {
-            self.meter(worker, at);
+            self.read_gpu_meter(worker, at);
         }
     }
 
@@ -145,7 +150,7 @@ impl Cluster {
 
     /// Adds the reading of a worker's meter to the totals, and restarts the meter with what runs on
     /// the worker now.
-    pub(in crate::cluster) fn meter(&mut self, id: WorkerId, at: WallMs) {
+    pub(in crate::cluster) fn read_gpu_meter(&mut self, id: WorkerId, at: WallMs) {
         let has_gpus = |worker: &&WorkerState| worker.info.slots.iter().any(|s| s.device != "cpu");
         let mut shares = BTreeMap::new();
         let worker = self.worker(id).filter(has_gpus);
@@ -171,14 +176,14 @@ impl Cluster {
     /// Starts the meters after loading a snapshot of an earlier version, which has no meters. Each
     /// meter begins at the start time of the newest attempt on its worker.
     pub(in crate::cluster) fn start_meters(&mut self) {
-        let newest = |worker: &WorkerState| {
+        let newest_start = |worker: &WorkerState| {
             let records = worker
                 .attempts()
                 .filter_map(|(_, id)| self.current(id)?.history.last());
             Some((worker.id(), records.map(|record| record.started).max()?))
         };
-        for (worker, at) in self.workers().filter_map(newest).collect::<Vec<_>>() {
-            self.meter(worker, at);
+        for (worker, at) in self.workers().filter_map(newest_start).collect::<Vec<_>>() {
+            self.read_gpu_meter(worker, at);
         }
     }
 }

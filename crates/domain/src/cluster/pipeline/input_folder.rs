@@ -1,4 +1,7 @@
-//! The folder of a step's inputs, as the coordinator describes that folder to a worker.
+//! The folder with the inputs of a pipeline's step, as the coordinator describes it to a worker.
+//!
+//! Outputs may be *packed*: many files share a few blobs, and a manifest lists the byte range of
+//! each file, and the symbolic links.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,26 +48,26 @@ impl InputFolder {
                 .trials
                 .iter()
                 .flat_map(|trial| contents(trial, manifests));
-            let (chosen, others): (Vec<_>, Vec<_>) = all.partition(|(path, content)| {
+            let (selected, other_files): (Vec<_>, Vec<_>) = all.partition(|(path, content)| {
                 is_within(path, &input.place)
                     || (matches!(content, Content::Checkpoint(_) | Content::Link(_))
                         && is_within(&input.place, path))
             });
 
-            if chosen.is_empty() {
-                let others: Vec<String> = others
+            if selected.is_empty() {
+                let other_files: Vec<String> = other_files
                     .iter()
                     .filter_map(|(path, _)| Some(path.split_once('/')?.1.to_owned()))
                     .collect();
                 let problem = match input.place.split_once('/') {
-                    Some((_, path)) if !others.is_empty() => {
-                        format!("has no {path}, but {}", list_names(&others))
+                    Some((_, path)) if !other_files.is_empty() => {
+                        format!("has no {path}, but {}", list_names(&other_files))
                     }
                     _ => "has stored no files".to_owned(),
                 };
                 return Err(format!("inputs.{name}: {} {problem}", input.origin));
             }
-            folder.0.extend(chosen);
+            folder.0.extend(selected);
         }
         Ok(folder)
     }
@@ -92,11 +95,9 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
     let mut files = BTreeMap::new();
     let mut links = Links::new();
     for set in &trial.outputs {
-        files.extend(
-            set.entries
-                .iter()
-                .map(|(name, blob)| (name.clone(), Content::Spans(vec![(*blob, 0..blob.bytes)]))),
-        );
+        for (name, blob) in &set.entries {
+            files.insert(name.clone(), Content::Spans(vec![(*blob, 0..blob.bytes)]));
+        }
 
         let Some(manifest) = set
             .packed
@@ -119,25 +120,20 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
             .iter()
             .filter(|file| check_artifact_name(&file.name).is_ok())
         {
-            let spans = manifest.spans(file.offset, file.content.bytes).into_iter();
-            files.insert(
-                file.name.clone(),
-                Content::Spans(
-                    spans
-                        .map(|(chunk, range)| (chunks[&chunk], range))
-                        .collect(),
-                ),
-            );
+            let spans = manifest
+                .spans(file.offset, file.content.bytes)
+                .into_iter()
+                .map(|(chunk, range)| (chunks[&chunk], range))
+                .collect();
+            files.insert(file.name.clone(), Content::Spans(spans));
         }
     }
 
-    add_linked(&mut files, &links);
-    files.extend(trial.checkpoint.clone().map(|checkpoint| {
-        (
-            "checkpoint".to_owned(),
-            Content::Checkpoint(Box::new(checkpoint)),
-        )
-    }));
+    resolve_links(&mut files, &links);
+    if let Some(checkpoint) = &trial.checkpoint {
+        let content = Content::Checkpoint(Box::new(checkpoint.clone()));
+        files.insert("checkpoint".to_owned(), content);
+    }
 
     // If the program wrote its own `parameters.json`, the next step expects that file, so do not
     // replace it.
@@ -153,22 +149,21 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         .collect()
 }
 
-/// Replaces each link with a copy of its target, since an input may select the link without the
-/// target. A link stays a link if its target is not stored, such as a file on a shared disk.
-fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
-    let mut followed: Vec<_> = links
+/// Replaces each symbolic link with a copy of its target, because an input may select the link but
+/// not the target. A link stays a link if its target is not stored, such as a file on a shared
+/// disk.
+fn resolve_links(files: &mut BTreeMap<String, Content>, links: &Links) {
+    let mut link_targets: Vec<_> = links
         .keys()
         .filter(|name| check_artifact_name(name).is_ok())
         .map(|name| {
-            (
-                name,
-                follow_links(links, name).filter(|target| !is_within(name, target)),
-            )
+            let target = follow_links(links, name).filter(|target| !is_within(name, target));
+            (name, target)
         })
         .collect();
     // Links to folders are handled last, deepest link first, so that the copy of a folder includes
     // the links inside that folder.
-    followed.sort_by_cached_key(|(name, target)| {
+    link_targets.sort_by_cached_key(|(name, target)| {
         let may_be_folder = target
             .as_ref()
             .is_some_and(|target| !files.contains_key(target));
@@ -176,9 +171,11 @@ fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
     });
 
     let files_max = files.len() + FILES_MAX;
-    for (name, target) in followed {
+    for (name, target) in link_targets {
         let mut copies = Vec::new();
-        if let Some(target) = target.filter(|_| files.len() < files_max) {
+        if let Some(target) = target
+            && files.len() < files_max
+        {
             // `0` is the character after `/`, so this range includes every path under the target.
             let below = files
                 .range(target.clone()..format!("{target}0"))

@@ -17,7 +17,8 @@ use crate::spec::{InputSource, TrialValue, parameters_json};
 pub struct Input {
     /// The name of a sweep, of a trial, or of a checkpoint.
     pub origin: String,
-    /// See [`InputSource::place`]. Files outside this path are left out.
+    /// The part of the step's input folder that the user has selected: the input's name, perhaps
+    /// followed by a path. Files outside it are left out. See [`InputSource::place`].
     pub place: String,
     /// Whether `origin` is the checkpoint of a built-in model, which the hand-over job exports.
     pub is_exported: bool,
@@ -72,7 +73,7 @@ impl Input {
 }
 
 impl Sweep {
-    fn handed_trials(&self) -> std::ops::Range<u32> {
+    fn trials_to_hand_over(&self) -> std::ops::Range<u32> {
         match self.best_trial() {
             _ if !self.spec.has_objective() => 0..self.next,
             Some((_, best)) => best..best + 1,
@@ -88,7 +89,7 @@ impl Sweep {
             .all(|search| search.space.contains(&trial.parameters))
     }
 
-    fn handed_checkpoint<'a>(&self, trial: &'a Trial) -> Option<&'a Checkpoint> {
+    fn checkpoint_to_hand_over<'a>(&self, trial: &'a Trial) -> Option<&'a Checkpoint> {
         let step = if self.spec.has_objective() {
             self.best_checkpoint(trial.number)?
         } else {
@@ -101,26 +102,33 @@ impl Sweep {
     }
 
     pub(in crate::cluster) fn hands_over_checkpoint(&self, number: u32, step: u64) -> bool {
-        let handed = || Some(self.handed_checkpoint(self.trial(number)?.as_ref())?.step);
-        self.handed_trials().contains(&number) && handed() == Some(step)
+        let handed_over_step = || {
+            Some(
+                self.checkpoint_to_hand_over(self.trial(number)?.as_ref())?
+                    .step,
+            )
+        };
+        self.trials_to_hand_over().contains(&number) && handed_over_step() == Some(step)
     }
 
     /// A warning about the files of a trial, for the user of a downstream step.
-    fn doubt_about(&self, trial: &Trial) -> Option<String> {
+    fn warning_about(&self, trial: &Trial) -> Option<String> {
         let is_mean = self.spec.objective.trial_value() == TrialValue::Mean
             || self.spec.is_mean_over_instances();
-        let has_value =
-            self.handed_checkpoint(trial).and_then(|one| one.value) == self.value_of(trial);
+        let has_saved_value = self
+            .checkpoint_to_hand_over(trial)
+            .and_then(|checkpoint| checkpoint.value)
+            == self.value_of(trial);
         let has_keep = self
             .spec
             .program
             .iter()
             .any(|program| program.keep.is_some());
 
-        let doubt = if self.spec.has_objective()
+        let warning = if self.spec.has_objective()
             && !is_mean
             && !trial.checkpoints.is_empty()
-            && !has_value
+            && !has_saved_value
         {
             "that trial has no checkpoint of its best evaluation"
         } else if trial.state == TrialState::Failed {
@@ -132,13 +140,13 @@ impl Sweep {
         } else {
             self.deleted_outputs(trial.number)?
         };
-        Some(doubt.to_owned())
+        Some(warning.to_owned())
     }
 }
 
 impl Cluster {
     /// Resolves a step's inputs from its predecessors. Also adds a warning to the step for each
-    /// doubtful input.
+    /// input that may not be what the user expects.
     ///
     /// # Errors
     /// Returns the reason why the step must keep waiting.
@@ -159,22 +167,17 @@ impl Cluster {
                 trials: Vec::new(),
             };
 
-            let handed = sweep.handed_trials();
-            for trial in sweep.trials().iter().filter(|trial| {
-                handed.contains(&trial.number)
+            let handed_over_numbers = sweep.trials_to_hand_over();
+            let is_handed_over = |trial: &Trial| {
+                handed_over_numbers.contains(&trial.number)
                     && (sweep.spec.has_objective() || sweep.is_in_space(trial))
-            }) {
-                self.add_trial(&mut input, source, sweep, trial)?;
-                if let Some(doubt) = sweep.doubt_about(trial) {
-                    step.findings.add_warning(
-                        0,
-                        source.key(),
-                        format!(
-                            "{} comes from {}: {doubt}",
-                            source.key(),
-                            sweep.label_of(trial.number)
-                        ),
-                    );
+            };
+            for trial in sweep.trials().iter().filter(|trial| is_handed_over(trial)) {
+                self.add_trial_files(&mut input, source, sweep, trial)?;
+                if let Some(warning) = sweep.warning_about(trial) {
+                    let label = sweep.label_of(trial.number);
+                    let text = format!("{} comes from {label}: {warning}", source.key());
+                    step.diagnostics.add_warning(0, source.key(), text);
                 }
             }
 
@@ -184,7 +187,7 @@ impl Cluster {
         Ok(inputs)
     }
 
-    fn add_trial(
+    fn add_trial_files(
         &self,
         input: &mut Input,
         source: InputSource<'_>,
@@ -192,7 +195,7 @@ impl Cluster {
         trial: &Trial,
     ) -> Result<(), String> {
         let label = sweep.label_of(trial.number);
-        let checkpoint = sweep.handed_checkpoint(trial);
+        let checkpoint = sweep.checkpoint_to_hand_over(trial);
         if input.is_exported && checkpoint.is_none() {
             return Err(format!("{label} has no checkpoint"));
         }
@@ -210,8 +213,16 @@ impl Cluster {
         input.trials.push(TrialFiles {
             prefix,
             outputs: self.final_outputs(sweep, trial)?,
-            checkpoint: checkpoint.filter(|_| !input.is_exported).cloned(),
-            parameters: parameters.filter(|_| sweep.spec.search.is_some()),
+            checkpoint: if input.is_exported {
+                None
+            } else {
+                checkpoint.cloned()
+            },
+            parameters: if sweep.spec.search.is_some() {
+                parameters
+            } else {
+                None
+            },
         });
         Ok(())
     }
@@ -242,8 +253,9 @@ impl Cluster {
     /// The outputs of a trial since the trial last started from scratch. Files that a failed
     /// attempt left before that start are not part of the result.
     fn final_outputs(&self, sweep: &Sweep, trial: &Trial) -> Result<Vec<FileSet>, String> {
-        let fresh = trial.history.iter().rfind(|record| record.from_step == 0);
-        let first = fresh.map_or(Attempt::NONE, |record| record.attempt.without_member());
+        let last_fresh_start = trial.history.iter().rfind(|record| record.from_step == 0);
+        let first =
+            last_fresh_start.map_or(Attempt::NONE, |record| record.attempt.without_member());
         if let Some(note) = sweep.left_on_worker(trial.number, first) {
             return Err(format!(
                 "outputs of {} are not stored: {note}",
@@ -257,7 +269,7 @@ impl Cluster {
             .artifacts(sweep.id_of(trial.number))
             .into_iter()
             .flatten()
-            .filter(|(_, file)| fresh.is_none_or(|record| record.started <= file.added));
+            .filter(|(_, file)| last_fresh_start.is_none_or(|record| record.started <= file.added));
         let attached = FileSet {
             entries: attached
                 .map(|(name, file)| (name.clone(), file.blob))

@@ -1,9 +1,10 @@
-//! Lets the steps of a pipeline wait for each other (I28).
+//! Lets the steps of a pipeline wait for each other (invariant I28). Each step is a sweep.
 //!
 //! The command that completes the last predecessor of a step also starts that step, so no failover
-//! can happen between the completion and the start. Only a client can import rows or export a
-//! built-in model. A step that needs an import or an export first waits for a *hand-over job*,
-//! which does that work on a worker.
+//! can happen between the completion and the start.
+//!
+//! The coordinator cannot import rows or export a built-in model. So a step that needs an import or
+//! an export first waits for a *hand-over job*, which does that work on a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,10 @@ use crate::spec::Spec;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct StepState {
     stage: Stage,
-    /// The upstream steps, each with its end time once this step has taken its results.
+    /// The upstream steps. The value is `None` until this step has taken the upstream step's
+    /// results, and then the time at which the upstream step ended.
     predecessors: BTreeMap<SweepId, Option<WallMs>>,
+    /// The downstream steps.
     followers: BTreeSet<SweepId>,
     /// See [`NewStep::hand_over`].
     hand_over: Option<String>,
@@ -61,7 +64,7 @@ impl Sweep {
         self.named.step.predecessors.keys().copied()
     }
 
-    pub fn followers(&self) -> impl Iterator<Item = SweepId> {
+    pub fn downstream_steps(&self) -> impl Iterator<Item = SweepId> {
         self.named.step.followers.iter().copied()
     }
 
@@ -90,21 +93,23 @@ impl Sweep {
             .step
             .predecessors
             .get(&predecessor.id)
-            .is_some_and(|seen| seen.is_some() && *seen != predecessor.ended)
+            .is_some_and(|ended_when_taken| {
+                ended_when_taken.is_some() && *ended_when_taken != predecessor.ended
+            })
     }
 }
 
 impl Cluster {
     /// The given sweeps, and all sweeps upstream of them.
     pub fn with_ancestors(&self, sweeps: impl IntoIterator<Item = SweepId>) -> BTreeSet<SweepId> {
-        let mut found = BTreeSet::new();
-        let mut open: Vec<SweepId> = sweeps.into_iter().collect();
-        while let Some(id) = open.pop() {
-            if found.insert(id) {
-                open.extend(self.sweep(id).into_iter().flat_map(Sweep::predecessors));
+        let mut visited = BTreeSet::new();
+        let mut to_visit: Vec<SweepId> = sweeps.into_iter().collect();
+        while let Some(id) = to_visit.pop() {
+            if visited.insert(id) {
+                to_visit.extend(self.sweep(id).into_iter().flat_map(Sweep::predecessors));
             }
         }
-        found
+        visited
     }
 
     pub(in crate::cluster) fn submit_steps(&mut self, steps: Vec<NewStep>, at: WallMs) -> Outcome {
@@ -117,7 +122,7 @@ impl Cluster {
                 Ok(created) => effects.extend(created),
                 Err(refusal) => {
                     for created in first..id.0 {
-                        self.take_back(SweepId(created));
+                        self.roll_back_step(SweepId(created));
                     }
                     return Err(refusal);
                 }
@@ -131,9 +136,9 @@ impl Cluster {
         Ok(effects)
     }
 
-    /// Removes a step of a refused submission. The step's uploads are kept, since the submission
-    /// may be repeated with other names.
-    fn take_back(&mut self, id: SweepId) {
+    /// Removes a step of a refused submission. The blobs that were uploaded for the step are kept,
+    /// because the user may submit the steps again under other names.
+    fn roll_back_step(&mut self, id: SweepId) {
         let uploads = self
             .sweep(id)
             .map(|sweep| sweep.spec.blobs())
@@ -154,11 +159,8 @@ impl Cluster {
             step.stage = Stage::Waiting;
         }
 
-        if let Some(name) = spec
-            .step
-            .inputs_of
-            .as_ref()
-            .filter(|_| !spec.step.inputs.is_empty())
+        if let Some(name) = &spec.step.inputs_of
+            && !spec.step.inputs.is_empty()
         {
             step.inputs = Arc::clone(&find(name)?.named.step.inputs);
         }
@@ -166,14 +168,11 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn link_step(&mut self, id: SweepId) {
-        let Some(step) = self
-            .sweeps
-            .all
-            .get(&id)
-            .map(|sweep| sweep.named.step.clone())
-        else {
+        let Some(sweep) = self.sweeps.all.get(&id) else {
             return;
         };
+        let step = sweep.named.step.clone();
+
         self.library.blobs.add_references(&step.digests());
         for predecessor in step.predecessors.keys() {
             if let Ok(sweep) = self.sweep_mut(*predecessor) {
@@ -191,33 +190,35 @@ impl Cluster {
         }
     }
 
-    /// Refuses if `needs` is true for a downstream step of this sweep that has not ended.
+    /// Refuses if a downstream step has not ended and still `needs` the sweep `id`.
     pub(in crate::cluster) fn check_not_needed(
         &self,
         id: SweepId,
         needs: impl Fn(&Sweep) -> bool,
     ) -> Result<(), Refusal> {
-        let mut followers = self
+        let dependent = self
             .sweep(id)
             .into_iter()
-            .flat_map(Sweep::followers)
-            .filter_map(|id| self.sweep(id));
-        match followers.find(|follower| !follower.state.is_terminal() && needs(follower)) {
-            Some(follower) => Err(Refusal::NeededByStep {
-                follower: follower.name.clone(),
+            .flat_map(Sweep::downstream_steps)
+            .filter_map(|id| self.sweep(id))
+            .find(|step| !step.state.is_terminal() && needs(step));
+        match dependent {
+            Some(step) => Err(Refusal::NeededByStep {
+                follower: step.name.clone(),
             }),
             None => Ok(()),
         }
     }
 
+    /// Refuses if a downstream step still needs the trial's checkpoint at the training step `step`.
     pub(in crate::cluster) fn check_not_handed_over(
         &self,
         trial: TrialId,
         step: u64,
     ) -> Result<(), Refusal> {
         let sweep = self.sweep(trial.sweep).ok_or(Refusal::NoSuchSweep)?;
-        self.check_not_needed(sweep.id, |follower| {
-            follower
+        self.check_not_needed(sweep.id, |downstream| {
+            downstream
                 .spec
                 .step
                 .sources()
@@ -249,28 +250,31 @@ impl Cluster {
         Ok(vec![Effect::SweepExtended { sweep: id }])
     }
 
-    /// Starts the steps that a command has made ready, and checks only the steps that the command
-    /// may have affected. `delivered` is the sweep for which the command stored outputs.
+    /// Starts the steps that a command has made ready. Only steps that the command may have
+    /// affected are checked. `delivered` is the sweep for which the command stored outputs.
     pub(in crate::cluster) fn start_ready_steps(
         &mut self,
         effects: &mut Vec<Effect>,
         delivered: Option<SweepId>,
     ) {
-        let followers = |id| {
+        let downstream_of_completed = |id| {
             self.sweeps
                 .all
                 .get(&id)
                 .filter(|sweep| sweep.state == SweepState::Completed)
                 .into_iter()
-                .flat_map(Sweep::followers)
+                .flat_map(Sweep::downstream_steps)
         };
 
-        let mut steps: BTreeSet<SweepId> = delivered.into_iter().flat_map(followers).collect();
+        let mut steps: BTreeSet<SweepId> = delivered
+            .into_iter()
+            .flat_map(downstream_of_completed)
+            .collect();
         for effect in effects.iter() {
             match effect {
-                Effect::SweepEnded { sweep } => steps.extend(followers(*sweep)),
+                Effect::SweepEnded { sweep } => steps.extend(downstream_of_completed(*sweep)),
                 Effect::SweepCreated { sweep } | Effect::SweepExtended { sweep } => {
-                    steps.extend([sweep])
+                    steps.insert(*sweep);
                 }
                 _ => {}
             }
@@ -281,7 +285,7 @@ impl Cluster {
                 continue;
             };
             let mut step = step.clone();
-            match self.advance(&mut step) {
+            match self.start_step(&mut step) {
                 Ok(created) => effects.extend(created),
                 Err(obstacle) => step.named.step.obstacle = Some(obstacle),
             }
@@ -300,7 +304,7 @@ impl Cluster {
     }
 
     /// Resolves the inputs of a ready step, and starts the step or its hand-over job.
-    fn advance(&mut self, step: &mut Sweep) -> Result<Vec<Effect>, String> {
+    fn start_step(&mut self, step: &mut Sweep) -> Result<Vec<Effect>, String> {
         let inputs = match step.named.step.stage {
             Stage::HandingOver(_) if step.spec.awaits_rows() => {
                 return Err("its rows were not imported".to_owned());

@@ -1,8 +1,9 @@
 //! `search.confirm`: repeats the best trials with other seeds, in rounds.
 //! [`crate::model::seed_comparison`] compares the results.
 //!
-//! Repeats are trials of the sweep. The sampler and the scheduler do not learn from repeats, and
-//! repeats do not count towards `limit.trials`.
+//! The best trials are the *candidates*, and each run of a candidate with another seed is a
+//! *repeat*. Repeats are trials of the sweep. The sampler and the scheduler do not learn from
+//! repeats, and repeats do not count towards `limit.trials`.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +17,22 @@ use crate::model::reason::Reason;
 use crate::model::seed_comparison::{CandidateComparison, Runs, compare};
 
 impl Sweep {
-    /// Which trial `number` repeats, and with which seed. `None` if `number` is not a repeat.
+    /// If trial `number` is a repeat: which trial it repeats, and with which seed.
     pub fn repeat(&self, number: u32) -> Option<Repeat> {
-        self.steering.repeats.get(&number).copied()
+        self.edit_history.repeats.get(&number).copied()
     }
 
     /// Whether the search is over, and the repeats of its best trials have begun or finished.
     pub fn is_confirming(&self) -> bool {
-        !self.steering.candidates.is_empty()
+        !self.edit_history.candidates.is_empty()
     }
 
     /// The results of the repeats so far.
     pub fn comparison(&self) -> Option<CandidateComparison> {
-        self.is_confirming()
-            .then(|| self.compare(&self.steering.candidates))?
+        if !self.is_confirming() {
+            return None;
+        }
+        self.compare(&self.edit_history.candidates)
     }
 
     /// The winner's mean, and the trial that has the winner's model.
@@ -38,12 +41,12 @@ impl Sweep {
         Some((mean, self.model_of(winner)))
     }
 
-    /// The trial that has a candidate's model. That is the candidate itself, or the candidate's
-    /// first repeat if the candidate was stopped early or has lost its checkpoints or its large
-    /// files.
+    /// The trial that has a candidate's model. Normally that is the candidate itself. If the
+    /// candidate was stopped early, or has lost its checkpoints or large files, its first repeat
+    /// stands in.
     pub(in crate::cluster) fn model_of(&self, candidate: u32) -> u32 {
         let repeats = self
-            .steering
+            .edit_history
             .repeats
             .iter()
             .filter(|(_, repeat)| repeat.of == candidate);
@@ -70,15 +73,15 @@ impl Sweep {
     /// complete now.
     pub fn next_repeats(&self) -> Option<Command> {
         let is_reopened = self.exhausted == Some(Reason::Reopened);
-        let confirm = self
-            .spec
-            .confirm()
-            .filter(|_| !is_reopened || self.is_confirming())?;
+        let confirm = self.spec.confirm()?;
+        if is_reopened && !self.is_confirming() {
+            return None;
+        }
 
         // A trial that was retried or resumed since the last round may be a candidate now.
         let trials = self.trials();
-        let trials = trials.iter().map(|trial| &**trial);
-        let candidates = self.best_candidates(trials, confirm.trials as usize);
+        let candidates =
+            self.best_candidates(trials.iter().map(|trial| &**trial), confirm.trials as usize);
         let missing = self.compare(&candidates)?.missing.into_iter();
         let repeats: Vec<Repeat> = missing
             .map(|(of, round)| Repeat {
@@ -89,7 +92,7 @@ impl Sweep {
 
         // All candidates may have their repeats already, if the sweep was extended and found no
         // better trial.
-        let is_needed = !repeats.is_empty() || candidates != self.steering.candidates;
+        let is_needed = !repeats.is_empty() || candidates != self.edit_history.candidates;
         is_needed.then_some(Command::Confirm {
             sweep: self.id,
             first: self.next,
@@ -106,12 +109,12 @@ impl Sweep {
     ) -> Vec<u32> {
         let usable = trials.filter(|trial| {
             let is_stopped = matches!(trial.state, TrialState::Failed | TrialState::Cancelled);
-            !is_stopped && trial.parent.is_none() && self.is_searched(trial)
+            !is_stopped && trial.parent.is_none() && self.is_known_to_sampler(trial)
         });
         let mut values: Vec<(f64, u32)> = usable
             .filter_map(|trial| Some((self.feasible_value(trial)?, trial.number)))
             .collect();
-        values.sort_by(|a, b| self.spec.objective.goal.order(a.0, b.0));
+        values.sort_by(|(a, _), (b, _)| self.spec.objective.goal.order(*a, *b));
         values
             .iter()
             .take(count)
@@ -136,14 +139,16 @@ impl Sweep {
     fn compare(&self, candidates: &[u32]) -> Option<CandidateComparison> {
         let seeds = self.spec.confirm()?.seeds as usize;
         let mut results = BTreeMap::new();
-        for (number, repeat) in &self.steering.repeats {
+        for (number, repeat) in &self.edit_history.repeats {
             // A repeat does not count if the sweep's epochs were raised after the repeat ran.
             if let Some(trial) = self.trial(*number)
                 && trial.state.is_terminal()
                 && trial.target_epoch >= self.last_target()
             {
-                let is_complete = trial.state == TrialState::Completed;
-                let value = self.feasible_value(&trial).filter(|_| is_complete);
+                let value = match trial.state {
+                    TrialState::Completed => self.feasible_value(&trial),
+                    _ => None,
+                };
                 results.insert((repeat.of, repeat.seed), value);
             }
         }
@@ -173,7 +178,7 @@ impl Cluster {
             return Err(Refusal::NotNext { next: sweep.next });
         }
 
-        let (may_continue, limit) = match &sweep.state {
+        let (may_continue, stop_reason) = match &sweep.state {
             SweepState::Stopping {
                 cancelled,
                 failed,
@@ -196,19 +201,19 @@ impl Cluster {
             .collect::<Option<_>>()
             .ok_or(Refusal::NoSuchTrial)?;
 
-        if limit.is_some() {
+        if stop_reason.is_some() {
             sweep.state = SweepState::Running;
-            sweep.exhausted = limit.map(Reason::from);
+            sweep.exhausted = stop_reason.map(Reason::from);
         }
 
         sweep.reason = Some("trains its best trials again with other seeds".to_owned());
-        sweep.steering.candidates = candidates;
+        sweep.edit_history.candidates = candidates;
         let mut effects = Vec::new();
         for ((number, repeat), parameters) in (first..).zip(repeats).zip(parameters) {
             sweep.add_trial(Trial::new(number, parameters, sweep.last_target(), index));
-            sweep.steering.repeats.insert(number, repeat);
-            // The scheduler is told that the repeat has ended, so that the repeat is not compared
-            // at rungs.
+            sweep.edit_history.repeats.insert(number, repeat);
+            // The scheduler does not compare ended trials at rungs, so it is told that the repeat
+            // has ended.
             let ending = Ending::Cancelled;
             sweep.scheduler.observe(&Event::Ended { number, ending });
             let trial = sweep.id_of(number);

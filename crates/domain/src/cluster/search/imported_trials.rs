@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use bonfire_search::{Goal, PriorTrial, is_usable};
+use bonfire_search::{Assignment, Goal, PriorTrial, is_usable};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::uses_positive;
@@ -17,8 +17,8 @@ use crate::id::LogIndex;
 use crate::messages::effect::Refusal;
 use crate::spec::{Objective, Spec};
 
-/// Maximum number of trials that are copied from a sweep. Half are the best trials, and the rest
-/// are the newest.
+/// Maximum number of trials that are copied from a sweep. Half of this number is for the best
+/// trials, and the rest for the newest of the other trials.
 pub const SOURCE_TRIALS_MAX: usize = 128;
 
 /// The trials that were imported from one sweep.
@@ -36,12 +36,11 @@ impl Cluster {
     /// Collects the trials that a new sweep imports.
     pub(in crate::cluster) fn sources(&self, spec: &Spec) -> Result<Vec<EarlierSweep>, Refusal> {
         let names = spec.search.iter().flat_map(|search| &search.from);
-        names.map(|name| self.source_of(spec, name)).collect()
+        names.map(|name| self.import_from(spec, name)).collect()
     }
 
-    fn source_of(&self, spec: &Spec, name: &str) -> Result<EarlierSweep, Refusal> {
-        let found = self.sweep_named(name).and_then(|id| self.sweep(id));
-        let Some(sweep) = found else {
+    fn import_from(&self, spec: &Spec, name: &str) -> Result<EarlierSweep, Refusal> {
+        let Some(sweep) = self.sweep_named(name).and_then(|id| self.sweep(id)) else {
             return Err(Refusal::NoSuchSource {
                 name: name.to_owned(),
             });
@@ -90,6 +89,63 @@ impl Cluster {
     }
 }
 
+/// How a trial has ended, best outcome first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Completed,
+    Stopped,
+    /// The trial violates a requirement.
+    Infeasible,
+    Failed,
+}
+
+/// An ended trial, with the keys by which it is ranked, most important key first.
+struct RankedTrial {
+    tier: Tier,
+    /// 0 unless the trial is infeasible.
+    violation: f64,
+    /// 0 unless the trial was stopped. A trial that was stopped later ranks higher.
+    epochs: u64,
+    /// NaN if the trial has no value.
+    value: f64,
+    number: u32,
+    parameters: Assignment,
+}
+
+impl RankedTrial {
+    /// `None` if a search cannot learn from the trial.
+    fn of(sweep: &Sweep, trial: &Trial) -> Option<RankedTrial> {
+        let violation = sweep
+            .metrics_of(trial.number)
+            .and_then(crate::cluster::TrialMetrics::violation);
+        let (tier, violation, epochs) = match (trial.state, trial.value, violation) {
+            (TrialState::Failed, _, _) => (Tier::Failed, 0.0, 0),
+            (state, Some(_), Some(violation)) if state.is_terminal() => {
+                (Tier::Infeasible, violation, 0)
+            }
+            (TrialState::Completed, Some(_), _) => (Tier::Completed, 0.0, 0),
+            (state, Some(_), _) if state.is_terminal() => (Tier::Stopped, 0.0, trial.epochs()),
+            _ => return None,
+        };
+        if !sweep.is_known_to_sampler(trial) {
+            return None;
+        }
+
+        let value = match trial.state {
+            TrialState::Failed => trial.value,
+            _ => sweep.value_of(trial),
+        };
+        Some(RankedTrial {
+            tier,
+            violation,
+            epochs,
+            value: value.unwrap_or(f64::NAN),
+            number: trial.number,
+            parameters: trial.parameters.clone(),
+        })
+    }
+}
+
 /// The trials of a sweep from which a search with this spec can learn, best first.
 fn usable_trials(spec: &Spec, sweep: &Sweep) -> Vec<PriorTrial> {
     let Some(search) = &spec.search else {
@@ -97,62 +153,40 @@ fn usable_trials(spec: &Spec, sweep: &Sweep) -> Vec<PriorTrial> {
     };
 
     let goal = sweep.spec.objective.goal;
-    // Completed trials (0) rank first, then stopped trials (1), trials that violate a requirement
-    // (2) and failed trials (3).
-    let rank = |trial: &Trial| -> Option<(u8, f64, Reverse<u64>)> {
-        let metrics = sweep.metrics_of(trial.number);
-        let violation = metrics.and_then(crate::cluster::TrialMetrics::violation);
-        Some(match (trial.state, trial.value, violation) {
-            (TrialState::Failed, _, _) => (3, 0.0, Reverse(0)),
-            (state, Some(_), Some(violation)) if state.is_terminal() => (2, violation, Reverse(0)),
-            (TrialState::Completed, Some(_), _) => (0, 0.0, Reverse(0)),
-            (state, Some(_), _) if state.is_terminal() => (1, 0.0, Reverse(trial.epochs())),
-            _ => return None,
-        })
-    };
-
-    let value = |trial: &Trial| match trial.state {
-        TrialState::Failed => trial.value,
-        _ => sweep.value_of(trial),
-    };
-    let mut ranked = Vec::new();
-    for trial in sweep.trials() {
-        if let Some(rank) = rank(&trial).filter(|_| sweep.is_searched(&trial)) {
-            ranked.push((
-                rank,
-                value(&trial).unwrap_or(f64::NAN),
-                trial.number,
-                trial.parameters.clone(),
-            ));
-        }
-    }
-
-    ranked.sort_by(|(a, a_value, a_number, _), (b, b_value, b_number, _)| {
-        let by_rank = a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)).then(a.2.cmp(&b.2));
-        by_rank
-            .then_with(|| goal.order(*a_value, *b_value))
-            .then(a_number.cmp(b_number))
+    let mut ranked: Vec<RankedTrial> = sweep
+        .trials()
+        .iter()
+        .filter_map(|trial| RankedTrial::of(sweep, trial))
+        .collect();
+    ranked.sort_by(|a, b| {
+        a.tier
+            .cmp(&b.tier)
+            .then(a.violation.total_cmp(&b.violation))
+            .then(b.epochs.cmp(&a.epochs))
+            .then_with(|| goal.order(a.value, b.value))
+            .then(a.number.cmp(&b.number))
     });
 
-    if ranked.iter().all(|(rank, ..)| rank.0 == 3) {
+    if ranked.iter().all(|trial| trial.tier == Tier::Failed) {
         return Vec::new(); // failures alone do not show what is good
     }
 
     let last_position = ranked.len().saturating_sub(1).max(1) as f64;
-    let placed = ranked
+    let mut best: Vec<(u32, PriorTrial)> = ranked
         .into_iter()
         .enumerate()
-        .map(|(position, (_, _, number, parameters))| {
+        .map(|(position, trial)| {
+            let parameters = trial.parameters;
             let rank = position as f64 / last_position;
-            (number, PriorTrial { parameters, rank })
-        });
+            (trial.number, PriorTrial { parameters, rank })
+        })
+        .filter(|(_, trial)| is_usable(&search.space, &trial.parameters))
+        .collect();
 
-    let fits_space = |(_, trial): &(u32, PriorTrial)| is_usable(&search.space, &trial.parameters);
-    let mut best: Vec<(u32, PriorTrial)> = placed.filter(fits_space).collect();
-    let mut rest = best.split_off(best.len().min(SOURCE_TRIALS_MAX / 2));
-    rest.sort_by_key(|(number, _)| Reverse(*number));
-    rest.truncate(SOURCE_TRIALS_MAX - best.len());
-    best.extend(rest);
-    best.sort_by(|a, b| a.1.rank.total_cmp(&b.1.rank));
+    let mut newest = best.split_off(best.len().min(SOURCE_TRIALS_MAX / 2));
+    newest.sort_by_key(|(number, _)| Reverse(*number));
+    newest.truncate(SOURCE_TRIALS_MAX - best.len());
+    best.extend(newest);
+    best.sort_by(|(_, a), (_, b)| a.rank.total_cmp(&b.rank));
     best.into_iter().map(|(_, trial)| trial).collect()
 }

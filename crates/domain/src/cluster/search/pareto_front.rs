@@ -7,10 +7,11 @@ use crate::cluster::trial::Trial;
 use crate::cluster::trial::metrics::TrialMetrics;
 
 impl Sweep {
-    /// The values of all objectives at the evaluation that represents the trial. That evaluation
-    /// has the best first objective among the evaluations that meet all requirements, or among all
-    /// evaluations if none meets the requirements. In a tie, the earliest evaluation wins. `None`
-    /// if there is only one objective or no such evaluation.
+    /// The values of all objectives at the evaluation that represents the trial. `None` if there is
+    /// only one objective or no such evaluation.
+    ///
+    /// The evaluation with the best first objective represents the trial; in a tie, the earliest.
+    /// Evaluations that violate `search.require` are considered only if all evaluations do.
     pub fn objective_values(&self, trial: &Trial) -> Option<Vec<f64>> {
         let metrics = self.metrics_of(trial.number)?;
         let goal = self.spec.objective.goal;
@@ -53,19 +54,20 @@ impl Sweep {
 
     pub(in crate::cluster) fn may_be_on_front(&self, trial: &Trial) -> bool {
         let search = self.spec.search.as_ref();
-        let requires = search.is_some_and(|search| !search.require.metrics().is_empty());
+        let has_requirements = search.is_some_and(|search| !search.require.metrics().is_empty());
         let metrics = self.metrics_of(trial.number);
         let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
         // A failed trial may have lost the model that gave its value.
         let has_model = trial.value.is_some() && self.value_of(trial) == trial.value;
-        has_model && (!requires || is_feasible)
+        has_model && (!has_requirements || is_feasible)
     }
 
     /// The best value, and the number of its trial. With several objectives, the result is the
     /// trial on the Pareto front with the best first objective, since a dominated trial may have an
     /// equally good first objective.
     ///
-    /// After `search.confirm`, returns the winner's mean and the trial that has the winner's model.
+    /// After `search.confirm`, returns the winner's mean over all seeds, and the trial that has the
+    /// winner's model.
     pub fn best_trial(&self) -> Option<(f64, u32)> {
         if let Some(winner) = self.confirmed_best() {
             return Some(winner);

@@ -1,5 +1,5 @@
 //! Population-based training: decides which member of the population trains next, and which member
-//! is replaced by a fork of a better member.
+//! is replaced by a fork of a better member. Here, a member is a trial, not an executor.
 //!
 //! The leader reads the next move from the state and proposes the move as a command. The command
 //! contains all random choices.
@@ -13,8 +13,8 @@ use crate::id::{LogIndex, TrialId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
 use crate::spec::is_kept_by_forks;
 
-/// Maximum number of times that the parameters of a fork are drawn. Some draws violate a
-/// requirement or cannot be combined.
+/// Maximum number of times that the parameters of a fork are drawn. A draw is repeated if it
+/// violates `search.require`, or if its values do not give a valid fork.
 const DRAWS_MAX: u64 = 16;
 
 /// What to do next with an existing trial.
@@ -102,8 +102,8 @@ impl Sweep {
     }
 
     /// Adds a trial that continues from another trial's checkpoint, and returns the blobs of that
-    /// checkpoint. `target` computes the fork's target epoch from the checkpoint's epoch and the
-    /// number of epochs of a whole training.
+    /// checkpoint. `target` computes the fork's target epoch. Its arguments are this sweep, the
+    /// checkpoint's epoch, and the number of epochs of a whole training.
     ///
     /// # Errors
     /// There is no such trial or checkpoint, or the fork changes a parameter that forks must keep.
@@ -115,9 +115,12 @@ impl Sweep {
         parameters: Assignment,
         target: impl FnOnce(&mut Sweep, u64, u64) -> Option<u64>,
     ) -> Result<Vec<crate::id::Digest>, Refusal> {
-        let (from, step) = parent;
-        self.check_not_dropped(from)?;
-        let source = self.trial(from).ok_or(Refusal::NoSuchTrial)?.into_owned();
+        let (parent_number, step) = parent;
+        self.check_checkpoints_not_dropped(parent_number)?;
+        let source = self
+            .trial(parent_number)
+            .ok_or(Refusal::NoSuchTrial)?
+            .into_owned();
         let checkpoint = source
             .checkpoints
             .iter()
@@ -162,7 +165,9 @@ impl Cluster {
         }
 
         let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.trials);
-        if let Some(limit) = limit.filter(|limit| sweep.sampled >= *limit) {
+        if let Some(limit) = limit
+            && sweep.sampled >= limit
+        {
             let what = "trials";
             return Err(Refusal::LimitReached { limit, what });
         }
@@ -186,9 +191,10 @@ impl Cluster {
         let trial = sweep.id_of(number);
 
         if state == TrialState::Paused {
-            let (from, step) = parent;
-            let reason =
-                format!("replaced by trial {number}, a fork of trial {from} at step {step}");
+            let (parent_number, step) = parent;
+            let reason = format!(
+                "replaced by trial {number}, a fork of trial {parent_number} at step {step}"
+            );
             sweep.live_mut(id.number)?.reason = Some(reason.into());
         }
 

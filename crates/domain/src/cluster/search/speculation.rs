@@ -16,26 +16,33 @@ use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
 
 impl Cluster {
-    pub(in crate::cluster) fn promote_early(&mut self, id: TrialId) -> Outcome {
+    pub(in crate::cluster) fn start_speculation(&mut self, id: TrialId) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
-        let running = sweep.state == SweepState::Running;
+        let is_sweep_running = sweep.state == SweepState::Running;
         let trial = sweep.live_trial(id.number).ok_or(Refusal::NoSuchTrial)?;
         let state = trial.state;
-        let candidates = sweep.early_candidates();
-        let next = candidates.iter().find(|next| next.number == id.number);
-        let Some(next) = next.filter(|_| running && state == TrialState::Paused) else {
+        let candidates = sweep.speculation_candidates();
+        let promotion = if is_sweep_running && state == TrialState::Paused {
+            candidates
+                .iter()
+                .find(|candidate| candidate.number == id.number)
+        } else {
+            None
+        };
+        let Some(promotion) = promotion else {
             return Err(Refusal::wrong_state(
                 state.name(),
                 "train ahead of its promotion",
             ));
         };
 
-        sweep.live_mut(id.number)?.target_epoch = next.target;
-        sweep.promoted_early.insert(id.number);
+        sweep.live_mut(id.number)?.target_epoch = promotion.target;
+        sweep.speculative_trials.insert(id.number);
         sweep.set_state(id.number, TrialState::Pending);
-        let trial = id;
-        let tries = 0;
-        Ok(vec![Effect::TrialReady { trial, tries }])
+        Ok(vec![Effect::TrialReady {
+            trial: id,
+            tries: 0,
+        }])
     }
 
     /// Tells speculative trials to free their slots.
@@ -44,27 +51,28 @@ impl Cluster {
         if sweep.state != SweepState::Running {
             return Err(Refusal::wrong_state(sweep.state.name(), "recall trials"));
         }
+
         sweep.apply_due_promotions();
-        let is_over = !sweep.has_regular_trials();
-        let early: Vec<u32> = sweep.promoted_early.iter().copied().collect();
+        let is_search_over = !sweep.has_regular_trials();
+        let speculative: Vec<u32> = sweep.speculative_trials.iter().copied().collect();
         let mut effects = Vec::new();
-        for number in early {
+        for number in speculative {
             let trial = TrialId { sweep: id, number };
-            effects.extend(self.recall_trial(trial, is_over, at)?);
+            effects.extend(self.recall_trial(trial, is_search_over, at)?);
         }
         Ok(effects)
     }
 
-    /// Recalls one speculative trial. `is_over` means that the trial can no longer be promoted, so
-    /// a running trial is pruned.
-    fn recall_trial(&mut self, id: TrialId, is_over: bool, at: WallMs) -> Outcome {
+    /// Makes one speculative trial free its slot. If `is_search_over`, the trial can no longer be
+    /// promoted, so a running trial is pruned.
+    fn recall_trial(&mut self, id: TrialId, is_search_over: bool, at: WallMs) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
         let trial = sweep.live_mut(id.number)?;
         match trial.state {
             TrialState::Running => {
-                let stop_request = if is_over {
-                    trial.reason = Some(Reason::NotItsTurn);
-                    let reason = Reason::NotItsTurn.to_string();
+                let stop_request = if is_search_over {
+                    trial.reason = Some(Reason::NeverPromoted);
+                    let reason = Reason::NeverPromoted.to_string();
                     StopRequest::Prune { reason }
                 } else {
                     StopRequest::Yield
@@ -89,7 +97,7 @@ impl Sweep {
         let has_regular = |numbers: &BTreeSet<u32>| {
             numbers
                 .iter()
-                .any(|number| !self.promoted_early.contains(number))
+                .any(|number| !self.speculative_trials.contains(number))
         };
         has_regular(&self.running)
             || has_regular(&self.waiting)
@@ -99,18 +107,23 @@ impl Sweep {
 
     /// The trials that may train speculatively on an idle slot, best first. A trial is left out if
     /// it has reached its next rung, or if its last speculative attempt failed or was lost.
-    pub fn early_candidates(&self) -> Vec<Promotion> {
+    pub fn speculation_candidates(&self) -> Vec<Promotion> {
         let will_reach_rung = |number: &u32| {
             let stop_request = self
                 .live_trial(*number)
                 .and_then(|t| t.stop_request.as_ref());
-            !self.promoted_early.contains(number)
+            !self.speculative_trials.contains(number)
                 && matches!(stop_request, None | Some(StopRequest::Yield))
         };
-        let active = self.running.iter().chain(&self.waiting).copied();
-        let coming: Vec<u32> = active.filter(will_reach_rung).collect();
+        let expected_at_rungs: Vec<u32> = self
+            .running
+            .iter()
+            .chain(&self.waiting)
+            .copied()
+            .filter(will_reach_rung)
+            .collect();
 
-        let mut candidates = self.scheduler.likely_promotions(&coming);
+        let mut candidates = self.scheduler.likely_promotions(&expected_at_rungs);
         candidates.retain(|next| {
             let trial = self.live_trial(next.number);
             trial.is_some_and(|trial| {
@@ -133,7 +146,7 @@ impl Sweep {
         let cannot_continue = trial.is_some_and(|t| t.parent.is_some() && t.checkpoints.is_empty());
         let may_train_again =
             !next.is_terminal() || (next == TrialState::Failed && !cannot_continue);
-        may_train_again && self.promoted_early.contains(&number)
+        may_train_again && self.speculative_trials.contains(&number)
     }
 
     /// Sets the target of a speculative trial back to its rung. The caller changes the trial's
@@ -148,15 +161,15 @@ impl Sweep {
     /// Promotes the speculative trials that can be promoted now. The trials continue, and the
     /// scheduler gets their results.
     pub(in crate::cluster) fn apply_due_promotions(&mut self) {
-        while let Some(number) = self.next_due() {
+        while let Some(number) = self.next_promotable() {
             let target = self.scheduler.promote(number);
             self.apply_promotion(number, target);
         }
     }
 
-    /// The first speculative trial that can be promoted and needs no new slot, because the trial
-    /// has a slot or has already reached its next rung.
-    fn next_due(&self) -> Option<u32> {
+    /// The first speculative trial that can be promoted and needs no new slot. Such a trial is
+    /// running or pending already, or has reached its next rung.
+    fn next_promotable(&self) -> Option<u32> {
         let needs_no_slot = |number: &u32| {
             let trial = self.live_trial(*number);
             trial.is_some_and(|trial| match trial.state {
@@ -167,14 +180,16 @@ impl Sweep {
                 }
             })
         };
-        let mut early = self.promoted_early.iter().copied();
-        early.find(|number| self.scheduler.can_be_promoted(*number) && needs_no_slot(number))
+        self.speculative_trials
+            .iter()
+            .copied()
+            .find(|number| self.scheduler.can_be_promoted(*number) && needs_no_slot(number))
     }
 
     /// Turns a speculative trial into a promoted trial. `target` is the epoch to which the
     /// scheduler has promoted the trial.
     pub(in crate::cluster) fn apply_promotion(&mut self, number: u32, target: Option<u64>) {
-        self.promoted_early.remove(&number);
+        self.speculative_trials.remove(&number);
         let Some((target, trial)) = target.zip(self.live.get(&number).cloned()) else {
             return;
         };

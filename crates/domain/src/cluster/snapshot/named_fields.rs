@@ -50,8 +50,8 @@ pub(crate) struct WorkerFields {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Section {
-    /// Exists only so that a version refuses the snapshot if the version does not know a setting
-    /// that a sweep uses.
+    /// The oldest release that knows all settings of the sweeps. Nothing reads this field: an
+    /// older release fails to decode it, and so refuses the snapshot.
     release_needed: Option<Release>,
     cluster: Sparse<ClusterFields>,
     sweeps: BTreeMap<SweepId, Sparse<SweepFields>>,
@@ -97,18 +97,20 @@ pub(in crate::cluster) mod compact {
 impl Cluster {
     /// Encodes the section of named fields. `None` if the snapshot does not need the section.
     pub(in crate::cluster) fn encode_named(&self) -> Option<Vec<u8>> {
-        let needed = self
+        let oldest_release = self
             .sweeps()
             .filter_map(|sweep| release_needed(&sweep.spec))
             .max();
         let section = Section {
-            release_needed: needed.filter(|release| *release > Release::V0_4),
+            release_needed: oldest_release.filter(|release| *release > Release::V0_4),
             cluster: Sparse(self.named.clone()),
-            sweeps: in_use(self.sweeps().map(|sweep| (sweep.id, &sweep.named))),
-            workers: in_use(self.workers().map(|worker| (worker.id(), &worker.named))),
+            sweeps: non_default_entries(self.sweeps().map(|sweep| (sweep.id, &sweep.named))),
+            workers: non_default_entries(self.workers().map(|worker| (worker.id(), &worker.named))),
         };
-        // Even an empty section makes version 0.3.0 refuse the snapshot.
-        (section != Section::default() || needed == Some(Release::V0_4)).then(|| encode(section))
+        // Even an empty section makes version 0.3.0 refuse the snapshot. That is wanted if a sweep
+        // uses a setting of version 0.4.
+        let is_required = section != Section::default() || oldest_release == Some(Release::V0_4);
+        is_required.then(|| encode(section))
     }
 
     pub(in crate::cluster) fn decode_named(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
@@ -124,11 +126,11 @@ impl Cluster {
     }
 }
 
-fn in_use<'a, K: Ord, T: 'a + Clone + Default + PartialEq>(
+fn non_default_entries<'a, K: Ord, T: 'a + Clone + Default + PartialEq>(
     all: impl Iterator<Item = (K, &'a T)>,
 ) -> BTreeMap<K, Sparse<T>> {
-    let used = all.filter(|(_, fields)| **fields != T::default());
-    used.map(|(key, fields)| (key, Sparse(fields.clone())))
+    all.filter(|(_, fields)| **fields != T::default())
+        .map(|(key, fields)| (key, Sparse(fields.clone())))
         .collect()
 }
 

@@ -1,4 +1,7 @@
 //! Turns the state in a backup into the initial state of a restored fleet.
+//!
+//! Each restore gets a new random *restore mark*, which tells the ids of the restored fleet from
+//! the ids that workers and clients got before the restore.
 
 use crate::cluster::{Cluster, SweepState, TrialState};
 use crate::id::{AttemptId, TrialId, WallMs, WorkerId};
@@ -10,39 +13,38 @@ impl Cluster {
         self.sweeps.restore_mark
     }
 
-    /// Sets a new restore mark, and ends all attempts, since nobody knows the attempts under the
-    /// new mark. Their trials continue from their checkpoints, and the attempts do not count as
-    /// lost. `at` is the time of the backup.
+    /// Sets a new restore mark, and ends all attempts, because they were started under the old
+    /// mark. Their trials continue from their checkpoints, and the attempts do not count as lost.
+    /// `at` is the time of the backup.
     ///
     /// A restore is not a command in the log: the result is the first snapshot of a new log.
     pub fn restore(&mut self, mark: RestoreMark, at: WallMs) {
         self.sweeps.restore_mark = mark;
-        self.pause_restored_in_place(at);
+        self.pause_in_place_sweeps_after_restore(at);
         let mut effects = Vec::new();
 
         // The workers stay in the state, so that a drained worker that is still alive stays
         // drained. Workers that are gone are declared lost in the usual way.
-        let on_workers = self.workers().flat_map(|worker| {
-            let attempts = worker.attempts();
-            attempts.map(move |(_, id)| (worker.id(), id))
-        });
-
-        for (worker, id) in on_workers.collect::<Vec<(WorkerId, AttemptId)>>() {
+        let attempts: Vec<(WorkerId, AttemptId)> = self
+            .workers()
+            .flat_map(|worker| worker.attempts().map(move |(_, id)| (worker.id(), id)))
+            .collect();
+        for (worker, id) in attempts {
             let at = self.not_before_start(id.trial, at);
             effects.extend(self.end_member(worker, id, AttemptEnd::Yielded, at));
-            self.meter(worker, at);
+            self.read_gpu_meter(worker, at);
         }
 
         // The trials that still run belong to external clients.
-        let external = self.sweeps().flat_map(|sweep| {
-            let running = sweep.running.iter();
-            running.map(move |number| sweep.id_of(*number))
-        });
-        for id in external.collect::<Vec<TrialId>>() {
+        let external_trials: Vec<TrialId> = self
+            .sweeps()
+            .flat_map(|sweep| sweep.running.iter().map(move |number| sweep.id_of(*number)))
+            .collect();
+        for id in external_trials {
             let next = match self.sweep(id.sweep).map(|sweep| &sweep.state) {
                 Some(SweepState::Running) => TrialState::Pending,
                 Some(SweepState::Paused) => TrialState::Paused,
-                _ => self.state_at_limit(id),
+                _ => self.trial_state_after_sweep_limit(id),
             };
             let at = self.not_before_start(id, at);
             effects.extend(self.transition(id, next, at));

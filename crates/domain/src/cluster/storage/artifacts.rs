@@ -78,8 +78,8 @@ impl Library {
         Ok(vec![])
     }
 
-    /// Removes an artifact, unless other content has replaced `digest`. Returns whether the
-    /// artifact was removed.
+    /// Removes an artifact, but only if its content is still `digest`. Returns whether the artifact
+    /// was removed.
     pub(in crate::cluster) fn detach(
         &mut self,
         trial: TrialId,

@@ -82,7 +82,8 @@ impl Blobs {
         }
     }
 
-    /// Treats these garbage blobs as fresh uploads again. An upload is deleted only when it is old.
+    /// Takes these blobs out of the garbage, so that they count as uploads that nothing refers to
+    /// yet. Such an upload is deleted only when it is old.
     pub(in crate::cluster) fn spare(&mut self, digests: &[Digest]) {
         for digest in digests {
             self.garbage.remove(digest);

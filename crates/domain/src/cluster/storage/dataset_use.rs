@@ -9,19 +9,24 @@ impl Cluster {
     /// The names of the sweeps that need these versions of a dataset. Sweeps that have ended count
     /// too, because users can still continue these sweeps and export their models.
     pub fn sweeps_using(&self, name: &str, versions: &[Digest]) -> Vec<String> {
-        let mut all = self.library.datasets.get(name).into_iter().flatten();
-        let is_whole = all.all(|version| versions.contains(version));
+        let deletes_all_versions = self
+            .library
+            .datasets
+            .get(name)
+            .into_iter()
+            .flatten()
+            .all(|version| versions.contains(version));
 
-        // Several dataset names may share one version. A sweep needs the version under the name in
-        // its spec. Under another name, the sweep needs the version only if no other dataset has
-        // it.
-        let needs = |written: &str, version: Option<Digest>| {
+        // Several dataset names may share one version. If a sweep's spec names this dataset, the
+        // sweep needs the version. If the spec names another dataset, the sweep needs the version
+        // only if this is the last dataset that has it.
+        let needs = |reference: &str, version: Option<Digest>| {
             let version = version.filter(|version| versions.contains(version));
-            let is_named = written.split('@').next() == Some(name);
+            let is_named = reference.split('@').next() == Some(name);
             version.is_some_and(|version| is_named || !self.library.is_shared(name, version))
         };
 
-        let is_user = |sweep: &&Sweep| {
+        let uses_dataset = |sweep: &&Sweep| {
             let Some(data) = &sweep.spec.data else {
                 let mut sources = sweep.spec.file_sources();
                 return needs("", sweep.dataset)
@@ -30,12 +35,15 @@ impl Cluster {
             let mut valid = data.valid.iter();
             needs(&data.dataset, sweep.dataset)
                 || valid.any(|valid| needs(valid, parse_version(valid)))
-                // The joined rows are a copy, but predictions join the newest version of the view.
-                || (is_whole && data.join.iter().any(|view| view == name))
+                // The sweep has its own copy of the rows that it joined from a feature view. But
+                // predictions join the view's newest version, so one version must remain.
+                || (deletes_all_versions && data.join.iter().any(|view| view == name))
         };
 
-        let users = self.sweeps().filter(is_user);
-        users.map(|sweep| sweep.name.clone()).collect()
+        self.sweeps()
+            .filter(uses_dataset)
+            .map(|sweep| sweep.name.clone())
+            .collect()
     }
 
     pub(in crate::cluster) fn delete_dataset(

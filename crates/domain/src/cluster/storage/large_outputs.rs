@@ -1,8 +1,8 @@
 //! Tracks large files, and notes on files that were not kept. Large files are a program's outputs
-//! beyond the usual limit, and only the best trial keeps them.
+//! beyond the usual limit of 100 files and 100 MB. Only the best trial keeps them.
 //!
-//! Only versions up to 0.3.0 put files in worker events, so this module serves their logs and
-//! workers. `outputs.rs` handles the files of later workers.
+//! Workers up to version 0.3.0 list their files in events. This module handles those events, from
+//! old workers and from old logs. `outputs.rs` handles the files of later workers.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub const ONLY_FOR_THE_BEST: &str =
 
 /// The large files and the notes of a sweep's trials, keyed by trial number.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct LargeOutputs {
     /// The artifacts that are beyond the usual limit.
     large: BTreeMap<u32, BTreeMap<String, Digest>>,
     /// Notes on the files that the trial's latest attempt has not kept.
@@ -50,12 +50,12 @@ pub fn list_names(names: &[String]) -> String {
     format!("{}{more}", shown.join(", "))
 }
 
-impl Kept {
+impl LargeOutputs {
     fn add_notes(&mut self, number: u32, notes: Vec<String>) {
         for note in notes {
-            let known = self.notes.entry(number).or_default();
-            if known.len() < NOT_KEPT_NOTES_MAX {
-                known.push(note);
+            let stored = self.notes.entry(number).or_default();
+            if stored.len() < NOT_KEPT_NOTES_MAX {
+                stored.push(note);
             }
         }
     }
@@ -64,7 +64,7 @@ impl Kept {
 impl Sweep {
     /// Whether this is a large file, which a trial keeps only until a better trial overtakes it.
     pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
-        let large = self.kept.large.get(&number);
+        let large = self.large_outputs.large.get(&number);
         large.and_then(|large| large.get(name)) == Some(&digest)
     }
 
@@ -75,40 +75,50 @@ impl Sweep {
         }
 
         let goal = self.spec.objective.goal;
-        let any = match goal {
+        let worst_value = match goal {
             Goal::Minimize => f64::INFINITY,
             Goal::Maximize => f64::NEG_INFINITY,
         };
 
-        // A winner of `search.confirm` that has lost its files is represented by its first repeat.
+        // A candidate of `search.confirm` may have lost its large files. Its first repeat (a rerun
+        // with another seed) then keeps large files in its stead.
         if let Some(repeat) = self.repeat(trial.number) {
-            let is_needed = !self.kept.large.contains_key(&repeat.of);
-            return (is_needed && repeat.seed == self.seed_of(0)).then_some(any);
+            let is_needed = !self.large_outputs.large.contains_key(&repeat.of);
+            return (is_needed && repeat.seed == self.seed_of(0)).then_some(worst_value);
         }
 
-        let best = self.rank_holders().first().map(|(value, _)| *value);
-        let is_ahead = |best: &f64| trial.value.is_none_or(|own| goal.better(*best, own));
-        let has_own = self.kept.large.contains_key(&trial.number);
-        let best = best.filter(|best| !best.is_nan() && !has_own && is_ahead(best));
-        Some(best.unwrap_or(any))
+        let best = self
+            .ranked_trials_with_large_files()
+            .first()
+            .map(|(value, _)| *value);
+        let beats_this_trial = |best: &f64| trial.value.is_none_or(|own| goal.better(*best, own));
+        let has_large_files = self.large_outputs.large.contains_key(&trial.number);
+        let value_to_beat =
+            best.filter(|best| !best.is_nan() && !has_large_files && beats_this_trial(best));
+        Some(value_to_beat.unwrap_or(worst_value))
     }
 
     /// The trials that have large files and whose values cannot get worse, best first. NaN stands
     /// for no value.
-    fn rank_holders(&self) -> Vec<(f64, u32)> {
-        let is_best = self.spec.objective.trial_value() == TrialValue::Best;
-        let holders = self
-            .kept
+    fn ranked_trials_with_large_files(&self) -> Vec<(f64, u32)> {
+        let uses_best_value = self.spec.objective.trial_value() == TrialValue::Best;
+        let mut ranked: Vec<(f64, u32)> = self
+            .large_outputs
             .large
             .keys()
-            .filter(|n| self.repeat(**n).is_none());
-        let settled = holders
+            .filter(|number| self.repeat(**number).is_none())
             .filter_map(|number| self.trial(*number))
-            .filter(|t| t.state.is_terminal() || (is_best && t.state == TrialState::Paused));
-        let mut ranked: Vec<(f64, u32)> = settled
-            .map(|t| (self.competing_value(&t).unwrap_or(f64::NAN), t.number))
+            .filter(|trial| {
+                trial.state.is_terminal() || (uses_best_value && trial.state == TrialState::Paused)
+            })
+            .map(|trial| {
+                (
+                    self.competing_value(&trial).unwrap_or(f64::NAN),
+                    trial.number,
+                )
+            })
             .collect();
-        ranked.sort_by(|a, b| self.spec.objective.goal.order(a.0, b.0));
+        ranked.sort_by(|(a, _), (b, _)| self.spec.objective.goal.order(*a, *b));
         ranked
     }
 }
@@ -135,29 +145,48 @@ impl Cluster {
         let number = id.trial.number;
         if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
             if !large.is_empty() {
-                sweep.kept.large.entry(number).or_default().extend(large);
+                sweep
+                    .large_outputs
+                    .large
+                    .entry(number)
+                    .or_default()
+                    .extend(large);
             }
-            sweep.kept.add_notes(number, notes);
+            sweep.large_outputs.add_notes(number, notes);
         }
-        self.free_overtaken(id.trial.sweep);
+        self.free_overtaken_outputs(id.trial.sweep);
     }
 
     /// Removes the large files of trials that a better trial has overtaken. The better trial must
     /// have large files itself: a trial that was stopped before it wrote its model must not
     /// displace the only model.
-    pub(in crate::cluster) fn free_overtaken(&mut self, id: SweepId) {
-        self.free_beaten(id);
-        let Some(sweep) = self.sweep(id).filter(|sweep| sweep.kept.large.len() > 1) else {
+    pub(in crate::cluster) fn free_overtaken_outputs(&mut self, id: SweepId) {
+        self.free_beaten_outputs(id);
+        let Some(sweep) = self
+            .sweep(id)
+            .filter(|sweep| sweep.large_outputs.large.len() > 1)
+        else {
             return;
         };
 
-        let large = &sweep.kept.large;
-        let winner = sweep.state.is_terminal().then(|| sweep.best_trial());
-        let overtaken: Vec<u32> = match winner.flatten() {
-            Some((_, best)) if large.contains_key(&best) => {
-                large.keys().copied().filter(|n| *n != best).collect()
-            }
-            _ => sweep.rank_holders().iter().skip(1).map(|r| r.1).collect(),
+        let large = &sweep.large_outputs.large;
+        let winner = if sweep.state.is_terminal() {
+            sweep.best_trial()
+        } else {
+            None
+        };
+        let overtaken: Vec<u32> = match winner {
+            Some((_, best)) if large.contains_key(&best) => large
+                .keys()
+                .copied()
+                .filter(|number| *number != best)
+                .collect(),
+            _ => sweep
+                .ranked_trials_with_large_files()
+                .iter()
+                .skip(1)
+                .map(|(_, number)| *number)
+                .collect(),
         };
 
         for number in overtaken {
@@ -170,7 +199,11 @@ impl Cluster {
             return;
         };
         let trial = sweep.id_of(number);
-        let large = sweep.kept.large.remove(&number).unwrap_or_default();
+        let large = sweep
+            .large_outputs
+            .large
+            .remove(&number)
+            .unwrap_or_default();
         let mut names = Vec::new();
         for (name, digest) in large {
             if self.library.detach(trial, &name, digest) {
@@ -179,7 +212,7 @@ impl Cluster {
         }
         if !names.is_empty() {
             let note = not_kept_note(ONLY_FOR_THE_BEST, &names);
-            sweep.kept.add_notes(number, vec![note]);
+            sweep.large_outputs.add_notes(number, vec![note]);
         }
     }
 }

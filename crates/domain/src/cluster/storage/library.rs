@@ -28,8 +28,8 @@ pub struct Library {
     /// because the snapshot format has it here.
     pub(in crate::cluster) origins: BTreeMap<SweepId, Origin>,
     pub(in crate::cluster) artifacts: BTreeMap<TrialId, BTreeMap<String, Artifact>>,
-    /// The source of a version under a dataset name, if that source differs from the source in the
-    /// manifest.
+    /// Where a version came from, by dataset name and version. Has an entry only if the version's
+    /// manifest names a different source.
     pub(in crate::cluster) sources: BTreeMap<(String, Digest), String>,
     /// Name of the dataset that was added last. Snapshots store this field after the state.
     #[serde(skip)]
@@ -55,8 +55,8 @@ impl Library {
         self.versions.get(&version).map(AsRef::as_ref)
     }
 
-    /// The source that was given for a version under this name. `None` if the manifest names that
-    /// source.
+    /// Where a version of this dataset came from. `None` if the version's manifest already names
+    /// that source.
     pub fn source(&self, name: &str, version: Digest) -> Option<&str> {
         let key = (name.to_owned(), version);
         self.sources.get(&key).map(String::as_str)
@@ -140,8 +140,10 @@ impl Library {
         &self,
         versions: impl IntoIterator<Item = Digest>,
     ) -> Result<(), Refusal> {
-        let mut versions = versions.into_iter();
-        match versions.find(|version| !self.versions.contains_key(version)) {
+        match versions
+            .into_iter()
+            .find(|version| !self.versions.contains_key(version))
+        {
             Some(missing) => Err(Refusal::NoSuchDataset {
                 version: missing.short(),
             }),
@@ -151,8 +153,9 @@ impl Library {
 
     /// Whether a dataset with another name has this version.
     pub(in crate::cluster) fn is_shared(&self, name: &str, version: Digest) -> bool {
-        let mut others = self.datasets.iter().filter(|(other, _)| *other != name);
-        others.any(|(_, versions)| versions.contains(&version))
+        self.datasets
+            .iter()
+            .any(|(other, versions)| other != name && versions.contains(&version))
     }
 
     /// Removes versions from a dataset. A version that no other dataset has is deleted, together
@@ -179,9 +182,9 @@ impl Library {
             false
         });
 
-        let left = self.datasets.entry(name.to_owned()).or_default();
-        left.retain(|version| !versions.contains(version));
-        if left.is_empty() {
+        let remaining = self.datasets.entry(name.to_owned()).or_default();
+        remaining.retain(|version| !versions.contains(version));
+        if remaining.is_empty() {
             self.datasets.remove(name);
             self.owners.remove(name);
             self.updated.remove(name);

@@ -1,5 +1,8 @@
-//! Tracks the stored outputs of trials, and which trials of a search are beaten. Outputs change no
-//! result, so any attempt may deliver its outputs at any time.
+//! Tracks the output files that workers have stored for trials. A worker hands in the outputs of
+//! one member as a *delivery*. Outputs change no result, so any attempt may deliver at any time.
+//!
+//! *Large files* are the outputs beyond the usual limit. A trial of a search loses its large files
+//! when it is *beaten*: another trial with large files is better for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,12 +36,14 @@ struct TrialOutputs {
     /// The stored sets of files, oldest first.
     #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
     sets: Vec<StoredSet>,
+    /// Notes on the files that were deleted instead of stored.
     deleted: Vec<String>,
     /// Notes on the files that are still on a worker. Has an entry for each member that has made a
     /// delivery.
     left: BTreeMap<Attempt, Vec<String>>,
-    /// The first part that a rank of an attempt has delivered. The parts of the attempt's other
-    /// ranks are compared with this part.
+    /// Describes the files that one rank (a process of the program) has passed to `bonfire.save`.
+    /// This is the first such part that the attempt has delivered. The parts of the other ranks are
+    /// compared with it.
     first_part: Option<(Attempt, RankPart)>,
 }
 
@@ -77,7 +82,7 @@ impl TrialOutputs {
         let mut differs = false;
         for part in parts {
             match &self.first_part {
-                Some((of, first)) if *of == attempt => {
+                Some((first_attempt, first)) if *first_attempt == attempt => {
                     differs |= first.place != part.place && first.content != part.content
                 }
                 _ => self.first_part = Some((attempt, part)),
@@ -105,12 +110,16 @@ impl Sweep {
     /// on a worker come first.
     pub fn not_kept(&self, number: u32) -> Vec<String> {
         let outputs = self.named.outputs.trials.get(&number);
-        let left = outputs
+        let on_workers = outputs
             .into_iter()
             .flat_map(|trial| trial.left.values().rev().flatten());
         let deleted = outputs.into_iter().flat_map(|trial| &trial.deleted);
-        let of_events = self.kept.notes.get(&number).into_iter().flatten();
-        left.chain(of_events).chain(deleted).cloned().collect()
+        let from_events = self.large_outputs.notes.get(&number).into_iter().flatten();
+        on_workers
+            .chain(from_events)
+            .chain(deleted)
+            .cloned()
+            .collect()
     }
 
     /// A note on outputs that are still on a worker, and that were written by attempt `first` or a
@@ -120,8 +129,11 @@ impl Sweep {
         number: u32,
         first: Attempt,
     ) -> Option<&String> {
-        let left = self.named.outputs.trials.get(&number)?.left.iter();
-        left.filter(|(attempt, _)| attempt.without_member() >= first)
+        let outputs = self.named.outputs.trials.get(&number)?;
+        outputs
+            .left
+            .iter()
+            .filter(|(attempt, _)| attempt.without_member() >= first)
             .find_map(|(_, notes)| notes.first())
     }
 
@@ -132,18 +144,17 @@ impl Sweep {
 
     /// Whether every member of a trial's last attempt has delivered its outputs.
     pub(crate) fn has_delivered(&self, trial: &Trial) -> bool {
-        let members = trial.history.last().map_or(0, |last| last.attempt.member());
-        let delivered = self
+        let last_member = trial.history.last().map_or(0, |last| last.attempt.member());
+        let deliveries = self
             .named
             .outputs
             .trials
             .get(&trial.number)
             .into_iter()
-            .flat_map(|of| of.left.keys());
-        delivered
-            .filter(|one| one.without_member() == trial.attempt)
-            .count()
-            > usize::from(members)
+            .flat_map(|outputs| outputs.left.keys())
+            .filter(|member| member.without_member() == trial.attempt)
+            .count();
+        deliveries > usize::from(last_member)
     }
 
     /// Whether another trial is permanently the better choice, and has large files of its own.
@@ -157,12 +168,12 @@ impl Sweep {
 
         // When the sweep has ended, `search.confirm` may have chosen a winner other than the trial
         // with the best value.
-        match self
-            .state
-            .is_terminal()
-            .then(|| self.best_trial())
-            .flatten()
-        {
+        let winner = if self.state.is_terminal() {
+            self.best_trial()
+        } else {
+            None
+        };
+        match winner {
             Some((_, winner)) if winner == trial.number => return false,
             Some((_, winner)) if holders.contains(&winner) && trial.state != TrialState::Failed => {
                 return true;
@@ -170,26 +181,27 @@ impl Sweep {
             _ => {}
         }
 
-        // The first repeat stands in for a candidate that has already lost its files.
+        // A candidate of `search.confirm` may already have lost its files. Its first repeat (a
+        // rerun with another seed) then stands in for it. All other repeats are beaten.
         if let Some(repeat) = self.repeat(trial.number) {
             return holders.contains(&repeat.of) || repeat.seed != self.seed_of(0);
         }
 
         // A trial that has failed after its training cannot win, but its files may be the best
         // model. So the value that the trial has reported counts.
-        let own = match trial.state {
+        let own_value = match trial.state {
             TrialState::Failed => trial.value.filter(|value| value.is_finite()),
             _ => self.competing_value(trial),
         };
 
         let goal = self.spec.objective.goal;
         let mut rivals = self
-            .ended_holders()
+            .ended_trials_with_large_files()
             .filter_map(|rival| Some((self.competing_value(&rival)?, rival.number)));
         // If values are equal, the trial with the lower number wins.
         rivals.any(|(value, number)| {
-            own.is_none_or(|own| {
-                goal.order(value, own)
+            own_value.is_none_or(|own_value| {
+                goal.order(value, own_value)
                     .then(number.cmp(&trial.number))
                     .is_lt()
             })
@@ -200,41 +212,42 @@ impl Sweep {
     /// `trial` in all objectives, and better in one.
     fn is_dominated(&self, trial: &Trial) -> bool {
         let values = |trial: &Trial| {
-            self.objective_values(trial)
-                .filter(|_| self.may_be_on_front(trial))
+            let values = self.objective_values(trial)?;
+            self.may_be_on_front(trial).then_some(values)
         };
-        let own = values(trial);
+        let own_values = values(trial);
         let goals = self.spec.goals();
-        let mut rivals = self.ended_holders().filter_map(|rival| values(&rival));
+        let mut rivals = self
+            .ended_trials_with_large_files()
+            .filter_map(|rival| values(&rival));
         rivals.any(|rival| {
-            own.as_ref().is_none_or(|own| {
+            own_values.as_ref().is_none_or(|own| {
                 !bonfire_search::front(&goals, &[&own[..], &rival[..]]).contains(&0)
             })
         })
     }
 
-    fn ended_holders(&self) -> impl Iterator<Item = std::borrow::Cow<'_, Trial>> {
-        let holders = self
-            .named
+    fn ended_trials_with_large_files(&self) -> impl Iterator<Item = std::borrow::Cow<'_, Trial>> {
+        self.named
             .outputs
             .holders
             .iter()
-            .filter_map(|number| self.trial(*number));
-        holders.filter(|trial| trial.state.is_terminal())
+            .filter_map(|number| self.trial(*number))
+            .filter(|trial| trial.state.is_terminal())
     }
 
     fn facts_of(&self, trial: &Trial, writer: &Writer) -> AttemptFacts {
         let attempt = writer.id.attempt.without_member();
-        let record = |number: u32| {
+        let record_of = |number: u32| {
             trial
                 .history
                 .iter()
-                .find(|one| one.attempt.without_member().0 == number)
+                .find(|record| record.attempt.without_member().0 == number)
         };
 
         let is_running = trial.is_current(attempt);
-        // Only the first member reports values, so the other members cannot know that the last
-        // value has come.
+        // Only the first member reports values, so only that member can know that the trial has its
+        // last value.
         let has_last_value = writer.id.attempt.member() == 0
             && match trial.stop_request {
                 None => writer.has_finished && trial.target_epoch >= self.last_target(),
@@ -242,49 +255,50 @@ impl Sweep {
                 Some(_) => true,
             };
 
-        // A trial whose value is a mean over instances can be ranked only when the trial is
-        // completed.
+        // A trial whose value is a mean over instances (folds or seeds) can be ranked only when the
+        // trial is completed.
         let is_final = trial.state.is_terminal()
             || (is_running && has_last_value && !self.spec.is_mean_over_instances());
 
-        let checkpoints = trial
+        let stored_steps: Vec<u64> = trial
             .checkpoints
             .iter()
-            .filter(|one| one.attempt == attempt);
-        let stored_steps: Vec<u64> = checkpoints.map(|one| one.step).collect();
-        let continued = record(attempt.0 + 1)
+            .filter(|checkpoint| checkpoint.attempt == attempt)
+            .map(|checkpoint| checkpoint.step)
+            .collect();
+        let resumed_step = record_of(attempt.0 + 1)
             .map(|next| next.from_step)
             .filter(|step| *step > 0);
 
         let sets = self.outputs(trial.number);
-        let own = || {
+        let writer_files = || {
             sets.iter()
                 .filter(|set| set.attempt == writer.id.attempt)
                 .map(|set| &set.files)
         };
+        let stored_entries: usize = sets.iter().map(|set| set.files.entries.len()).sum();
 
         AttemptFacts {
             is_running,
-            is_broken: record(attempt.0).is_none_or(|own| own.failed_or_lost()),
+            is_broken: record_of(attempt.0).is_none_or(|record| record.failed_or_lost()),
             is_cancelled: trial.stop_request == Some(StopRequest::Cancel)
                 || trial.state == TrialState::Cancelled,
             competes: self.spec.has_objective(),
             is_beaten: is_final && self.is_beaten(trial),
-            newest_step: stored_steps.iter().copied().chain(continued).max(),
+            newest_step: stored_steps.iter().copied().chain(resumed_step).max(),
             stored_steps,
-            stored_files: own().map(FileSet::files).sum(),
-            stored_bytes: own()
+            stored_files: writer_files().map(FileSet::files).sum(),
+            stored_bytes: writer_files()
                 .flat_map(FileSet::blobs)
                 .map(|blob| blob.bytes)
                 .fold(0, u64::saturating_add),
-            entries_left: ARTIFACTS_MAX
-                .saturating_sub(sets.iter().map(|set| set.files.entries.len()).sum()),
+            entries_left: ARTIFACTS_MAX.saturating_sub(stored_entries),
         }
     }
 }
 
 impl Cluster {
-    pub fn standing_of(&self, writer: &Writer) -> WriterStatus {
+    pub fn writer_status(&self, writer: &Writer) -> WriterStatus {
         let id = writer.id.trial;
         let Some(sweep) = self.sweep(id.sweep) else {
             return if id.sweep.0 < self.sweeps.next {
@@ -294,13 +308,13 @@ impl Cluster {
             };
         };
 
-        let is_ours = writer
+        let has_same_name = writer
             .trial
             .as_ref()
             .is_none_or(|name| *name == sweep.label_of(id.number));
         let trial = sweep
             .trial(id.number)
-            .filter(|trial| is_ours && writer.id.attempt.without_member() <= trial.attempt);
+            .filter(|trial| has_same_name && writer.id.attempt.without_member() <= trial.attempt);
         trial.map_or(WriterStatus::Unknown, |trial| {
             WriterStatus::Known(sweep.facts_of(&trial, writer))
         })
@@ -310,12 +324,14 @@ impl Cluster {
     pub(in crate::cluster) fn deliver(&mut self, delivery: Delivery, at: WallMs) -> Outcome {
         let id = delivery.writer.id.trial;
         let attempt = delivery.writer.id.attempt;
-        let is_known = matches!(self.standing_of(&delivery.writer), WriterStatus::Known(_));
+        let is_known = matches!(self.writer_status(&delivery.writer), WriterStatus::Known(_));
         let (sweep, trial) = self
             .sweep(id.sweep)
             .zip(self.trial(id))
-            .filter(|_| is_known)
             .ok_or(Refusal::NoSuchTrial)?;
+        if !is_known {
+            return Err(Refusal::NoSuchTrial);
+        }
 
         let is_lost = trial
             .history
@@ -324,8 +340,8 @@ impl Cluster {
         let is_late = is_lost || trial.attempt != attempt.without_member();
 
         let is_new = |files: &FileSet| {
-            let mut known = sweep.outputs(id.number).iter();
-            files.files() > 0 && !known.any(|set| set.attempt == attempt && set.files == *files)
+            let is_stored = |set: &StoredSet| set.attempt == attempt && set.files == *files;
+            files.files() > 0 && !sweep.outputs(id.number).iter().any(is_stored)
         };
         let sets: Vec<StoredSet> = [(false, delivery.usual), (true, delivery.large)]
             .into_iter()
@@ -351,45 +367,48 @@ impl Cluster {
                  get them with: bonfire trial artifact get {name} attempt-{number}"
             );
             sweep
-                .findings
+                .diagnostics
                 .add_warning(id.number, "finished-while-lost".to_owned(), text);
         }
 
         let Outputs { trials, holders } = &mut sweep.named.outputs;
-        holders.extend(sets.iter().any(|set| set.is_large).then_some(id.number));
+        if sets.iter().any(|set| set.is_large) {
+            holders.insert(id.number);
+        }
         let outputs = Arc::make_mut(trials.entry(id.number).or_default());
         outputs.sets.extend(sets);
         outputs.left.insert(attempt, delivery.left);
-        delivery
-            .deleted
-            .into_iter()
-            .for_each(|note| outputs.note_deleted(note));
+        for note in delivery.deleted {
+            outputs.note_deleted(note);
+        }
 
         if outputs.add_parts(attempt.without_member(), delivery.parts) {
-            sweep.findings.add_warning(
+            sweep.diagnostics.add_warning(
                 id.number,
                 "unsharded-save".to_owned(),
                 UNSHARDED.to_owned(),
             );
         }
 
-        self.free_beaten(id.sweep);
+        self.free_beaten_outputs(id.sweep);
         Ok(vec![])
     }
 
     /// Removes the large files of the trials that have ended and are beaten.
-    pub(in crate::cluster) fn free_beaten(&mut self, id: SweepId) {
-        let Some(sweep) = self
-            .sweeps
-            .all
-            .get_mut(&id)
-            .filter(|sweep| sweep.named.outputs.holders.len() > 1)
-        else {
+    pub(in crate::cluster) fn free_beaten_outputs(&mut self, id: SweepId) {
+        let Some(sweep) = self.sweeps.all.get_mut(&id) else {
             return;
         };
+        if sweep.named.outputs.holders.len() <= 1 {
+            return;
+        }
 
-        let beaten = sweep.ended_holders().filter(|trial| sweep.is_beaten(trial));
-        for number in beaten.map(|trial| trial.number).collect::<Vec<u32>>() {
+        let beaten: Vec<u32> = sweep
+            .ended_trials_with_large_files()
+            .filter(|trial| sweep.is_beaten(trial))
+            .map(|trial| trial.number)
+            .collect();
+        for number in beaten {
             sweep.named.outputs.holders.remove(&number);
             let outputs = Arc::make_mut(sweep.named.outputs.trials.entry(number).or_default());
             let mut names = Vec::new();

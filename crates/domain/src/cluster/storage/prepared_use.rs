@@ -1,7 +1,8 @@
 //! Finds the prepared data that is still needed, and deletes the rest.
 //!
-//! The keys of prepared data are derived from specs, which a later version may read differently. So
-//! the leader finds the unused keys, and the command lists those keys.
+//! The keys of prepared data are derived from specs. A later version may derive other keys, but all
+//! versions must apply a command alike. So the leader finds the unused keys, and the command lists
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,34 +19,40 @@ pub struct UnusedPrepared {
     pub bytes: u64,
 }
 
+/// The prepared data that sweeps and models need.
 #[derive(Default)]
-struct Needed {
+struct PreparedInUse {
     keys: BTreeSet<Digest>,
     /// The dataset versions of running searches, and of specs that cannot be read. All data
     /// prepared from these versions stays.
     versions: BTreeSet<Digest>,
 }
 
-impl Needed {
+impl PreparedInUse {
     fn add(&mut self, spec: Option<&Spec>, version: Digest) {
         let Some(preparation) = spec.and_then(|spec| Preparation::of(spec, version)) else {
             self.versions.insert(version);
             return;
         };
         if self.keys.insert(preparation.key()) {
-            let others = preparation
+            let related = preparation
                 .folds()
                 .into_iter()
                 .chain(preparation.sources_of_features());
-            self.keys.extend(others.map(|one| one.key()));
+            self.keys
+                .extend(related.map(|preparation| preparation.key()));
         }
     }
 
     fn add_sweep(&mut self, sweep: &Sweep) {
-        let Some(version) = sweep.dataset.filter(|_| sweep.spec.program.is_none()) else {
+        let Some(version) = sweep.dataset else {
             return;
         };
-        if may_choose_rows(sweep) {
+        if sweep.spec.program.is_some() {
+            return;
+        }
+
+        if may_need_new_rows(sweep) {
             self.versions.extend(versions_of(sweep));
         }
         // Trials that do not exist yet need the data of the sweep's own spec.
@@ -58,48 +65,66 @@ impl Needed {
     }
 }
 
+/// The size of a blob, and how often unused prepared data refers to the blob.
+struct BlobUses {
+    bytes: u64,
+    count: u32,
+}
+
 impl Cluster {
     /// The prepared data that neither a sweep nor a model needs. Scans every trial.
     ///
     /// - `models`: each model's dataset version, and the model's spec if the spec can be read.
     pub fn unused_prepared(&self, models: &[(Digest, Option<Spec>)]) -> UnusedPrepared {
-        let mut needed = Needed::default();
-        self.sweeps().for_each(|sweep| needed.add_sweep(sweep));
+        let mut needed = PreparedInUse::default();
+        for sweep in self.sweeps() {
+            needed.add_sweep(sweep);
+        }
         for (version, spec) in models {
             needed.add(spec.as_ref(), *version);
         }
 
-        let texts = self.library.prepared.values();
-        let manifests: Vec<PreparedManifest> = texts
+        let manifests: Vec<PreparedManifest> = self
+            .library
+            .prepared
+            .values()
             .filter_map(|text| serde_json::from_str(text).ok())
             .collect();
 
-        // Features are computed in chunks, which have keys of their own. The chunks stay while a
-        // sweep on their dataset version lacks features, because the sweep may resume from the
-        // chunks.
-        let unfinished: BTreeSet<Digest> = (self.sweeps())
+        // The features of a pretrained network are computed in chunks, which have keys of their
+        // own. A sweep whose features are incomplete may resume from these chunks. So the chunks of
+        // its dataset versions stay.
+        let unfinished: BTreeSet<Digest> = self
+            .sweeps()
             .filter(|sweep| self.lacks_features(sweep))
             .flat_map(versions_of)
             .collect();
         let is_unused = |manifest: &&PreparedManifest| {
-            let is_piece = manifest.valid.rows == 0 && unfinished.contains(&manifest.version);
+            let is_feature_chunk =
+                manifest.valid.rows == 0 && unfinished.contains(&manifest.version);
             !(needed.keys.contains(&manifest.key)
                 || needed.versions.contains(&manifest.version)
-                || is_piece)
+                || is_feature_chunk)
         };
 
         let mut unused = UnusedPrepared::default();
-        let mut blobs = BTreeMap::new();
+        let mut blobs: BTreeMap<Digest, BlobUses> = BTreeMap::new();
         for manifest in manifests.iter().filter(is_unused) {
             unused.keys.push(manifest.key);
             for blob in manifest.blobs() {
-                blobs.entry(blob.digest).or_insert((blob.bytes, 0)).1 += 1;
+                let uses = blobs.entry(blob.digest).or_insert(BlobUses {
+                    bytes: blob.bytes,
+                    count: 0,
+                });
+                uses.count += 1;
             }
         }
 
         for (digest, references) in self.library.blobs.referenced() {
-            if let Some((bytes, uses)) = blobs.get(digest) {
-                unused.bytes += if references == *uses { *bytes } else { 0 };
+            if let Some(uses) = blobs.get(digest)
+                && uses.count == references
+            {
+                unused.bytes += uses.bytes;
             }
         }
 
@@ -110,21 +135,29 @@ impl Cluster {
     fn lacks_features(&self, sweep: &Sweep) -> bool {
         let version = sweep.dataset;
         let preparation = version.and_then(|version| Preparation::of(&sweep.spec, version));
-        let sources = preparation.map_or(Vec::new(), |one| one.sources_of_features());
+        let sources =
+            preparation.map_or(Vec::new(), |preparation| preparation.sources_of_features());
         let is_missing = |source: &Preparation| self.library.prepared(source.key()).is_none();
         sources.iter().any(is_missing)
     }
 
+    /// Deletes prepared data. `newest` was the newest sweep when the leader found the unused
+    /// `keys`.
     pub(in crate::cluster) fn delete_prepared(&mut self, keys: &[Digest], newest: Option<SweepId>) {
         // Since the leader found the keys, a sweep may have been submitted, or a search resumed.
-        let is_later = |sweep: &&Sweep| Some(sweep.id) > newest || may_choose_rows(sweep);
-        let later = self.sweeps().filter(is_later);
-        let in_use: BTreeSet<Digest> = later.flat_map(versions_of).collect();
+        let may_need_data = |sweep: &&Sweep| Some(sweep.id) > newest || may_need_new_rows(sweep);
+        let in_use: BTreeSet<Digest> = self
+            .sweeps()
+            .filter(may_need_data)
+            .flat_map(versions_of)
+            .collect();
         for key in keys {
             let text = self.library.prepared(*key);
             let manifest =
                 text.and_then(|text| serde_json::from_str::<PreparedManifest>(text).ok());
-            if let Some(manifest) = manifest.filter(|one| !in_use.contains(&one.version)) {
+            if let Some(manifest) = manifest
+                && !in_use.contains(&manifest.version)
+            {
                 let digests: Vec<Digest> = manifest.blobs().map(|blob| blob.digest).collect();
                 self.library.blobs.release(&digests);
                 self.library.prepared.remove(key);
@@ -134,7 +167,7 @@ impl Cluster {
 }
 
 /// Whether a new trial may at any moment need rows that no trial of this sweep has needed so far.
-fn may_choose_rows(sweep: &Sweep) -> bool {
+fn may_need_new_rows(sweep: &Sweep) -> bool {
     let is_search = sweep.spec.search.is_some() && sweep.spec.program.is_none();
     is_search && matches!(sweep.state, SweepState::Running)
 }

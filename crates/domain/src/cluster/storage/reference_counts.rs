@@ -10,8 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::Digest;
 
-/// No group is empty and no count is 0, so equal counts compare as equal. Snapshots store all
-/// groups as a single map.
+/// Empty groups and counts of 0 are never kept, so two values with the same counts are equal.
+/// Snapshots store all groups as a single map.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::cluster) struct ReferenceCounts(BTreeMap<u16, Arc<BTreeMap<Digest, u32>>>);
 

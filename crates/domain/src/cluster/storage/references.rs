@@ -19,13 +19,13 @@ impl Cluster {
             fleet: _,
             named: ClusterFields { gpu_days: _ },
         } = self;
-        let sweeps = self.sweeps().flat_map(of_sweep);
-        sweeps.chain(of_library(library)).collect()
+        let sweeps = self.sweeps().flat_map(sweep_blobs);
+        sweeps.chain(library_blobs(library)).collect()
     }
 }
 
 #[rustfmt::skip]
-fn of_library(library: &Library) -> Vec<Digest> {
+fn library_blobs(library: &Library) -> Vec<Digest> {
     let Library {
         segments, artifacts,
         versions: _, prepared: _, // `dataset_files` reads these
@@ -37,31 +37,31 @@ fn of_library(library: &Library) -> Vec<Digest> {
 }
 
 #[rustfmt::skip]
-fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
+fn sweep_blobs(sweep: &Sweep) -> Vec<Digest> {
     let Sweep {
         spec,
         live: _, packed: _, // `trials` reads these
-        findings: _,
+        diagnostics: _,
         outranked: _,
         attempt_notes: _,
         owner: _,
         named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _, step },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
-        finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,
+        finished_live: _, metrics: _, sources: _, speculative_trials: _, report_times: _, edit_history: _, large_outputs: _,
     } = sweep;
 
     let mut digests = spec.blobs();
     digests.extend(outputs.digests());
     digests.extend(step.digests());
     for trial in sweep.trials() {
-        digests.extend(of_trial(&trial));
+        digests.extend(trial_blobs(&trial));
     }
     digests
 }
 
 #[rustfmt::skip]
-fn of_trial(trial: &Trial) -> Vec<Digest> {
+fn trial_blobs(trial: &Trial) -> Vec<Digest> {
     let Trial {
         checkpoints,
         number: _, parameters: _, state: _, attempt: _, slot: _, target_epoch: _, stop_request: _, created: _, observations: _, ended: _,

@@ -25,7 +25,7 @@ struct CheckpointHolder<'a> {
     value: f64,
     /// The value of the saved model that users can get. This is worse than `value` if the best
     /// evaluation was not saved.
-    saved: Option<f64>,
+    saved_value: Option<f64>,
     /// By how much the trial violates `search.require`. `None` if the trial may win.
     violation: Option<f64>,
 }
@@ -38,7 +38,7 @@ impl CheckpointHolder<'_> {
 
     /// Whether a checkpoint has the weights that gave the trial's value. A program may save those
     /// weights without a value, in the same epoch.
-    fn has_its_value(&self) -> bool {
+    fn has_saved_best_model(&self) -> bool {
         let evaluations = self.trial.observations.iter();
         let mut epochs = evaluations
             .filter(|o| o.value == self.value)
@@ -47,7 +47,7 @@ impl CheckpointHolder<'_> {
             let mut checkpoints = self.trial.checkpoints.iter();
             checkpoints.any(|c| c.value.is_none() && c.epoch == epoch)
         };
-        self.saved == Some(self.value) || epochs.any(is_saved)
+        self.saved_value == Some(self.value) || epochs.any(is_saved)
     }
 }
 
@@ -65,7 +65,10 @@ impl Sweep {
 
     /// Refuses to continue a trial whose checkpoints were dropped. The trial would start from
     /// scratch, and mix its new values with its earlier values.
-    pub(in crate::cluster) fn check_not_dropped(&self, number: u32) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn check_checkpoints_not_dropped(
+        &self,
+        number: u32,
+    ) -> Result<(), Refusal> {
         if !self.has_dropped_checkpoints(number) {
             return Ok(());
         }
@@ -83,7 +86,7 @@ impl Sweep {
             (TrialState::Completed, _) => true,
             // The trial waited at a rung. If its sweep has failed or was cancelled, continuing the
             // sweep could still promote the trial.
-            (TrialState::Pruned, Some(Reason::NotItsTurn)) => is_search_over,
+            (TrialState::Pruned, Some(Reason::NeverPromoted)) => is_search_over,
             // The trial is settled when the search is over, unless a limit of the sweep has ended
             // the trial before its target.
             (TrialState::Pruned, None) => is_search_over && trial.epochs() >= trial.target_epoch,
@@ -99,35 +102,49 @@ impl Sweep {
         let numbers = (0..self.next).filter(|number| !self.has_dropped_checkpoints(*number));
         let mut settled: Vec<Cow<'_, Trial>> = numbers.filter_map(|n| self.trial(n)).collect();
         settled.retain(|trial| !trial.checkpoints.is_empty() && self.is_settled(trial));
-        let searched = settled.iter().filter(|t| self.repeat(t.number).is_none());
-        let holders: Vec<CheckpointHolder<'_>> = searched.map(|trial| self.holder(trial)).collect();
+        let holders: Vec<CheckpointHolder<'_>> = settled
+            .iter()
+            .filter(|trial| self.repeat(trial.number).is_none())
+            .map(|trial| self.checkpoint_holder(trial))
+            .collect();
 
         let all: Vec<&CheckpointHolder<'_>> = holders.iter().collect();
-        let mut kept = self.needed_to_confirm(&all);
-        kept.extend(self.leading(&all, count, |holder| holder.value));
-        // Ranking by saved model usually gives the same trials. But a better value must not
-        // displace a better model.
-        let saved: Vec<&CheckpointHolder<'_>> =
-            holders.iter().filter(|h| h.saved.is_some()).collect();
-        kept.extend(self.leading(&saved, count, |h| h.saved.unwrap_or(f64::NAN)));
-        let whole: Vec<&CheckpointHolder<'_>> =
-            holders.iter().filter(|h| h.has_its_value()).collect();
-        kept.extend(self.leading(&whole, count, |holder| holder.value));
-        kept.extend(self.undominated(&all));
-        kept.extend(self.undominated(&whole));
+        let mut retained = self.needed_to_confirm(&all);
+        retained.extend(self.top_ranked(&all, count, |holder| holder.value));
 
-        let numbers = settled.iter().map(|trial| trial.number);
-        numbers.filter(|number| !kept.contains(number)).collect()
+        // A trial with a better value may not have saved that model, and must not displace a better
+        // saved model. So also rank by saved model, which usually gives the same trials.
+        let with_model: Vec<&CheckpointHolder<'_>> = holders
+            .iter()
+            .filter(|holder| holder.saved_value.is_some())
+            .collect();
+        retained.extend(self.top_ranked(&with_model, count, |holder| {
+            holder.saved_value.unwrap_or(f64::NAN)
+        }));
+        let with_best_model: Vec<&CheckpointHolder<'_>> = holders
+            .iter()
+            .filter(|holder| holder.has_saved_best_model())
+            .collect();
+        retained.extend(self.top_ranked(&with_best_model, count, |holder| holder.value));
+
+        retained.extend(self.undominated(&all));
+        retained.extend(self.undominated(&with_best_model));
+
+        settled
+            .iter()
+            .map(|trial| trial.number)
+            .filter(|number| !retained.contains(number))
+            .collect()
     }
 
-    fn holder<'a>(&self, trial: &'a Trial) -> CheckpointHolder<'a> {
+    fn checkpoint_holder<'a>(&self, trial: &'a Trial) -> CheckpointHolder<'a> {
         let value = self.value_of(trial);
         let metrics = self.metrics_of(trial.number);
         let step = self
             .best_checkpoint(trial.number)
             .filter(|step| metrics.is_none_or(|m| m.may_be_feasible_at(*step)));
         let best = trial.checkpoints.iter().find(|c| Some(c.step) == step);
-        let saved = best.and_then(|best| match self.spec.objective.trial_value() {
+        let saved_value = best.and_then(|best| match self.spec.objective.trial_value() {
             TrialValue::Last | TrialValue::Mean if best.epoch >= trial.epochs() => value,
             _ => best.value,
         });
@@ -135,14 +152,14 @@ impl Sweep {
         CheckpointHolder {
             trial,
             value: value.unwrap_or(f64::NAN),
-            saved: saved.filter(|saved| !saved.is_nan()),
+            saved_value: saved_value.filter(|saved_value| !saved_value.is_nan()),
             violation: self.competing_value(trial).is_none().then_some(violation),
         }
     }
 
-    /// The trials that rank behind fewer than `count` trials with weights and a value. If two
-    /// trials are equal, the trial with the lower number ranks first.
-    fn leading(
+    /// The best trials, until `count` trials are found that have both weights and a value. Trials
+    /// that lack either are included but not counted. In a tie, the lower number ranks first.
+    fn top_ranked(
         &self,
         holders: &[&CheckpointHolder<'_>],
         count: usize,
@@ -159,13 +176,13 @@ impl Sweep {
         });
 
         let mut numbers = Vec::new();
-        let mut ahead = 0;
+        let mut better_trials = 0;
         for holder in ranked {
-            if ahead == count {
+            if better_trials == count {
                 break;
             }
             numbers.push(holder.trial.number);
-            ahead += usize::from(holder.has_weights() && !value(holder).is_nan());
+            better_trials += usize::from(holder.has_weights() && !value(holder).is_nan());
         }
         numbers
     }
@@ -185,10 +202,11 @@ impl Sweep {
         front.map(|index| points[index].0).collect()
     }
 
-    /// The candidates that `search.confirm` has compared or may still compare, and the repeats that
-    /// would stand in for a candidate if the candidate won.
+    /// The trials that `search.confirm` has compared or may still compare (its candidates). Also
+    /// the repeats, which rerun a candidate with another seed, if their model may be needed in
+    /// place of the candidate's.
     fn needed_to_confirm(&self, holders: &[&CheckpointHolder<'_>]) -> BTreeSet<u32> {
-        let repeats = &self.steering.repeats;
+        let repeats = &self.edit_history.repeats;
         let mut needed: BTreeSet<u32> = repeats.values().map(|repeat| repeat.of).collect();
         for (number, repeat) in repeats {
             let model = self.model_of(repeat.of);
@@ -231,13 +249,14 @@ impl Cluster {
         }
     }
 
-    /// The trials without checkpoints of each sweep, for the snapshot. Each sweep that uses
-    /// [`crate::model::settings`] has an entry, so that earlier versions refuse the snapshot.
+    /// For the snapshot: the trials of each sweep whose checkpoints were deleted. Each sweep that
+    /// uses one of the newer [`crate::model::settings`] has an entry, even an empty one, so that
+    /// earlier versions refuse the snapshot.
     pub(in crate::cluster) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
-        let newer = self
-            .sweeps()
-            .filter(|sweep| crate::model::settings::release_needed(&sweep.spec).is_some());
-        newer.map(|sweep| (sweep.id, &sweep.outranked)).collect()
+        self.sweeps()
+            .filter(|sweep| crate::model::settings::release_needed(&sweep.spec).is_some())
+            .map(|sweep| (sweep.id, &sweep.outranked))
+            .collect()
     }
 
     pub(in crate::cluster) fn set_outranked(&mut self, outranked: Vec<(SweepId, BTreeSet<u32>)>) {

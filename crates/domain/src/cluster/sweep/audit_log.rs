@@ -74,8 +74,8 @@ impl Cluster {
         by: String,
         command: Command,
     ) -> Vec<Effect> {
-        let act = audit_entry_of(&command);
-        let next = SweepId(self.sweeps.next);
+        let entry = audit_entry_of(&command);
+        let first_new_sweep = SweepId(self.sweeps.next);
         let new_dataset = match &command {
             Command::AddDataset { name, .. } if !self.library.datasets.contains_key(name) => {
                 Some(name.clone())
@@ -84,43 +84,57 @@ impl Cluster {
         };
 
         let effects = self.apply_one(index, command);
-        if let Some(name) = new_dataset.filter(|name| self.library.datasets.contains_key(name)) {
+        if let Some(name) = new_dataset
+            && self.library.datasets.contains_key(&name)
+        {
             self.library.owners.insert(name, by.clone());
         }
 
         // A repeated submission creates no sweep, and so changes no owner. A hand-over job belongs
         // to the owner of its step, no matter whose command triggered the job.
-        let is_submission = matches!(act, None | Some((None, ..)));
-        for (_, created) in self.sweeps.all.range_mut(next..).filter(|_| is_submission) {
-            created.owner = Some(by.as_str().into());
+        let is_submission = matches!(entry, None | Some((None, ..)));
+        if is_submission {
+            for (_, sweep) in self.sweeps.all.range_mut(first_new_sweep..) {
+                sweep.owner = Some(by.as_str().into());
+            }
         }
 
-        let is_refused = effects.iter().any(|e| matches!(e, Effect::Refused(_)));
-        let created = effects.iter().filter_map(|effect| match effect {
-            Effect::SweepCreated { sweep } => Some(*sweep),
-            _ => None,
-        });
-        if let Some((sweep, what, at)) = act.filter(|_| !is_refused) {
-            for sweep in sweep.into_iter().chain(created.filter(|_| is_submission)) {
-                let acts = self.sweeps.acts.entry(sweep).or_default();
-                // A repeated submission returns the same sweep and must not be listed twice.
-                if !acts.iter().any(|act| act.what == what && act.at == at) {
-                    acts.push(AuditEntry {
-                        at,
-                        by: by.clone(),
-                        what: what.clone(),
-                    });
+        let is_refused = effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Refused(_)));
+        if !is_refused && let Some((sweep, what, at)) = entry {
+            let entry = AuditEntry { at, by, what };
+            match sweep {
+                Some(sweep) => self.add_audit_entry(sweep, &entry),
+                // A submission is logged in each sweep that it has created.
+                None => {
+                    for effect in &effects {
+                        if let Effect::SweepCreated { sweep } = effect {
+                            self.add_audit_entry(*sweep, &entry);
+                        }
+                    }
                 }
-                let excess = acts.len().saturating_sub(AUDIT_ENTRIES_MAX);
-                acts.drain(..excess);
             }
         }
 
         effects
     }
 
+    fn add_audit_entry(&mut self, sweep: SweepId, entry: &AuditEntry) {
+        let log = self.sweeps.audit_log.entry(sweep).or_default();
+        // A repeated submission returns the same sweep and must not be listed twice.
+        if !log
+            .iter()
+            .any(|logged| logged.what == entry.what && logged.at == entry.at)
+        {
+            log.push(entry.clone());
+        }
+        let excess = log.len().saturating_sub(AUDIT_ENTRIES_MAX);
+        log.drain(..excess);
+    }
+
     /// The audit log of a sweep, oldest entry first.
-    pub fn acts(&self, sweep: SweepId) -> &[AuditEntry] {
-        self.sweeps.acts.get(&sweep).map_or(&[], Vec::as_slice)
+    pub fn audit_log(&self, sweep: SweepId) -> &[AuditEntry] {
+        self.sweeps.audit_log.get(&sweep).map_or(&[], Vec::as_slice)
     }
 }

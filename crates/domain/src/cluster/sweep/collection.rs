@@ -13,14 +13,15 @@ use crate::messages::restore_mark::RestoreMark;
 /// The sweeps, by id and by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::cluster) struct Sweeps {
+    /// The id that the next sweep gets.
     pub(in crate::cluster) next: u32,
     /// Code that changes a sweep in this map must call [`Sweeps::mark_changed`].
     pub(in crate::cluster) all: BTreeMap<SweepId, Sweep>,
     pub(in crate::cluster) names: BTreeMap<String, SweepId>,
     /// The audit log of each sweep. Snapshots store this field separately, after the main state.
     #[serde(skip)]
-    pub(in crate::cluster) acts: BTreeMap<SweepId, Vec<AuditEntry>>,
-    /// Snapshots store this field in a separate section.
+    pub(in crate::cluster) audit_log: BTreeMap<SweepId, Vec<AuditEntry>>,
+    /// Identifies the last restore from a backup. Snapshots store this field in a separate section.
     #[serde(skip)]
     pub(in crate::cluster) restore_mark: RestoreMark,
     #[serde(skip)]
@@ -41,7 +42,7 @@ struct Indexes {
     last_changes: BTreeMap<SweepId, Revision>,
     /// The inverse of `last_changes`, oldest change first.
     changes: BTreeMap<Revision, SweepId>,
-    /// Sweeps that may have finished trials to pack.
+    /// Sweeps that may have finished trials to pack into blocks (see `trial/history.rs`).
     unpacked: BTreeSet<SweepId>,
 }
 
@@ -76,7 +77,7 @@ impl Sweeps {
         self.mark_changed(id, index);
         self.indexes.by_request.remove(&sweep.request);
         self.names.remove(&sweep.name);
-        self.acts.remove(&id);
+        self.audit_log.remove(&id);
         Some(sweep)
     }
 
@@ -134,10 +135,10 @@ impl Cluster {
         Revision(self.applied, self.sweeps.indexes.change_count)
     }
 
-    /// The sweeps that may have been created, changed or deleted after `seen`. All sweeps if `seen`
-    /// is `None`.
-    pub fn changed_sweeps(&self, seen: Option<Revision>) -> impl Iterator<Item = SweepId> + '_ {
-        let start = seen.map_or(Unbounded, Excluded);
+    /// The sweeps that may have been created, changed or deleted after `since`. All sweeps if
+    /// `since` is `None`.
+    pub fn changed_sweeps(&self, since: Option<Revision>) -> impl Iterator<Item = SweepId> + '_ {
+        let start = since.map_or(Unbounded, Excluded);
         let changes = self.sweeps.indexes.changes.range((start, Unbounded));
         changes.map(|(_, id)| *id).inspect(|_| count_read())
     }
@@ -149,14 +150,19 @@ impl Cluster {
         excerpt.applied = self.applied;
         if let Some(sweep) = self.sweep(id) {
             excerpt.sweeps.insert(sweep.clone(), self.applied);
-            excerpt.sweeps.acts.insert(id, self.acts(id).to_vec());
-            let from = &self.library;
-            let to = &mut excerpt.library;
-            to.origins
-                .extend(self.origin(id).map(|origin| (id, origin.clone())));
-            let artifacts = from.artifacts.range(sweep.id_of(0)..=sweep.id_of(u32::MAX));
-            to.artifacts
-                .extend(artifacts.map(|(trial, files)| (*trial, files.clone())));
+            excerpt
+                .sweeps
+                .audit_log
+                .insert(id, self.audit_log(id).to_vec());
+
+            let library = &mut excerpt.library;
+            if let Some(origin) = self.origin(id) {
+                library.origins.insert(id, origin.clone());
+            }
+            let trials = sweep.id_of(0)..=sweep.id_of(u32::MAX);
+            for (trial, files) in self.library.artifacts.range(trials) {
+                library.artifacts.insert(*trial, files.clone());
+            }
         }
         excerpt
     }

@@ -98,10 +98,10 @@ impl Cluster {
 
         // External clients need no message: they learn of the stop from the response to their next
         // report.
-        let external = sweep.spec.is_external();
+        let is_external = sweep.spec.is_external();
         let ends_now = |state| match state {
             TrialState::Pending | TrialState::Paused => true,
-            TrialState::Running => external,
+            TrialState::Running => is_external,
             _ => false,
         };
         let ended: Vec<u32> = sweep
@@ -116,7 +116,7 @@ impl Cluster {
             let next = if cancelled {
                 TrialState::Cancelled
             } else {
-                self.state_at_limit(trial)
+                self.trial_state_after_sweep_limit(trial)
             };
             effects.extend(self.transition(trial, next, at));
         }
@@ -130,9 +130,12 @@ impl Cluster {
         let Ok(sweep) = self.sweep_mut(id) else {
             return vec![];
         };
-        let running = sweep.running.clone().into_iter();
-        let stop = |number| sweep.stop_attempt(number, stop_request.clone());
-        running.filter_map(stop).collect()
+        sweep
+            .running
+            .clone()
+            .into_iter()
+            .filter_map(|number| sweep.stop_attempt(number, stop_request.clone()))
+            .collect()
     }
 
     /// Tells an attempt to save a checkpoint and free its slot.
@@ -144,10 +147,15 @@ impl Cluster {
             return vec![];
         }
         trial.stop_request = Some(StopRequest::Yield);
-        let attempt = trial.attempt;
-        let save = true;
-        let id = AttemptId { trial: id, attempt };
-        vec![Effect::Stop { slot, id, save }]
+        let id = AttemptId {
+            trial: id,
+            attempt: trial.attempt,
+        };
+        vec![Effect::Stop {
+            slot,
+            id,
+            save: true,
+        }]
     }
 
     /// Lets the trials of a resumed sweep start again. Trials that are paused at a rung keep
@@ -163,7 +171,7 @@ impl Cluster {
                 let waits_at_rung = t.epochs() >= t.target_epoch && t.ended_at_target();
                 t.state == TrialState::Paused
                     && !waits_at_rung
-                    && !sweep.promoted_early.contains(&t.number)
+                    && !sweep.speculative_trials.contains(&t.number)
             })
             .map(|t| t.number)
             .collect();
@@ -193,10 +201,11 @@ impl Cluster {
         vec![Effect::SweepDeleted { sweep: id }]
     }
 
-    /// The action to propose when a user asks for `action`. Schedulers never promote a trial that
-    /// has ended, so a trial that ended between two rungs trains to the end when it is resumed. A
-    /// plain [`TrialAction::Resume`] trains only to the next rung, because existing logs rely on
-    /// that.
+    /// The action to propose when a user asks for `action`.
+    ///
+    /// [`TrialAction::Resume`] trains only to the next rung, and existing logs rely on that. But
+    /// schedulers never promote a trial that has once ended, so it would stay there. So a trial
+    /// that ended between two rungs gets [`TrialAction::TrainTo`], and trains to the end.
     pub fn action_on_trial(&self, id: TrialId, action: TrialAction) -> TrialAction {
         let (Some(sweep), Some(trial)) = (self.sweep(id.sweep), self.trial(id)) else {
             return action;
@@ -221,7 +230,7 @@ impl Cluster {
     ) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
         if action == TrialAction::Resume {
-            sweep.check_not_dropped(id.number)?;
+            sweep.check_checkpoints_not_dropped(id.number)?;
         }
 
         if action == TrialAction::Resume && sweep.is_paused_in_place(id.number) {
@@ -230,18 +239,18 @@ impl Cluster {
         }
 
         let budget = sweep.spec.budget();
-        let external = sweep.spec.is_external();
-        let averages = sweep.spec.is_mean_over_instances();
+        let is_external = sweep.spec.is_external();
+        let is_mean = sweep.spec.is_mean_over_instances();
         let has_population = sweep.scheduler.kind().population().is_some();
         let is_paused = sweep.live_mut(id.number)?.state == TrialState::Paused;
         if action == TrialAction::Resume && is_paused {
-            sweep.promoted_early.remove(&id.number); // the trial stops awaiting promotion
+            sweep.speculative_trials.remove(&id.number); // the trial stops awaiting promotion
         }
 
         let trial = sweep.live_mut(id.number)?;
         match (action, trial.state) {
             (TrialAction::TrainTo { epochs }, _) => self.train_to(id, epochs, at),
-            (TrialAction::Stop, TrialState::Running) if !external => {
+            (TrialAction::Stop, TrialState::Running) if !is_external => {
                 trial.reason = Some("stopped by a user".into());
                 let stop = sweep.stop_attempt(id.number, StopRequest::CancelSaved);
                 Ok(stop.into_iter().collect())
@@ -252,7 +261,7 @@ impl Cluster {
             }
             // The sampler has already used the mean of this trial, and resuming would change that
             // mean.
-            (TrialAction::Resume, state @ TrialState::Pruned) if averages => {
+            (TrialAction::Resume, state @ TrialState::Pruned) if is_mean => {
                 let action = "resume a trial whose mean value the search has already used";
                 Err(Refusal::wrong_state(state.name(), action))
             }
@@ -311,8 +320,8 @@ impl Cluster {
             })?;
         sweep.requests.insert(request, number);
 
-        // The fork trains to the end. The scheduler is told that the fork has ended, so the fork is
-        // not compared at rungs.
+        // The fork trains to the end. The scheduler does not compare ended trials at rungs, so it
+        // is told that the fork has ended.
         let ending = Ending::Cancelled;
         sweep.scheduler.observe(&Event::Ended { number, ending });
 
@@ -338,8 +347,8 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let sweep = self.sweep_mut(id)?;
-        let active = sweep.unfinished_count();
-        if sweep.state.is_terminal() || sweep.state == SweepState::Paused || active > 0 {
+        let unfinished = sweep.unfinished_count();
+        if sweep.state.is_terminal() || sweep.state == SweepState::Paused || unfinished > 0 {
             return Err(Refusal::wrong_state(sweep.state.name(), "finish"));
         }
         if sweep.has_work_from_edit() {
@@ -356,8 +365,8 @@ impl Cluster {
         for number in waiting {
             let trial = TrialId { sweep: id, number };
             let sweep = self.sweep_mut(id)?;
-            if sweep.promoted_early.contains(&number) {
-                sweep.live_mut(number)?.reason = Some(Reason::NotItsTurn);
+            if sweep.speculative_trials.contains(&number) {
+                sweep.live_mut(number)?.reason = Some(Reason::NeverPromoted);
             }
             effects.extend(self.transition(trial, TrialState::Pruned, at));
         }
@@ -372,7 +381,7 @@ impl Cluster {
             SweepEnding::Cancelled => SweepState::Cancelled,
             SweepEnding::Failed => SweepState::Failed,
         };
-        self.free_overtaken(id);
+        self.free_overtaken_outputs(id);
         effects.push(Effect::SweepEnded { sweep: id });
         Ok(effects)
     }
@@ -396,9 +405,11 @@ impl Sweep {
     }
 
     /// Whether a trial may save a checkpoint before it stops; `None` if the trial was not told to
-    /// stop. If the best trial so far runs a user's program, that trial may always save unless a
-    /// user cancelled it, because many scripts save after they report. A built-in model saves its
-    /// best evaluation before it checks for orders.
+    /// stop.
+    ///
+    /// Many scripts save only after they report. So if the best trial so far runs a user's program,
+    /// it may always save, unless a user cancelled it. A built-in model needs no such exception: it
+    /// saves its best evaluation before it checks for orders.
     pub(crate) fn saves_at_stop(&self, trial: &Trial) -> Option<bool> {
         let request = trial.stop_request.as_ref()?;
         let may_win = || {
@@ -411,13 +422,13 @@ impl Sweep {
 
     /// Reopens a sweep that has ended or is stopping, for a resumed or new trial. The sampler
     /// creates no more trials.
-    pub(in crate::cluster) fn reopen(&mut self, why: &str, at: WallMs) {
+    pub(in crate::cluster) fn reopen(&mut self, reason: &str, at: WallMs) {
         if matches!(self.state, SweepState::Running | SweepState::Paused) {
             return;
         }
         self.ran_ms = self.running_ms(at);
         self.state = SweepState::Running;
-        self.reason = Some(why.to_owned());
+        self.reason = Some(reason.to_owned());
         self.exhausted = Some(Reason::Reopened);
         self.running_since = Some(at);
         self.ended = None;

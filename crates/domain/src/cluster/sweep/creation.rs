@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bonfire_search::{Scheduler, SchedulerKind};
 
-use super::edit_history::Steering;
-use super::findings::Findings;
+use super::diagnostics::ProgramDiagnostics;
+use super::edit_history::EditHistory;
 use crate::cluster::attempt::notes::AttemptNotes;
 use crate::cluster::snapshot::named_fields::SweepFields;
-use crate::cluster::storage::large_outputs::Kept;
+use crate::cluster::storage::large_outputs::LargeOutputs;
 use crate::cluster::trial::history::History;
 use crate::cluster::trial::{Trial, TrialState};
 use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
@@ -94,11 +94,11 @@ impl Cluster {
             finished_live: 0,
             metrics: BTreeMap::new(),
             sources: sources.into(),
-            promoted_early: BTreeSet::new(),
+            speculative_trials: BTreeSet::new(),
             report_times: BTreeMap::new(),
-            findings: Findings::default(),
-            steering: Steering::default(),
-            kept: Kept::default(),
+            diagnostics: ProgramDiagnostics::default(),
+            edit_history: EditHistory::default(),
+            large_outputs: LargeOutputs::default(),
             outranked: BTreeSet::new(),
             attempt_notes: AttemptNotes::new(),
             named: SweepFields {
@@ -161,7 +161,7 @@ impl Cluster {
             sweep.exhausted = Some(reason.into());
         }
 
-        sweep.report_last_trial();
+        sweep.tell_scheduler_if_no_trials_follow();
         Ok(effects)
     }
 
@@ -175,7 +175,7 @@ impl Cluster {
         }
 
         let target = sweep.scheduler.promote(trial.number).ok_or_else(refusal)?;
-        if sweep.promoted_early.contains(&trial.number) {
+        if sweep.speculative_trials.contains(&trial.number) {
             sweep.apply_promotion(trial.number, Some(target));
         } else {
             sweep.live_mut(trial.number)?.target_epoch = target;

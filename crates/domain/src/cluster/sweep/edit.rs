@@ -16,6 +16,7 @@ use crate::spec::{Edit, Spec};
 /// A validated edit that is ready to be written to the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedEdit {
+    /// The digest of the spec before the edit. The edit is refused if the spec has changed since.
     pub before: Digest,
     pub spec: String,
     /// One line for each change. Empty if the sweep already has these settings.
@@ -69,7 +70,7 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
 
     let Edit {
         mut spec,
-        next,
+        next: next_points,
         mut changes,
         only_before_training,
     } = edit;
@@ -82,23 +83,26 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
         }
     }
 
-    if let Some(search) = spec.search.as_mut().filter(|_| !next.is_empty()) {
+    if !next_points.is_empty()
+        && let Some(search) = &mut spec.search
+    {
         let trials = sweep.trials();
         let find = |point: &Assignment| {
-            let mut searched = trials.iter().filter(|trial| sweep.is_searched(trial));
-            searched
-                .find(|trial| is_same(&trial.parameters, point))
+            trials
+                .iter()
+                .filter(|trial| sweep.is_known_to_sampler(trial))
+                .find(|trial| is_same_point(&trial.parameters, point))
                 .map(|trial| trial.number)
         };
 
-        if let Some(number) = next.iter().find_map(find) {
+        if let Some(number) = next_points.iter().find_map(find) {
             return Err(format!(
                 "search.start: {} already has these parameters",
                 sweep.label_of(number)
             ));
         }
 
-        let needed = sweep.sampled.saturating_add(next.len() as u32);
+        let needed = sweep.sampled.saturating_add(next_points.len() as u32);
         if search.limit.trials.is_some_and(|limit| limit < needed) {
             return Err(format!(
                 "search.start: the sweep has already created {} trials; also set search.limit.trials to at least {needed}",
@@ -108,20 +112,21 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
 
         // The sampler takes its start points in order, so points that were already tried must be
         // removed.
-        let is_next = |point: &Assignment| next.iter().any(|other| is_same(other, point));
+        let is_next =
+            |point: &Assignment| next_points.iter().any(|other| is_same_point(other, point));
         search
             .start
             .retain(|point| find(point).is_none() && !is_next(point));
 
-        changes.extend(next.iter().map(|point| {
-            let values = point.iter().map(|(name, value)| format!("{name}={value}"));
-            format!(
-                "the next trial to {}",
-                values.into_iter().collect::<Vec<_>>().join(" ")
-            )
+        changes.extend(next_points.iter().map(|point| {
+            let values: Vec<String> = point
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            format!("the next trial to {}", values.join(" "))
         }));
 
-        search.start.splice(..0, next);
+        search.start.splice(..0, next_points);
     }
 
     Ok(PlannedEdit {
@@ -132,7 +137,7 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
     })
 }
 
-fn is_same(a: &Assignment, b: &Assignment) -> bool {
+fn is_same_point(a: &Assignment, b: &Assignment) -> bool {
     a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| a.is_same(b))
 }
 
@@ -146,11 +151,11 @@ impl Cluster {
     ) -> Outcome {
         let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
         if sweep.state.is_terminal()
-            && let Some(spec) = sweep.with_other_placement(before, text)
+            && let Some(spec) = sweep.spec_with_other_placement(before, text)
         {
             let index = self.applied;
             let sweep = self.sweep_mut(id)?;
-            sweep.take_edited_spec(spec, index);
+            sweep.apply_edited_spec(spec, index);
             return Ok(vec![]);
         }
 
@@ -174,9 +179,9 @@ impl Cluster {
 
         let index = self.applied;
         let sweep = self.sweep_mut(id)?;
-        sweep.take_edited_spec(spec, index);
+        sweep.apply_edited_spec(spec, index);
         sweep.sampled -= withdrawn.len() as u32;
-        sweep.report_last_trial();
+        sweep.tell_scheduler_if_no_trials_follow();
 
         let mut effects = Vec::new();
         for number in withdrawn {
@@ -189,7 +194,7 @@ impl Cluster {
             }
         }
 
-        for number in self.decide_excess(id) {
+        for number in self.trials_over_parallel_limit(id) {
             effects.extend(self.sweep_mut(id)?.stop_attempt(number, StopRequest::Yield));
         }
 
@@ -201,10 +206,10 @@ impl Cluster {
     pub(in crate::cluster) fn check_not_edited_after(
         &self,
         id: SweepId,
-        seen: LogIndex,
+        requested_at: LogIndex,
     ) -> Result<(), Refusal> {
-        let edited = self.sweep(id).and_then(|sweep| sweep.steering.edited);
-        if edited.is_some_and(|edited| edited > seen) {
+        let edited = self.sweep(id).and_then(|sweep| sweep.edit_history.edited);
+        if edited.is_some_and(|edited| edited > requested_at) {
             Err(Refusal::SpecChanged)
         } else {
             Ok(())
@@ -227,43 +232,45 @@ impl Cluster {
             }
         };
 
-        let is_sampled = |trial: &&Trial| trial.parent.is_none() && sweep.is_searched(trial);
-        let open = sweep
-            .running
-            .union(&sweep.waiting)
-            .filter_map(|n| sweep.live_trial(*n));
+        let is_sampled =
+            |trial: &&Trial| trial.parent.is_none() && sweep.is_known_to_sampler(trial);
         let has_population = search.scheduler.population().is_some();
-        let unstarted = open
-            .filter(has_not_started)
-            .filter(is_sampled)
-            .filter(|_| !has_population);
-        let (inside, mut withdrawn): (Vec<&Trial>, Vec<&Trial>) =
-            unstarted.partition(|trial| search.space.contains(&trial.parameters));
+        let (in_space, mut withdrawn): (Vec<&Trial>, Vec<&Trial>) = if has_population {
+            (Vec::new(), Vec::new())
+        } else {
+            sweep
+                .open_trials()
+                .filter(has_not_started)
+                .filter(is_sampled)
+                .partition(|trial| search.space.contains(&trial.parameters))
+        };
 
         withdrawn.truncate(sweep.sampled as usize);
-        let left = sweep.sampled as usize - withdrawn.len();
+        let remaining = sweep.sampled as usize - withdrawn.len();
         let excess = search
             .limit
             .trials
-            .map_or(0, |limit| left.saturating_sub(limit as usize));
-        if excess > inside.len() {
-            let started = left - inside.len();
+            .map_or(0, |limit| remaining.saturating_sub(limit as usize));
+        if excess > in_space.len() {
+            let started = remaining - in_space.len();
             let problem = format!(
                 "search.limit.trials: {started} trials have already started, so the limit cannot be lower than that"
             );
             return Err(Refusal::NotExtended { problem });
         }
 
-        withdrawn.extend(inside.into_iter().rev().take(excess));
+        withdrawn.extend(in_space.into_iter().rev().take(excess));
         Ok(withdrawn.iter().map(|trial| trial.number).collect())
     }
 
     /// The trials that must free their slots because more trials are running than
     /// `search.limit.parallel` allows. Trials that have not started are chosen first, then the
     /// newest trials. A program that cannot resume runs to its end.
-    fn decide_excess(&self, id: SweepId) -> Vec<u32> {
-        let sweep = self.sweep(id);
-        let Some((sweep, max)) = sweep.and_then(|s| Some((s, s.spec.parallel_max()?))) else {
+    fn trials_over_parallel_limit(&self, id: SweepId) -> Vec<u32> {
+        let Some(sweep) = self.sweep(id) else {
+            return Vec::new();
+        };
+        let Some(max) = sweep.spec.parallel_max() else {
             return Vec::new();
         };
 
@@ -287,7 +294,7 @@ impl Cluster {
 }
 
 impl Sweep {
-    pub(in crate::cluster) fn take_edited_spec(&mut self, spec: Spec, index: LogIndex) {
+    pub(in crate::cluster) fn apply_edited_spec(&mut self, spec: Spec, index: LogIndex) {
         if let (Some(old), Some(new)) = (&self.spec.search, &spec.search) {
             let has_other_points = old.limit.trials != new.limit.trials
                 || old.space != new.space
@@ -296,25 +303,25 @@ impl Sweep {
                 self.exhausted = None; // the sampler reports it again if still exhausted
             }
             if has_other_points || old.confirm != new.confirm {
-                self.steering.candidates.clear();
+                self.edit_history.candidates.clear();
             }
         }
 
-        self.record_shards_of(&spec);
+        self.mark_inexact_if_shards_change(&spec);
         self.record_kept_limits(&spec);
         self.set_spec(spec);
-        self.steering.edited = Some(index);
+        self.edit_history.edited = Some(index);
         self.last_event = index;
     }
 
     /// Whether an edit has added work after the leader decided to end the sweep.
     pub(in crate::cluster) fn has_work_from_edit(&self) -> bool {
-        self.steering.edited.is_some() && self.trials_left() > 0
+        self.edit_history.edited.is_some() && self.trials_left() > 0
     }
 
-    /// Whether the sampler knows about a trial. The sampler knows neither repeats nor trials that
-    /// an edit has cancelled.
-    pub fn is_searched(&self, trial: &Trial) -> bool {
+    /// Whether the sampler knows about a trial. It does not know repeats, which rerun another trial
+    /// with a new seed. Nor does it know trials that an edit cancelled before their first value.
+    pub fn is_known_to_sampler(&self, trial: &Trial) -> bool {
         let is_withdrawn = trial.reason == Some(Reason::Withdrawn) && trial.observations.is_empty();
         !is_withdrawn && self.repeat(trial.number).is_none()
     }

@@ -1,4 +1,5 @@
 //! A sweep's record of edits, preemptions and repeats, and the sweep's limit on parallel trials.
+//! A *repeat* is a trial that runs the parameters of another trial again with a different seed.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::id::LogIndex;
 use crate::messages::command::Repeat;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Steering {
+pub(crate) struct EditHistory {
     /// The log entry of the last edit.
     pub(in crate::cluster) edited: Option<LogIndex>,
     /// The last preemption of each trial that has not ended.

@@ -42,8 +42,8 @@ impl Cluster {
             )));
         }
 
-        let population = sweep.scheduler.kind().population().is_some();
-        if ended && population {
+        let has_population = sweep.scheduler.kind().population().is_some();
+        if ended && has_population {
             return Err(refused(
                 "a population (pbt) that has ended cannot continue: submit a new sweep".to_owned(),
             ));
@@ -52,7 +52,8 @@ impl Cluster {
         // Work on a copy of the sweep, so that a refused change has no effect.
         let mut extended = sweep.clone();
         extended.set_spec(spec);
-        extended.steering.candidates.clear(); // chosen again when the extended search ends
+        // The candidates of `search.confirm` are chosen again when the extended search ends.
+        extended.edit_history.candidates.clear();
         if limits.trials.is_some() {
             extended.exhausted = None; // the sampler reports it again if still exhausted
         }
@@ -66,12 +67,12 @@ impl Cluster {
         }
 
         if ended && extended.trials_left() == 0 && !extended.has_open_trials() {
-            let ended = match extended.next {
+            let outcome = match extended.next {
                 1 => "its only trial has ended".to_owned(),
                 trials => format!("all its {trials} trials have ended"),
             };
             return Err(refused(format!(
-                "{ended}: raise search.limit.trials or train.epochs in the spec (bonfire run SPEC --resume), \
+                "{outcome}: raise search.limit.trials or train.epochs in the spec (bonfire run SPEC --resume), \
                  or try a failed trial again (bonfire trial resume)"
             )));
         }
@@ -88,7 +89,7 @@ impl Cluster {
         if sweep.spec.is_external() {
             return refused("its trials are external: the client that reports their values decides how long they train".to_owned());
         }
-        sweep.check_not_dropped(id.number)?;
+        sweep.check_checkpoints_not_dropped(id.number)?;
 
         let trial = sweep.live_mut(id.number)?;
         if matches!(trial.state, TrialState::Running | TrialState::Pending) {
@@ -110,7 +111,7 @@ impl Cluster {
         // The scheduler no longer makes decisions about this trial.
         let number = id.number;
         let ending = Ending::Cancelled;
-        sweep.promoted_early.remove(&number);
+        sweep.speculative_trials.remove(&number);
         sweep.scheduler.observe(&Event::Ended { number, ending });
 
         sweep.allow_restart(number);
@@ -163,7 +164,7 @@ impl Trial {
     /// a user or a failure has a reason.
     fn ended_with_sweep(&self) -> bool {
         let stopped = matches!(self.state, TrialState::Pruned | TrialState::Cancelled);
-        stopped && matches!(self.reason, None | Some(Reason::NotItsTurn))
+        stopped && matches!(self.reason, None | Some(Reason::NeverPromoted))
     }
 }
 
@@ -173,9 +174,13 @@ impl Sweep {
         self.spec = Arc::new(spec);
     }
 
-    /// Lets an ended sweep run again. If `forgive` is set, earlier failures no longer count towards
-    /// the limit on failed trials.
-    pub(in crate::cluster) fn restart(&mut self, forgive: bool, at: WallMs) -> Result<(), Refusal> {
+    /// Lets an ended sweep run again. If `forgives_failures` is set, earlier failures no longer
+    /// count towards the limit on failed trials.
+    pub(in crate::cluster) fn restart(
+        &mut self,
+        forgives_failures: bool,
+        at: WallMs,
+    ) -> Result<(), Refusal> {
         let failed = self.count(TrialState::Failed);
         let mut spec = Spec::clone(&self.spec);
         if let Some(search) = &mut spec.search {
@@ -186,7 +191,7 @@ impl Sweep {
                 );
                 return Err(Refusal::NotExtended { problem });
             }
-            if forgive {
+            if forgives_failures {
                 search.limit.forgiven = failed;
             }
         }
@@ -195,7 +200,7 @@ impl Sweep {
         self.state = SweepState::Running;
         self.reason = None;
         self.exhausted = None;
-        self.steering.candidates.clear();
+        self.edit_history.candidates.clear();
         self.running_since = Some(at);
         self.ended = None;
         Ok(())
@@ -225,6 +230,7 @@ impl Sweep {
             .unwrap_or_else(|| self.scheduler.budget());
         let is_longer = kind.max().unwrap_or(budget) > old_end;
         let trials: Vec<Trial> = self.trials().into_iter().map(|t| t.into_owned()).collect();
+        // `checkpoint.keep.trials` has deleted the checkpoints of these trials.
         let dropped = self.outranked.clone();
         let reopens = |trial: &Trial| match trial.state {
             _ if dropped.contains(&trial.number) => false,
@@ -232,12 +238,13 @@ impl Sweep {
             _ => trial.ended_with_sweep(),
         };
 
-        let is_early = |trial: &Trial| {
-            trial.reason == Some(Reason::NotItsTurn) || self.promoted_early.contains(&trial.number)
+        let is_speculative = |trial: &Trial| {
+            trial.reason == Some(Reason::NeverPromoted)
+                || self.speculative_trials.contains(&trial.number)
         };
-        let early: BTreeSet<u32> = trials
+        let speculative: BTreeSet<u32> = trials
             .iter()
-            .filter(|t| is_early(t))
+            .filter(|t| is_speculative(t))
             .map(|t| t.number)
             .collect();
         let mut history: Vec<(LogIndex, u32, Event)> = trials
@@ -248,16 +255,21 @@ impl Sweep {
 
         let history = history.into_iter().map(|(_, _, event)| event);
         let goal = self.spec.objective.goal;
-        let scheduler = Scheduler::replay(kind, goal, budget, history, |n| early.contains(&n));
+        let scheduler =
+            Scheduler::replay(kind, goal, budget, history, |n| speculative.contains(&n));
         self.scheduler = scheduler.map_err(|error| Refusal::NotExtended {
             problem: error.to_string(),
         })?;
 
-        self.report_last_trial();
+        self.tell_scheduler_if_no_trials_follow();
         let mut effects = Vec::new();
         for trial in &trials {
-            let is_early = early.contains(&trial.number);
-            effects.extend(self.restore_trial(trial, reopens(trial), is_early)?);
+            let is_speculative = speculative.contains(&trial.number);
+            effects.extend(self.align_trial_with_scheduler(
+                trial,
+                reopens(trial),
+                is_speculative,
+            )?);
         }
 
         self.apply_due_promotions();
@@ -266,7 +278,7 @@ impl Sweep {
 
     /// Tells the scheduler to expect no more trials, if the trial limit is reached or the search
     /// space is exhausted.
-    pub(in crate::cluster) fn report_last_trial(&mut self) {
+    pub(in crate::cluster) fn tell_scheduler_if_no_trials_follow(&mut self) {
         let limit = self.spec.search.as_ref().and_then(|s| s.limit.trials);
         if self.exhausted.is_some() || limit.is_some_and(|limit| self.sampled >= limit) {
             self.scheduler.expect_no_more_trials();
@@ -288,18 +300,21 @@ impl Sweep {
     }
 
     /// Sets the state and the target of a trial to match the new scheduler.
-    fn restore_trial(&mut self, trial: &Trial, reopens: bool, is_early: bool) -> Outcome {
+    fn align_trial_with_scheduler(
+        &mut self,
+        trial: &Trial,
+        reopens: bool,
+        is_speculative: bool,
+    ) -> Outcome {
         let number = trial.number;
         if self.repeat(number).is_some() {
             return Ok(vec![]);
         }
 
-        let (waits, target) = match trial.parent {
-            Some(_) => (false, Some(self.spec.budget())),
-            None => (
-                self.scheduler.is_at_rung(number),
-                self.scheduler.target(number),
-            ),
+        let waits_at_rung = trial.parent.is_none() && self.scheduler.is_at_rung(number);
+        let target = match trial.parent {
+            Some(_) => Some(self.spec.budget()),
+            None => self.scheduler.target(number),
         };
 
         let Some(target) = target else {
@@ -317,7 +332,7 @@ impl Sweep {
 
         // A trial that was compared at a rung that no longer exists keeps its state.
         let has_waited = trial.state != TrialState::Completed && trial.ended_at_target();
-        let next = if waits {
+        let next = if waits_at_rung {
             TrialState::Paused
         } else if target > trial.epochs() && !has_waited {
             TrialState::Pending
@@ -334,12 +349,11 @@ impl Sweep {
         self.set_state(number, next);
         if next == TrialState::Pending {
             let trial = self.id_of(number);
-            let tries = 0;
-            return Ok(vec![Effect::TrialReady { trial, tries }]);
+            return Ok(vec![Effect::TrialReady { trial, tries: 0 }]);
         }
 
-        if is_early {
-            self.promoted_early.insert(number);
+        if is_speculative {
+            self.speculative_trials.insert(number);
         }
 
         Ok(vec![])

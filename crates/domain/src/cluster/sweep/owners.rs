@@ -14,7 +14,7 @@ impl Sweep {
     }
 
     /// Whether the sweep should be running, but none of its trials has a worker.
-    pub fn is_waiting(&self) -> bool {
+    pub fn waits_for_workers(&self) -> bool {
         self.state == crate::cluster::SweepState::Running
             && !self.spec.is_external()
             && self.running().is_empty()
@@ -24,25 +24,28 @@ impl Sweep {
 impl Cluster {
     /// Who submitted a sweep, unless later entries have pushed the submission out of the audit log.
     fn submitter(&self, id: SweepId) -> Option<&str> {
-        let first = self.acts(id).first().filter(|act| act.what == SUBMITTED);
-        first.map(|act| act.by.as_str())
+        let first = self
+            .audit_log(id)
+            .first()
+            .filter(|entry| entry.what == SUBMITTED);
+        first.map(|entry| entry.by.as_str())
     }
 
     /// Sets the owners in a decoded state from the audit log, which snapshots of earlier versions
     /// also contain.
     pub(in crate::cluster) fn derive_owners(&mut self) {
-        let found = self
+        let owners = self
             .sweeps()
             .map(|s| (s.id, self.submitter(s.id).map(str::to_owned)))
             .collect();
-        self.set_owners(found);
+        self.set_owners(owners);
     }
 
     /// The owners that [`Cluster::derive_owners`] would get wrong. A snapshot needs to store only
     /// these owners in a section.
     pub(in crate::cluster) fn underivable_owners(&self) -> Vec<(SweepId, Option<&str>)> {
-        let owners = self.sweeps().map(|sweep| (sweep.id, sweep.owner()));
-        owners
+        self.sweeps()
+            .map(|sweep| (sweep.id, sweep.owner()))
             .filter(|(id, owner)| *owner != self.submitter(*id))
             .collect()
     }

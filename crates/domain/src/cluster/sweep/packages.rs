@@ -32,8 +32,9 @@ impl Packages {
         {
             *trials -= 1;
         }
-        let known = self.lists.iter().position(|(list, _)| **list == *packages);
-        let index = known.or_else(|| self.lists.iter().position(|(_, trials)| *trials == 0));
+
+        let same_list = self.lists.iter().position(|(list, _)| **list == *packages);
+        let index = same_list.or_else(|| self.lists.iter().position(|(_, trials)| *trials == 0));
         Arc::make_mut(&mut self.trials).insert(number, index.unwrap_or(self.lists.len()));
         match index {
             Some(index) => self.lists[index] = (packages.into(), self.lists[index].1 + 1),

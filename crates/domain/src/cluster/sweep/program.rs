@@ -1,5 +1,5 @@
-//! Features that only sweeps of users' programs have: the program's files, kept files, the image
-//! digest, and the detection of an objective that is never reported.
+//! Features that only sweeps of users' programs have: files that trials keep as artifacts, the
+//! digest of the container image, and the detection of an objective that is never reported.
 
 use crate::cluster::trial::Trial;
 use crate::cluster::{Cluster, Sweep};
@@ -41,7 +41,8 @@ impl Cluster {
             return;
         };
         let mut spec = Spec::clone(&sweep.spec);
-        if let Some(program) = spec.program.as_mut().filter(|_| is_current)
+        if is_current
+            && let Some(program) = &mut spec.program
             && program.image_digest.is_none()
         {
             program.image_digest = Some(digest);
@@ -49,8 +50,8 @@ impl Cluster {
         }
     }
 
-    /// Tells all members of an attempt to save a checkpoint and exit. The trial then waits for
-    /// slots like any other trial.
+    /// Tells all members of an attempt to save a checkpoint and exit, so that the trial can restart
+    /// with another number of workers. The trial then waits for slots like any other trial.
     pub(in crate::cluster) fn resize(&mut self, id: AttemptId) -> Vec<Effect> {
         match self.current(id).and_then(|trial| trial.slot) {
             Some(slot) => self.yield_slot(id.trial, slot),
@@ -77,17 +78,17 @@ impl Sweep {
     /// seems to be misspelt. Returns `None` while older trials run, since they may still report the
     /// objective.
     pub(in crate::cluster) fn misspelt_objective(&self, number: u32) -> Option<String> {
-        let detail = lacks_objective(self.live_trial(number)?)?;
+        let detail = missing_objective_error(self.live_trial(number)?)?;
         let is_oldest = self.running.first().is_none_or(|first| *first > number);
         let has_value = self.best.is_some() || self.live().any(|trial| trial.value.is_some());
-        let count = self.live().filter_map(lacks_objective).count();
+        let count = self.live().filter_map(missing_objective_error).count();
         (is_oldest && !has_value && count >= WITHOUT_OBJECTIVE_MAX)
             .then(|| format!("{count} trials ended without a value of the objective: {detail}"))
     }
 }
 
 /// The worker's error message for a trial that failed because it never reported the objective.
-fn lacks_objective(trial: &Trial) -> Option<&str> {
+fn missing_objective_error(trial: &Trial) -> Option<&str> {
     match &trial.history.last()?.ended {
         Some((
             _,

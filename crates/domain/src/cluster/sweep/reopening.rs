@@ -40,22 +40,22 @@ impl Cluster {
             ));
         }
 
-        let searches = has_other_trials(old, new);
-        let confirms = old.confirm != new.confirm;
-        let forgives = old.limit.failed() == new.limit.failed();
+        let changes_search = changes_which_trials_run(old, new);
+        let changes_confirm = old.confirm != new.confirm;
+        let forgives_failures = old.limit.failed() == new.limit.failed();
 
         // Work on a copy of the sweep, so that a refused change has no effect.
         let mut continued = sweep.clone();
-        continued.take_edited_spec(spec, index);
+        continued.apply_edited_spec(spec, index);
         let mut effects = Vec::new();
-        if searches {
-            continued.restart(forgives, at)?;
+        if changes_search {
+            continued.restart(forgives_failures, at)?;
             effects = continued.reopen_trials()?;
         } else {
             continued.reopen_for_repeats(at);
         }
 
-        if !confirms && continued.trials_left() == 0 && !continued.has_open_trials() {
+        if !changes_confirm && continued.trials_left() == 0 && !continued.has_open_trials() {
             return refused(format!(
                 "it has ended after {sampled} trials, and this change adds none: also set search.limit.trials to more than {sampled}"
             ));
@@ -67,22 +67,23 @@ impl Cluster {
     }
 }
 
-fn has_other_trials(old: &SearchSpec, new: &SearchSpec) -> bool {
+fn changes_which_trials_run(old: &SearchSpec, new: &SearchSpec) -> bool {
     let limits = |s: &SearchSpec| (s.limit.trials, s.limit.time, s.limit.failed());
     limits(old) != limits(new) || old.space != new.space || old.start != new.start
 }
 
 impl Sweep {
-    /// Reopens the sweep only to run repeats. The search does not resume, even if the search was
-    /// cancelled or reached `stop_at` before its last trial.
+    /// Reopens the sweep only so that `search.confirm` can rerun the best trials with other seeds.
+    /// The search does not resume, even if it was cancelled or reached `stop_at` before its last
+    /// trial.
     fn reopen_for_repeats(&mut self, at: WallMs) {
-        let reason = self
-            .reason
-            .take()
-            .map(Reason::from)
-            .filter(|_| self.state == SweepState::Completed)
-            .filter(|reason| *reason != Reason::Reopened);
-        self.exhausted = Some(reason.unwrap_or_else(|| "its search had ended".into()));
+        let reason = match self.reason.take().map(Reason::from) {
+            Some(reason) if self.state == SweepState::Completed && reason != Reason::Reopened => {
+                reason
+            }
+            _ => "its search had ended".into(),
+        };
+        self.exhausted = Some(reason);
         self.state = SweepState::Running;
         self.running_since = Some(at);
         self.ended = None;

@@ -16,9 +16,11 @@ impl Cluster {
         sweep: &Sweep,
         spec: &Spec,
     ) -> Result<(), Refusal> {
-        let mut attempts = self.workers().flat_map(|worker| worker.attempts());
-        let runs = attempts.any(|(_, id)| id.trial.sweep == sweep.id);
-        if !runs || sweep.spec.has_same_placement(spec) {
+        let has_attempts = self
+            .workers()
+            .flat_map(|worker| worker.attempts())
+            .any(|(_, id)| id.trial.sweep == sweep.id);
+        if !has_attempts || sweep.spec.has_same_placement(spec) {
             return Ok(());
         }
         let problem = format!(
@@ -61,12 +63,12 @@ impl Cluster {
 
 impl Sweep {
     pub(crate) fn is_edited(&self) -> bool {
-        self.steering.edited.is_some()
+        self.edit_history.edited.is_some()
     }
 
     /// The edited spec, if the edit changes where trials run and leaves the search unchanged. An
     /// ended sweep accepts such a spec, for trials that are resumed later.
-    pub(in crate::cluster) fn with_other_placement(
+    pub(in crate::cluster) fn spec_with_other_placement(
         &self,
         before: Digest,
         text: &str,
@@ -77,15 +79,20 @@ impl Sweep {
             .then_some(spec)
     }
 
-    /// If `spec` changes the virtual shards, marks the trials that have checkpoints as inexact:
-    /// their results will no longer be bit-identical to an uninterrupted run.
-    pub(in crate::cluster) fn record_shards_of(&mut self, spec: &Spec) {
+    /// If `spec` changes the virtual shards (the parts into which each batch is split), marks the
+    /// trials that have checkpoints as inexact. Their results will no longer be bit-identical to an
+    /// uninterrupted run.
+    pub(in crate::cluster) fn mark_inexact_if_shards_change(&mut self, spec: &Spec) {
         if self.spec.has_same_shards(spec) {
             return;
         }
-        let trials = self.trials().into_iter();
-        let trained = trials.filter(|trial| !trial.checkpoints.is_empty());
-        for number in trained.map(|trial| trial.number).collect::<Vec<_>>() {
+        let trained: Vec<u32> = self
+            .trials()
+            .into_iter()
+            .filter(|trial| !trial.checkpoints.is_empty())
+            .map(|trial| trial.number)
+            .collect();
+        for number in trained {
             if let Ok(trial) = self.live_mut(number) {
                 trial.exact = false;
             }

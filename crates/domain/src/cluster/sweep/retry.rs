@@ -20,8 +20,9 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
-        let trials = sweep.trials().into_iter();
-        let failed: Vec<TrialId> = trials
+        let failed: Vec<TrialId> = sweep
+            .trials()
+            .into_iter()
             .filter(|trial| trial.state == TrialState::Failed)
             .map(|trial| sweep.id_of(trial.number))
             .collect();
@@ -39,19 +40,25 @@ impl Cluster {
             replace_program(&mut spec, corrected)?;
         }
         if let Some(search) = &mut spec.search {
-            search.limit.forgiven = 0; // no failed trial is left
+            // The limit ignores this many earlier failures. After the retry, none is left to
+            // ignore.
+            search.limit.forgiven = 0;
         }
 
         self.library.blobs.try_add_references(&spec.blobs())?;
         self.library.blobs.release(&old_blobs);
+
         let sweep = self.sweep_mut(id)?;
         let command = |spec: &Spec| {
             spec.program
                 .as_ref()
                 .map(|program| (program.command.clone(), program.groups.clone()))
         };
-        if let Some(old) = command(&sweep.spec).filter(|old| Some(old) != command(&spec).as_ref()) {
-            sweep.named.earlier_commands.push((at, old.0, old.1));
+        let old_command = command(&sweep.spec);
+        if old_command != command(&spec)
+            && let Some((arguments, groups)) = old_command
+        {
+            sweep.named.earlier_commands.push((at, arguments, groups));
         }
 
         if sweep.spec.program != spec.program {
@@ -61,7 +68,7 @@ impl Cluster {
         sweep.set_spec(spec);
         if corrected.is_some() {
             let is_retried = |number| failed.iter().any(|trial| trial.number == number);
-            sweep.findings.forget_warnings(is_retried);
+            sweep.diagnostics.forget_warnings(is_retried);
         }
 
         let mut effects = Vec::new();
@@ -113,7 +120,7 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
     new.pauses = old.pauses;
 
     // The data stays the same, but the retry may turn streaming on or off. A client that sends no
-    // data files does not know these settings.
+    // data files cannot know how they are read, so the old setting stays.
     if new.data_files.is_empty() || old.data_files.is_empty() {
         new.streams = old.streams;
     }

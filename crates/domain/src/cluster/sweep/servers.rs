@@ -7,7 +7,7 @@ use crate::id::{SweepId, TrialId, WallMs};
 use crate::messages::command::TrialAction;
 use crate::messages::effect::{Effect, Refusal};
 
-const UNWANTED: &str = "its deployment no longer needs it";
+const NOT_NEEDED: &str = "its deployment no longer needs it";
 
 impl Cluster {
     /// The id that the next sweep gets.
@@ -25,14 +25,14 @@ impl Cluster {
         let index = self.applied;
         let mut effects = Vec::new();
         if id.sweep == self.next_sweep() && id.number == 0 {
-            // The name and the request ID contain the log index, so a collision with an existing
-            // name or ID only delays the start.
+            // The name and the request ID are derived from the log index. If either is taken, this
+            // start fails, but the leader's next proposal has a new index and so gets new ones.
             let name = format!("{name}-{}", index.0);
             effects = self.create_sweep(!index.0, name, spec, None, at)?;
         }
 
         let sweep = self.sweep_mut(id.sweep)?;
-        if *sweep.spec_text != *spec || sweep.next != id.number || !sweep.takes_servers() {
+        if *sweep.spec_text != *spec || sweep.next != id.number || !sweep.accepts_new_servers() {
             return Err(Refusal::SpecChanged);
         }
 
@@ -47,10 +47,10 @@ impl Cluster {
     pub(in crate::cluster) fn stop_server(&mut self, id: TrialId, at: WallMs) -> Outcome {
         let mut effects = self.control_trial(id, TrialAction::Stop, at)?;
         let sweep = self.sweep_mut(id.sweep)?;
-        sweep.live_mut(id.number)?.reason = Some(UNWANTED.into());
+        sweep.live_mut(id.number)?.reason = Some(NOT_NEEDED.into());
         if sweep.state == SweepState::Running && sweep.open_trials().all(Trial::is_ending) {
             let request = StopRequest::CancelSaved;
-            let reason = UNWANTED.to_owned();
+            let reason = NOT_NEEDED.to_owned();
             effects.extend(self.stop_sweep(id.sweep, request, false, reason, at));
         }
         Ok(effects)
@@ -60,15 +60,16 @@ impl Cluster {
 impl Sweep {
     /// Whether servers can be added to this sweep. Earlier versions ran multiple servers as the
     /// trials of a search, and such a sweep accepts no new servers.
-    pub(crate) fn takes_servers(&self) -> bool {
+    pub(crate) fn accepts_new_servers(&self) -> bool {
         use SweepState::{Completed, Failed, Running};
         self.spec.search.is_none() && matches!(self.state, Running | Completed | Failed)
     }
 
     /// The trials that run or wait for a slot.
     pub fn open_trials(&self) -> impl Iterator<Item = &Trial> {
-        let numbers = self.running.union(&self.waiting);
-        numbers.filter_map(|number| self.live_trial(*number))
+        self.running
+            .union(&self.waiting)
+            .filter_map(|number| self.live_trial(*number))
     }
 }
 

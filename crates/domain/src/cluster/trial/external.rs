@@ -3,6 +3,10 @@
 //!
 //! A client that does not report in time keeps its trial until another client asks for a trial.
 //! Until then, a late result still counts.
+//!
+//! A client labels each intermediate value with its progress in a *unit* of its own choice. That
+//! number is stored as both step and epoch. Some sweeps average a trial's results over *instances*,
+//! such as folds or seeds.
 
 use std::sync::Arc;
 
@@ -23,13 +27,13 @@ pub const INTERMEDIATE_VALUES_MAX: usize = 10_000;
 impl Cluster {
     /// Assigns a trial to a client. The leader has chosen a waiting trial, or a trial whose client
     /// did not report in time. Repeating the request returns the same trial.
-    pub(in crate::cluster) fn give(
+    pub(in crate::cluster) fn assign_to_client(
         &mut self,
         request: u64,
         AttemptId { trial: id, attempt }: AttemptId,
         at: WallMs,
     ) -> Outcome {
-        let sweep = self.external_mut(id)?;
+        let sweep = self.external_sweep_mut(id)?;
         if let Some(number) = sweep.requests.get(&request).copied() {
             let trial = sweep.id_of(number);
             let attempt = sweep.live_mut(number)?.attempt;
@@ -38,9 +42,10 @@ impl Cluster {
         }
 
         let lost_max = sweep.spec.retry.lost;
-        let can_be_given = sweep.waiting.contains(&id.number) || sweep.running.contains(&id.number);
-        if !can_be_given || sweep.state != SweepState::Running {
-            let state = if can_be_given {
+        let is_assignable =
+            sweep.waiting.contains(&id.number) || sweep.running.contains(&id.number);
+        if !is_assignable || sweep.state != SweepState::Running {
+            let state = if is_assignable {
                 sweep.state.name()
             } else {
                 sweep
@@ -71,7 +76,7 @@ impl Cluster {
             }
         }
 
-        let sweep = self.external_mut(id)?;
+        let sweep = self.external_sweep_mut(id)?;
         let trial = sweep.live_mut(id.number)?;
         trial.reason = None;
         trial.set_attempt(AttemptRecord {
@@ -90,7 +95,7 @@ impl Cluster {
     }
 
     /// Records the report of a client about its trial. Repeating a report changes nothing.
-    pub(in crate::cluster) fn tell(
+    pub(in crate::cluster) fn record_client_report(
         &mut self,
         AttemptId { trial: id, attempt }: AttemptId,
         report: ClientReport,
@@ -98,7 +103,7 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let index = self.applied;
-        let sweep = self.external_mut(id)?;
+        let sweep = self.external_sweep_mut(id)?;
         let trial = sweep
             .trial(id.number)
             .ok_or(Refusal::NoSuchTrial)?
@@ -115,7 +120,7 @@ impl Cluster {
             return Err(Refusal::NotFinite);
         }
 
-        let answer = |repeated, proceed, kept| Effect::TrialReported {
+        let response = |repeated, proceed, kept| Effect::TrialReported {
             trial: id,
             repeated,
             proceed,
@@ -124,8 +129,12 @@ impl Cluster {
 
         let last_rung = sweep.scheduler.rungs().last().copied();
         let same_metrics = sweep.has_metrics(id.number, &metrics);
-        if let Some((proceed, kept)) = repeats(&trial, &report, same_metrics, last_rung) {
-            return Ok(vec![answer(true, proceed, kept)]);
+        if let Some(repetition) = find_repetition(&trial, &report, same_metrics, last_rung) {
+            return Ok(vec![response(
+                true,
+                repetition.may_proceed,
+                repetition.is_recorded,
+            )]);
         }
 
         if trial.state == TrialState::Running && !matches!(report, ClientReport::Failed { .. }) {
@@ -137,7 +146,7 @@ impl Cluster {
         }
 
         // A completed trial has a reason if its scheduler has stopped it.
-        let stopped = matches!(
+        let is_stopped = matches!(
             trial.state,
             TrialState::Paused | TrialState::Pruned | TrialState::Cancelled
         ) || (trial.state == TrialState::Completed && trial.reason.is_some());
@@ -145,23 +154,24 @@ impl Cluster {
         match (report, trial.state) {
             (ClientReport::Value { value }, TrialState::Running) => {
                 let last = trial.observations.last();
-                // If the last evaluation was already checked, new metrics belong to a new
-                // evaluation.
+                // If the last evaluation was already checked against `search.require`, or has all
+                // objectives, then new metrics belong to a new evaluation.
                 let is_checked = sweep
                     .metrics_of(id.number)
                     .is_some_and(TrialMetrics::has_checked_evaluation);
                 let may_repeat = metrics.is_empty() || !is_checked;
+                let next_unit = || {
+                    trial
+                        .observations
+                        .iter()
+                        .map(|o| o.epoch + 1)
+                        .max()
+                        .unwrap_or(1)
+                };
                 let unit = match last {
                     // The client reports the last intermediate value again as the final one.
                     Some(last) if may_repeat && last.value.to_bits() == value.to_bits() => None,
-                    _ => Some(
-                        trial
-                            .observations
-                            .iter()
-                            .map(|o| o.epoch + 1)
-                            .max()
-                            .unwrap_or(1),
-                    ),
+                    _ => Some(next_unit()),
                 };
 
                 let mut effects = Vec::new();
@@ -185,7 +195,7 @@ impl Cluster {
                     effects.extend(recorded.effects);
                     best_candidate = recorded.best_candidate;
                 } else if let Some((event, value)) = sweep.record_metrics(id.number, &metrics) {
-                    effects.extend(sweep.learn(event, id.number, value));
+                    effects.extend(sweep.pass_to_sampler(event, id.number, value));
                     best_candidate = value;
                 }
 
@@ -196,7 +206,7 @@ impl Cluster {
                 if let Some(value) = best_candidate {
                     effects.extend(self.stop_if_reached(id, value, at));
                 }
-                effects.push(answer(false, false, true));
+                effects.push(response(false, false, true));
                 Ok(effects)
             }
             (ClientReport::Failed { reason }, TrialState::Running) => {
@@ -206,7 +216,7 @@ impl Cluster {
                 trial.reason = Some(end.to_string().into());
                 trial.record_end(at, end);
                 let mut effects = self.transition(id, TrialState::Failed, at);
-                effects.push(answer(false, false, true));
+                effects.push(response(false, false, true));
                 Ok(effects)
             }
             (ClientReport::Intermediate { at: unit, value }, TrialState::Running) => {
@@ -216,11 +226,11 @@ impl Cluster {
                         what: "intermediate values of a trial",
                     });
                 }
-                self.tell_intermediate(id, unit, value, &metrics, at)
+                self.record_intermediate_value(id, unit, value, &metrics, at)
             }
             // The client could not know that the trial was stopped or waits at a rung, so its later
             // reports are ignored.
-            _ if stopped => Ok(vec![answer(false, false, false)]),
+            _ if is_stopped => Ok(vec![response(false, false, false)]),
             (_, state) => Err(Refusal::wrong_state(
                 state.name(),
                 "record a report for this trial",
@@ -228,7 +238,7 @@ impl Cluster {
         }
     }
 
-    fn tell_intermediate(
+    fn record_intermediate_value(
         &mut self,
         id: TrialId,
         unit: u64,
@@ -237,7 +247,7 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let index = self.applied;
-        let sweep = self.external_mut(id)?;
+        let sweep = self.external_sweep_mut(id)?;
         let RecordedValue {
             mut effects,
             verdict,
@@ -289,12 +299,12 @@ impl Cluster {
             effects.extend(self.transition(id, next, at));
         }
 
-        let stopped = match best_candidate {
+        let stop_effects = match best_candidate {
             Some(value) => self.stop_if_reached(id, value, at),
             None => Vec::new(),
         };
-        let proceed = next.is_none() && stopped.is_empty();
-        effects.extend(stopped);
+        let proceed = next.is_none() && stop_effects.is_empty();
+        effects.extend(stop_effects);
 
         effects.push(Effect::TrialReported {
             trial: id,
@@ -336,7 +346,7 @@ impl Cluster {
         sweep.is_some_and(|sweep| sweep.spec.is_external())
     }
 
-    fn external_mut(&mut self, id: TrialId) -> Result<&mut Sweep, Refusal> {
+    fn external_sweep_mut(&mut self, id: TrialId) -> Result<&mut Sweep, Refusal> {
         let sweep = self.sweep_mut(id.sweep)?;
         if sweep.spec.is_external() {
             Ok(sweep)
@@ -369,7 +379,10 @@ impl Sweep {
             // The sampler learns the mean when the trial ends.
             (vec![], None)
         } else {
-            (self.learn(event, id.number, best_candidate), best_candidate)
+            (
+                self.pass_to_sampler(event, id.number, best_candidate),
+                best_candidate,
+            )
         };
         RecordedValue {
             effects,
@@ -380,7 +393,12 @@ impl Sweep {
 
     /// Passes an event to the sampler. `best_candidate` is a value that may become the sweep's best
     /// value.
-    fn learn(&mut self, event: Event, number: u32, best_candidate: Option<f64>) -> Vec<Effect> {
+    fn pass_to_sampler(
+        &mut self,
+        event: Event,
+        number: u32,
+        best_candidate: Option<f64>,
+    ) -> Vec<Effect> {
         if let Some(value) = best_candidate {
             self.update_best(number, value);
         }
@@ -403,40 +421,57 @@ struct RecordedValue {
     best_candidate: Option<f64>,
 }
 
-/// Checks whether a report repeats an earlier report, and returns `None` if not. For a repeated
-/// report, returns whether the client should continue, and whether the trial has the reported
-/// value.
+/// The response to a report that repeats an earlier report.
+struct Repetition {
+    /// Whether the client should continue to train.
+    may_proceed: bool,
+    /// Whether the trial has the reported value.
+    is_recorded: bool,
+}
+
+/// Checks whether a report repeats an earlier report, and returns `None` if not.
 ///
-/// While a trial is open, the first value at a step counts, whatever later attempts report at that
-/// step. After the trial has ended, only an identical report counts as a repetition. A value at the
-/// last rung ends the trial, so a different final value changes nothing.
-fn repeats(
+/// Until a trial completes, the first value at a step counts, and any later value at that step is a
+/// repetition. After a trial has run to its end, an intermediate value is a repetition only if it
+/// is identical. A value at the last rung completes the trial, so any final value after it counts
+/// as a repetition.
+fn find_repetition(
     trial: &Trial,
     report: &ClientReport,
     same_metrics: bool,
     last_rung: Option<u64>,
-) -> Option<(bool, bool)> {
+) -> Option<Repetition> {
     let same = |value: f64, other: f64| value.to_bits() == other.to_bits();
     match report {
         ClientReport::Intermediate { at, value } => {
             let first = trial.observations.iter().find(|o| o.step == *at)?;
-            let kept = same(first.value, *value) && same_metrics;
-            let ended = trial.state == TrialState::Completed && trial.reason.is_none();
-            (kept || !ended).then_some((trial.state == TrialState::Running, kept))
+            let is_recorded = same(first.value, *value) && same_metrics;
+            let has_ended = trial.state == TrialState::Completed && trial.reason.is_none();
+            (is_recorded || !has_ended).then_some(Repetition {
+                may_proceed: trial.state == TrialState::Running,
+                is_recorded,
+            })
         }
         ClientReport::Value { value } => {
             let last = trial.observations.last()?;
-            let kept = same(last.value, *value) && same_metrics;
+            let is_recorded = same(last.value, *value) && same_metrics;
             let is_at_last_rung = last_rung.is_some_and(|rung| last.step >= rung);
-            (trial.state == TrialState::Completed && (kept || is_at_last_rung))
-                .then_some((false, kept))
+            let is_repeated =
+                trial.state == TrialState::Completed && (is_recorded || is_at_last_rung);
+            is_repeated.then_some(Repetition {
+                may_proceed: false,
+                is_recorded,
+            })
         }
         ClientReport::Failed { .. } => {
             let (_, end) = trial.history.last()?.ended.as_ref()?;
             let is_reported = |failure: &Failure| *failure == Failure::ReportedByClient;
             let by_client =
                 matches!(end, AttemptEnd::Failed { failure, .. } if is_reported(failure));
-            (trial.state == TrialState::Failed && by_client).then_some((false, true))
+            (trial.state == TrialState::Failed && by_client).then_some(Repetition {
+                may_proceed: false,
+                is_recorded: true,
+            })
         }
     }
 }

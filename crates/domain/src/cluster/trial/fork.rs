@@ -20,8 +20,7 @@ pub fn check(
     epoch: u64,
 ) -> Result<u64, String> {
     let trial_spec = |parameters| {
-        let made = spec.with_parameters(parameters);
-        made.map_err(|problems| {
+        spec.with_parameters(parameters).map_err(|problems| {
             let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
             lines.join("; ")
         })
@@ -79,24 +78,27 @@ pub fn check_program_parameters(
     parent: &Assignment,
     fork: &Assignment,
 ) -> Result<(), String> {
-    let Some(search) = spec.search.as_ref().filter(|_| spec.allows_any_names()) else {
+    let Some(search) = &spec.search else {
         return Ok(());
     };
+    if !spec.allows_any_names() {
+        return Ok(());
+    }
 
-    let known = search.space.parameters();
+    let searched = search.space.parameters();
     for (name, value) in fork {
         if parent.get(name).is_some_and(|old| old.is_same(value)) {
             continue;
         }
-        let Some(parameter) = known.iter().find(|parameter| parameter.name == *name) else {
-            let names = known.iter().map(|parameter| parameter.name.as_str());
+        let Some(parameter) = searched.iter().find(|parameter| parameter.name == *name) else {
+            let names = searched.iter().map(|parameter| parameter.name.as_str());
             let hint = match nearest(name, names.clone()) {
-                Some(near) => format!("; did you mean {near}?"),
+                Some(suggestion) => format!("; did you mean {suggestion}?"),
                 None => format!(": choose from {}", names.collect::<Vec<_>>().join(", ")),
             };
             return Err(format!("{name} is not a parameter{hint}"));
         };
-        if let Some(expected) = wrong_type(&parameter.range, value) {
+        if let Some(expected) = expected_type(&parameter.range, value) {
             return Err(format!("{name} cannot be {value}: it must be {expected}"));
         }
     }
@@ -106,8 +108,9 @@ pub fn check_program_parameters(
 
 /// Describes the type that `value` should have, or returns `None` if the type is right. A number
 /// may lie outside the searched range.
-fn wrong_type(range: &Range, value: &Value) -> Option<String> {
-    let all_values = |is: fn(&Value) -> bool| range.values().map(|values| values.iter().all(is));
+fn expected_type(range: &Range, value: &Value) -> Option<String> {
+    let all_values =
+        |predicate: fn(&Value) -> bool| range.values().map(|values| values.iter().all(predicate));
     let is_integer = matches!(range, Range::Integer { .. });
     let takes_integers = all_values(|value| matches!(value, Value::Int(_))).unwrap_or(is_integer);
     let takes_numbers = all_values(|value| value.as_f64().is_some()).unwrap_or(true);

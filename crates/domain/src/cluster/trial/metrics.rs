@@ -1,6 +1,8 @@
-//! Metrics of trials: which evaluations meet the requirements of `search.require`, by how much the
-//! other evaluations violate them, and the values of further objectives. Further objectives are the
-//! objectives after the first in `search.objectives`.
+//! Metrics of trials, other than the first objective.
+//!
+//! An evaluation is *feasible* if its metrics meet the requirements of `search.require`. For other
+//! evaluations, the size of the *violation* is stored. *Further objectives* are the objectives
+//! after the first in `search.objectives`.
 //!
 //! A metric keeps its last value until a new value is reported. Evaluations before the first report
 //! use the first reported values.
@@ -23,8 +25,8 @@ pub type Metrics = BTreeMap<String, f64>;
 /// Metrics of one trial.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TrialMetrics {
-    /// Last values of the metrics that requirements or further objectives use, and the metrics on
-    /// the test rows at the best evaluation.
+    /// The last values of the metrics that requirements or further objectives use. Also holds the
+    /// metrics on the test rows, as of the best evaluation.
     values: Metrics,
     /// By step, the amount by which an evaluation violates the requirements.
     violations: BTreeMap<u64, f64>,
@@ -61,8 +63,10 @@ impl TrialMetrics {
 
     /// The smallest violation, if no evaluation meets the requirements.
     pub fn violation(&self) -> Option<f64> {
-        let least = self.violations.values().copied().reduce(f64::min);
-        least.filter(|_| !self.is_feasible)
+        if self.is_feasible {
+            return None;
+        }
+        self.violations.values().copied().reduce(f64::min)
     }
 
     /// The values of the further objectives at an evaluation.
@@ -174,7 +178,7 @@ impl Sweep {
         let feasibility = self.check_requirements(number, observation.step, metrics);
         let has_requirements = self.metric_requirements().is_some();
         let goal = self.spec.objective.goal;
-        let averages = self.spec.is_mean_over_instances();
+        let is_mean = self.spec.is_mean_over_instances();
 
         let stored = self.metrics.get(&number);
         let event = stored.map(|stored| stored.event(number, &observation));
@@ -198,7 +202,7 @@ impl Sweep {
         }
 
         let previous_value = trial.value;
-        trial.add_observation(goal, averages, observation);
+        trial.add_observation(goal, is_mean, observation);
         let best_candidate = match feasibility {
             Feasibility::Unknown if has_requirements => None,
             Feasibility::Unknown => Some(value),
@@ -259,10 +263,12 @@ impl Sweep {
     /// with the trial's last value.
     ///
     /// # Errors
-    /// Refuses a metric that no requirement or objective uses, a metric that is not finite, and a
-    /// report that lacks a needed metric which was never reported. The metrics of all objectives
-    /// are needed with the first value. The metrics of requirements are needed with the last value,
-    /// and as soon as an evaluation has been checked.
+    /// Refuses:
+    /// - a metric that no requirement or objective uses;
+    /// - a metric that is not finite;
+    /// - a report that lacks a needed metric, unless an earlier report had it. The metrics of all
+    ///   objectives are needed with the first value. The metrics of requirements are needed with
+    ///   the last value, and as soon as an evaluation has been checked.
     pub(in crate::cluster) fn check_metrics(
         &self,
         number: u32,
@@ -270,17 +276,17 @@ impl Sweep {
         is_final: bool,
     ) -> Result<(), Refusal> {
         let require = self.spec.search.as_ref().map(|search| &search.require);
-        let known = self.spec.secondary_metrics();
+        let declared = self.spec.secondary_metrics();
         let unknown: Vec<&str> = metrics
             .keys()
-            .filter(|name| !known.contains(name.as_str()))
+            .filter(|name| !declared.contains(name.as_str()))
             .map(String::as_str)
             .collect();
         if !unknown.is_empty() {
-            let known: Vec<&str> = known.iter().copied().collect();
+            let declared: Vec<&str> = declared.iter().copied().collect();
             return Err(Refusal::NoSuchMetric {
                 name: unknown.join(", "),
-                known: known.join(", "),
+                known: declared.join(", "),
             });
         }
 
@@ -294,7 +300,7 @@ impl Sweep {
 
         let stored = self.metrics.get(&number);
         let mut all = stored.map(|m| m.values.clone()).unwrap_or_default();
-        copy_named(&mut all, metrics, &known);
+        copy_named(&mut all, metrics, &declared);
         let is_unknown = matches!(
             require.feasibility(&trial.parameters, &all),
             search::Feasibility::Unknown(_)
@@ -309,10 +315,11 @@ impl Sweep {
                 .any(|o| o.metric == name)
         };
 
-        let missing = known
+        let names: Vec<String> = declared
             .iter()
-            .filter(|name| !all.contains_key(**name) && (needs_all || is_objective(name)));
-        let names: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
+            .filter(|name| !all.contains_key(**name) && (needs_all || is_objective(name)))
+            .map(|name| (*name).to_owned())
+            .collect();
         if names.is_empty() {
             Ok(())
         } else {
@@ -323,11 +330,10 @@ impl Sweep {
     /// Whether a trial has exactly these values of these metrics.
     pub(in crate::cluster) fn has_metrics(&self, number: u32, metrics: &Metrics) -> bool {
         let stored = self.metrics.get(&number).map(|stored| &stored.values);
-        let has = |(name, value): (&String, &f64)| {
+        metrics.iter().all(|(name, value)| {
             let stored = stored.and_then(|stored| stored.get(name));
             stored.is_some_and(|stored| stored.to_bits() == value.to_bits())
-        };
-        metrics.iter().all(has)
+        })
     }
 
     /// Last values of the metrics that requirements or further objectives use.
@@ -344,11 +350,12 @@ impl Sweep {
         let metrics = self.metrics.get(&number).map(|stored| &stored.values);
         // External clients and programs may name their metrics as they like.
         let is_test = |name: &str| !self.spec.allows_any_names() && name.starts_with(TEST_PREFIX);
-        let wanted = metrics
+        metrics
             .into_iter()
             .flatten()
-            .filter(|(name, _)| is_wanted(is_test(name)));
-        wanted.map(|(name, value)| (name.clone(), *value)).collect()
+            .filter(|(name, _)| is_wanted(is_test(name)))
+            .map(|(name, value)| (name.clone(), *value))
+            .collect()
     }
 
     /// Stored metrics of a trial, if there are any.
@@ -383,8 +390,8 @@ impl Sweep {
 
     /// The event that samplers got for an evaluation.
     pub(crate) fn event_of(&self, number: u32, observation: &Observation) -> Event {
-        let none = TrialMetrics::default();
-        let metrics = self.metrics_of(number).unwrap_or(&none);
+        let no_metrics = TrialMetrics::default();
+        let metrics = self.metrics_of(number).unwrap_or(&no_metrics);
         metrics.event(number, observation)
     }
 }

@@ -1,5 +1,5 @@
 //! Facts about trials that are recorded only for users: a job's progress, its time limit, and the
-//! files that a worker has found in place.
+//! files that a worker has found in the user's own folder, if the job runs in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::spec::Spec;
 pub(crate) struct Observed {
     progress: Arc<BTreeMap<u32, (Attempt, Progress)>>,
     files: Arc<BTreeMap<u32, Arc<SeenFiles>>>,
-    /// The earlier time limits, in milliseconds, that running attempts kept when an edit lowered
-    /// `limits.time`.
+    /// When an edit lowers `limits.time`, running attempts keep their earlier limit. These are
+    /// those limits, in milliseconds.
     kept_limits: BTreeMap<u32, (Attempt, u64)>,
 }
 
@@ -32,30 +32,27 @@ impl Sweep {
 
     /// The time limit of the running attempt of a trial, in milliseconds.
     pub fn time_limit_ms(&self, trial: &Trial) -> Option<u64> {
-        let kept = self
-            .named
-            .observed
-            .kept_limits
-            .get(&trial.number)
-            .filter(|(attempt, _)| *attempt == trial.attempt);
-        Some(limit_ms(&self.spec).max(kept.map_or(0, |(_, ms)| *ms))).filter(|ms| *ms < u64::MAX)
+        let earlier_limit = match self.named.observed.kept_limits.get(&trial.number) {
+            Some((attempt, ms)) if *attempt == trial.attempt => *ms,
+            _ => 0,
+        };
+        let limit = limit_ms(&self.spec).max(earlier_limit);
+        (limit < u64::MAX).then_some(limit)
     }
 
     /// Lets running attempts keep their time limits if the spec `new` lowers the limit. Must be
     /// called before an edit replaces the spec.
     pub(in crate::cluster) fn record_kept_limits(&mut self, new: &Spec) {
         if limit_ms(new) < limit_ms(&self.spec) {
-            let running = self
+            let limits = self
                 .running
                 .iter()
-                .filter_map(|number| self.live_trial(*number));
-            let kept = running.map(|trial| {
-                (
-                    trial.number,
-                    (trial.attempt, self.time_limit_ms(trial).unwrap_or(u64::MAX)),
-                )
-            });
-            self.named.observed.kept_limits = kept.collect();
+                .filter_map(|number| self.live_trial(*number))
+                .map(|trial| {
+                    let limit = self.time_limit_ms(trial).unwrap_or(u64::MAX);
+                    (trial.number, (trial.attempt, limit))
+                });
+            self.named.observed.kept_limits = limits.collect();
         }
     }
 
@@ -73,10 +70,10 @@ impl Cluster {
         for (id, progress) in jobs {
             if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
                 let new = (id.attempt, progress);
-                let known = Arc::make_mut(&mut sweep.named.observed.progress)
+                let stored = Arc::make_mut(&mut sweep.named.observed.progress)
                     .entry(id.trial.number)
                     .or_insert(new);
-                *known = new.max(*known);
+                *stored = new.max(*stored);
             }
         }
     }

@@ -13,11 +13,11 @@ const NAME_MAX: usize = 64;
 
 /// Why a trial cannot be repeated, and what to do instead.
 ///
-/// - `is_hidden`: see [`crate::view::hides_program`].
+/// - `is_hidden`: whether the caller may not read the program; see [`crate::view::hides_program`].
 pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String> {
     let spec = &sweep.spec;
     let program = sweep.spec.program.as_deref();
-    let why = if let Some(here) = program.and_then(|program| program.here.as_ref()) {
+    let problem = if let Some(here) = program.and_then(|program| program.here.as_ref()) {
         &format!(
             "ran in place, so its files are not stored: run its command again in {}",
             here.folder
@@ -39,7 +39,7 @@ pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String>
     } else {
         return None;
     };
-    Some(format!("{} {why}", sweep.label_of(trial.number)))
+    Some(format!("{} {problem}", sweep.label_of(trial.number)))
 }
 
 /// Why the repeat of a trial may get another value.
@@ -52,8 +52,8 @@ pub fn warning(sweep: &Sweep, trial: &Trial) -> Option<String> {
     })
 }
 
-/// The spec that repeats a trial without an [`obstacle`]. `None` if the search was edited and no
-/// longer allows the trial's parameters.
+/// The spec that repeats a trial. The trial must have no [`obstacle`]. `None` if the search was
+/// edited and no longer allows the trial's parameters.
 pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     let mut spec = sweep.spec_of(trial).into_owned();
     spec.name = spec
@@ -83,13 +83,14 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         spec.limits.time = None;
     }
 
-    let end = Some(sweep.last_target().max(trial.target_epoch)).filter(|end| *end < spec.budget());
+    let last_epoch = sweep.last_target().max(trial.target_epoch);
+    let early_end = (last_epoch < spec.budget()).then_some(last_epoch);
     let Some(search) = &mut spec.search else {
         return Some(spec);
     };
 
-    // The spec keeps its search, because a command also needs the names of the parameters that this
-    // trial lacks.
+    // The spec keeps its search space. The program's command may mention parameters that this trial
+    // does not have, and only the space declares their names.
     if !search.space.contains(&trial.parameters) {
         search.space = with_values(&search.space, &trial.parameters)?;
     }
@@ -102,9 +103,11 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     search.from = Vec::new();
     search.confirm = None;
 
-    search.scheduler = match (search.scheduler, end) {
+    search.scheduler = match (search.scheduler, early_end) {
         // These schedulers determine the value of a single trial, so the repeat keeps them.
-        (own @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => own,
+        (scheduler @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => {
+            scheduler
+        }
         // Lowering `train.epochs` would change the learning rate schedule, so a single rung ends
         // the trial instead.
         (_, Some(max)) => SchedulerKind::Asha {
@@ -120,14 +123,13 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         .then_some(spec)
 }
 
-/// Replaces each range that an edit has moved away from `values` with the single value from
-/// `values`.
+/// Makes `space` contain `values`. If an edit has moved a range so that it excludes its value, the
+/// range is replaced with that single value.
 fn with_values(space: &Space, values: &Assignment) -> Option<Space> {
     let mut parameters = space.parameters().to_vec();
     for parameter in &mut parameters {
-        if let Some(value) = values
-            .get(&parameter.name)
-            .filter(|value| !parameter.range.contains(value))
+        if let Some(value) = values.get(&parameter.name)
+            && !parameter.range.contains(value)
         {
             parameter.range = Range::Choice {
                 values: vec![value.clone()],

@@ -2,6 +2,9 @@
 //!
 //! The state stores the best value that each trial has reported. From that, this module derives the
 //! value that matters to users: the value of a model that they can actually get.
+//!
+//! A model is *feasible* if it meets the requirements in `search.require`. *Instances* are the
+//! folds or seeds over which some sweeps average a trial's results.
 
 use std::ops::RangeInclusive;
 
@@ -47,10 +50,11 @@ impl Sweep {
         };
         let has_model = trial.state != TrialState::Failed
             || self.metrics_of(trial.number).is_none_or(is_saved_feasible);
-        self.value_of(trial)
-            .filter(|_| has_model && self.competes(trial))
+        let value = self.value_of(trial)?;
+        (has_model && self.competes(trial)).then_some(value)
     }
 
+    /// Whether a trial may be the best trial of its sweep.
     fn competes(&self, trial: &Trial) -> bool {
         let metrics = self.metrics_of(trial.number);
         let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
@@ -95,7 +99,11 @@ impl Sweep {
 
     /// Passes the mean of an ended trial to the sampler, if the trial's values are results on
     /// instances. A completed trial may also become the best trial.
-    pub(crate) fn learn_mean(&mut self, number: u32, next: TrialState) -> Option<(Effect, f64)> {
+    pub(crate) fn report_mean_to_sampler(
+        &mut self,
+        number: u32,
+        next: TrialState,
+    ) -> Option<(Effect, f64)> {
         if !self.spec.is_mean_over_instances()
             || !matches!(next, TrialState::Completed | TrialState::Pruned)
         {
@@ -110,8 +118,8 @@ impl Sweep {
         Some((Effect::SamplerEvent { sweep, event }, value))
     }
 
-    /// Whether the sampler learns only a trial's last or mean value, when the trial ends. With
-    /// early stopping, the sampler needs the learning curves.
+    /// Whether the sampler learns only a trial's last or mean value, when the trial ends. Never
+    /// true with early stopping, because the sampler then needs the learning curves.
     pub(crate) fn learns_final_values(&self) -> bool {
         self.spec.objective.trial_value() != TrialValue::Best
             && self.scheduler.kind() == SchedulerKind::None
@@ -129,9 +137,9 @@ impl Sweep {
         })
     }
 
-    /// Removes those evaluations of a running trial that the evaluation at `step` replaces. Returns
+    /// Removes a running trial's evaluation at `step`, and its evaluations within `steps`. Returns
     /// whether any evaluation was removed.
-    pub(in crate::cluster) fn discard(
+    pub(in crate::cluster) fn remove_evaluations(
         &mut self,
         number: u32,
         steps: &RangeInclusive<u64>,
@@ -141,38 +149,46 @@ impl Sweep {
             return false;
         };
 
-        // A program may report the value of a checkpoint at a later step.
-        let earlier = trial
+        // Keep the evaluations that belong to checkpoints of earlier attempts. They are matched by
+        // value, because a program may report the value of a checkpoint at a later step.
+        let saved_values: Vec<f64> = trial
             .checkpoints
             .iter()
-            .filter(|c| c.attempt != trial.attempt);
-        let saved: Vec<f64> = earlier.filter_map(|c| c.value).collect();
+            .filter(|checkpoint| checkpoint.attempt != trial.attempt)
+            .filter_map(|checkpoint| checkpoint.value)
+            .collect();
         let count = trial.observations.len();
-        trial
-            .observations
-            .retain(|o| o.step != step && (!steps.contains(&o.step) || saved.contains(&o.value)));
+        trial.observations.retain(|o| {
+            o.step != step && (!steps.contains(&o.step) || saved_values.contains(&o.value))
+        });
 
         if trial.observations.len() == count {
             return false;
         }
 
-        let mut left = trial.observations.clone();
+        let mut remaining = trial.observations.clone();
         if let Some(metrics) = self.metrics.get_mut(&number) {
-            metrics.keep_only(&left.iter().map(|o| o.step).collect());
+            metrics.keep_only(&remaining.iter().map(|o| o.step).collect());
             if metrics.is_feasible() == Some(true) {
-                left.retain(|o| metrics.may_be_feasible_at(o.step));
+                remaining.retain(|o| metrics.may_be_feasible_at(o.step));
             }
         }
 
         let goal = self.spec.objective.goal;
-        let values = left.iter().map(|o| o.value).filter(|value| !value.is_nan());
+        let values = remaining
+            .iter()
+            .map(|o| o.value)
+            .filter(|value| !value.is_nan());
         let value = values.min_by(|a, b| goal.order(*a, *b));
         if let Ok(trial) = self.live_mut(number) {
             trial.value = value;
         }
 
         if self.best.is_some_and(|(_, best)| best == number) {
-            self.best = self.find_best(|trial| trial.value.filter(|_| self.competes(trial)));
+            self.best = self.find_best(|trial| {
+                let value = trial.value?;
+                self.competes(trial).then_some(value)
+            });
         }
 
         true

@@ -1,9 +1,12 @@
 //! Finds out whether a machine or a GPU is the cause of failures (decision 0043).
 //!
-//! An early failure is an incident. An incident is confirmed when its trial runs well elsewhere,
-//! and forgotten when the trial fails elsewhere, too. Only confirmed incidents lead to a
-//! quarantine, so a program that fails everywhere takes no machine out of service. `failures.rs`
-//! feeds this ledger. The ledger is not replicated: a new leader starts with an empty ledger.
+//! An early failure is an incident, and its site is the worker or the GPUs where it happened. An
+//! incident is confirmed when its trial runs well elsewhere, and forgotten when the trial fails
+//! elsewhere, too. Only confirmed incidents lead to a quarantine, so a program that fails
+//! everywhere takes no machine out of service.
+//!
+//! The [`Ledger`] keeps the incidents and quarantines. `failures.rs` feeds it, and defines "early"
+//! and "runs well". The ledger is not replicated: a new leader starts with an empty ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use crate::id::{Attempt, AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
 use crate::model::fault::Failure;
 
 /// Confirmed incidents of this many trials of one sweep quarantine a site for that sweep.
-const SWEEP_TRIALS: usize = 2;
+const SWEEP_QUARANTINE_TRIALS: usize = 2;
 /// Confirmed incidents of this many trials, from more than one sweep, quarantine a site for all
 /// sweeps.
 const QUARANTINE_TRIALS: usize = 3;
@@ -41,6 +44,7 @@ pub(in crate::leader) struct Site {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::leader) enum Verdict {
+    /// It is not known yet whether the site or the trial is the cause.
     Open,
     /// The trial has run well elsewhere.
     Confirmed,
@@ -63,12 +67,12 @@ pub(in crate::leader) struct Incident {
     /// The trial had no retry left, but gets another attempt.
     pub(in crate::leader) is_excused: bool,
     /// The trial's extra attempt waits for a slot elsewhere.
-    pub(in crate::leader) keeps_away: bool,
-    /// For how long after the failure the extra attempt waits, as currently decided.
+    pub(in crate::leader) waits_for_other_site: bool,
+    /// How long after the failure the extra attempt stops waiting. Each review sets this anew.
     pub(in crate::leader) patience_ms: u64,
-    /// Other GPUs of the same machine count as elsewhere, because those GPUs work or because there
-    /// is no other machine.
-    pub(in crate::leader) is_of_gpus: bool,
+    /// Only the site's GPUs are suspected, so other GPUs of the same machine count as elsewhere.
+    /// This is set if those GPUs work, or if there is no other machine.
+    pub(in crate::leader) blames_gpus: bool,
     /// The evidence points to the machine rather than the trial, so the trial also waits for
     /// machines that are cordoned or unreachable.
     pub(in crate::leader) awaits_repair: bool,
@@ -97,6 +101,13 @@ pub(in crate::leader) struct Quarantine {
     began: Now,
 }
 
+/// Confirmed incidents on one worker, and the numbers of trials and sweeps that they come from.
+struct Evidence<'a> {
+    incidents: Vec<&'a Incident>,
+    trials: usize,
+    sweeps: usize,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(in crate::leader) struct Ledger {
     /// The time of the last tick or failure.
@@ -105,7 +116,7 @@ pub(in crate::leader) struct Ledger {
     quarantines: BTreeMap<(WorkerId, Option<SweepId>), Quarantine>,
     /// For each worker with incidents, the start of the latest attempt that has run well on one of
     /// its GPUs.
-    worked: BTreeMap<WorkerId, WallMs>,
+    last_good_starts: BTreeMap<WorkerId, WallMs>,
 }
 
 impl Site {
@@ -121,13 +132,14 @@ impl Incident {
         matches!(self.verdict, Verdict::Open | Verdict::Cleared)
     }
 
-    pub(in crate::leader) fn is_waiting(&self) -> bool {
-        self.keeps_away && self.verdict == Verdict::Open
+    /// Whether the trial still waits to be tried at another site.
+    pub(in crate::leader) fn awaits_other_site(&self) -> bool {
+        self.waits_for_other_site && self.verdict == Verdict::Open
     }
 
     /// Whether an attempt that started at `started` is late enough to show whether the problem is
     /// over.
-    pub(in crate::leader) fn is_before(&self, started: WallMs) -> bool {
+    pub(in crate::leader) fn is_retested_by(&self, started: WallMs) -> bool {
         self.started.0 <= started.0.saturating_add(SAME_START_MS)
     }
 }
@@ -141,7 +153,7 @@ impl Ledger {
         &self,
         trial: TrialId,
     ) -> impl Iterator<Item = (&AttemptId, &Incident)> {
-        self.between(trial, trial)
+        self.of_trial_range(trial, trial)
     }
 
     pub(in crate::leader) fn of_sweep(
@@ -149,10 +161,10 @@ impl Ledger {
         sweep: SweepId,
     ) -> impl Iterator<Item = (&AttemptId, &Incident)> {
         let [first, last] = [0, u32::MAX].map(|number| TrialId { sweep, number });
-        self.between(first, last)
+        self.of_trial_range(first, last)
     }
 
-    fn between(
+    fn of_trial_range(
         &self,
         first: TrialId,
         last: TrialId,
@@ -164,41 +176,41 @@ impl Ledger {
 
     /// The quarantines that have not ended.
     pub(in crate::leader) fn quarantines(&self) -> impl Iterator<Item = &Quarantine> {
-        let all = self.quarantines.values();
-        all.filter(|one| self.now.since(one.began) < one.length_ms)
+        self.quarantines
+            .values()
+            .filter(|quarantine| self.now.since(quarantine.began) < quarantine.length_ms)
     }
 
     /// Whether a whole worker is or was in quarantine for this sweep, and no attempt has run well
     /// on the worker since.
     pub(in crate::leader) fn has_quarantined(&self, worker: WorkerId, sweep: SweepId) -> bool {
-        let mut found = [None, Some(sweep)]
-            .map(|scope| self.quarantines.get(&(worker, scope)))
+        [None, Some(sweep)]
             .into_iter()
-            .flatten();
-        found.any(|one| one.charge.site.gpus.is_empty())
+            .filter_map(|scope| self.quarantines.get(&(worker, scope)))
+            .any(|quarantine| quarantine.charge.site.gpus.is_empty())
     }
 
     /// The workers with incidents or quarantines. Only for these workers does a good run tell
     /// anything new.
     pub(in crate::leader) fn workers(&self) -> BTreeSet<WorkerId> {
-        let of_incidents = self.incidents.values().map(|one| one.site.worker);
+        let of_incidents = self.incidents.values().map(|incident| incident.site.worker);
         let quarantined = self.quarantines.keys().map(|(worker, _)| *worker);
         of_incidents.chain(quarantined).collect()
     }
 
     /// Whether an attempt has run well on a GPU of the incident's worker since the incident.
     pub(in crate::leader) fn has_worked_since(&self, incident: &Incident) -> bool {
-        let started = self.worked.get(&incident.site.worker);
-        started.is_some_and(|started| incident.is_before(*started))
+        let started = self.last_good_starts.get(&incident.site.worker);
+        started.is_some_and(|started| incident.is_retested_by(*started))
     }
 
-    /// Whether there is evidence against the incident's worker besides this incident. `works` says
-    /// whether other trials of the same sweep run well.
+    /// Whether there is evidence against the incident's worker besides this incident.
+    /// `sweep_works` says whether other trials of the same sweep run well.
     pub(in crate::leader) fn is_suspect(
         &self,
         id: AttemptId,
         incident: &Incident,
-        works: bool,
+        sweep_works: bool,
     ) -> bool {
         let worker = incident.site.worker;
         let sweep = id.trial.sweep;
@@ -213,8 +225,9 @@ impl Ledger {
             match (other.verdict, other_id.trial.sweep == sweep) {
                 (Verdict::Cleared, _) => false,
                 (Verdict::Confirmed, true) => true,
-                (_, true) => works,
-                // The worker may lack something that only some programs need.
+                (_, true) => sweep_works,
+                // Another sweep has run well there. The worker may still lack something that only
+                // some programs need, but that takes more than one confirmed incident to show.
                 _ if other.others_ran => confirmed > 1,
                 // A user who debugs a script causes one failure after another, so only other users'
                 // failures count.
@@ -232,15 +245,22 @@ impl Ledger {
     /// trial after another.
     pub(in crate::leader) fn pauses(&self, sweep: SweepId) -> Vec<&Incident> {
         let mut by_worker: BTreeMap<WorkerId, Vec<&Incident>> = BTreeMap::new();
-        for (_, one) in self.of_sweep(sweep).filter(|(_, one)| one.is_waiting()) {
-            by_worker.entry(one.site.worker).or_default().push(one);
+        for (_, incident) in self
+            .of_sweep(sweep)
+            .filter(|(_, incident)| incident.awaits_other_site())
+        {
+            by_worker
+                .entry(incident.site.worker)
+                .or_default()
+                .push(incident);
         }
 
-        let is_recent = |all: &Vec<&Incident>| {
-            let ages = all.iter().map(|one| self.now.since(one.at));
-            let latest = ages.clone().min().unwrap_or(0);
-            let first = ages.max().unwrap_or(0);
-            all.len() >= SWEEP_TRIALS && latest < (first - latest).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        let is_recent = |incidents: &Vec<&Incident>| {
+            let ages = incidents.iter().map(|incident| self.now.since(incident.at));
+            let newest_age = ages.clone().min().unwrap_or(0);
+            let oldest_age = ages.max().unwrap_or(0);
+            let pause_ms = (oldest_age - newest_age).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+            incidents.len() >= SWEEP_QUARANTINE_TRIALS && newest_age < pause_ms
         };
         by_worker
             .into_values()
@@ -257,38 +277,40 @@ impl Ledger {
         sites: &[Site],
         started: WallMs,
     ) -> Vec<AttemptId> {
-        let has_run_at = |site: &Site| sites.iter().any(|own| site.includes(own));
+        let has_run_at = |site: &Site| sites.iter().any(|used| site.includes(used));
         let mut confirmed = Vec::new();
-        self.incidents.retain(|failed, one| {
+        self.incidents.retain(|failed, incident| {
             let is_same_sweep = failed.trial.sweep == id.trial.sweep;
-            if failed.trial == id.trial && one.is_undecided() {
+            if failed.trial == id.trial && incident.is_undecided() {
                 // If the trial has run well at the same site, its failure was only intermittent.
-                let is_confirmed = one.verdict == Verdict::Open && !has_run_at(&one.site);
-                confirmed.extend(is_confirmed.then_some(*failed));
-                one.verdict = Verdict::Confirmed;
+                let is_confirmed = incident.verdict == Verdict::Open && !has_run_at(&incident.site);
+                if is_confirmed {
+                    confirmed.push(*failed);
+                }
+                incident.verdict = Verdict::Confirmed;
                 return is_confirmed;
             }
 
-            let is_on_worker = sites.iter().any(|site| site.worker == one.site.worker);
-            if failed.trial == id.trial || !is_on_worker || !one.is_before(started) {
+            let is_on_worker = sites.iter().any(|site| site.worker == incident.site.worker);
+            if failed.trial == id.trial || !is_on_worker || !incident.is_retested_by(started) {
                 return true;
             }
-            match (has_run_at(&one.site), is_same_sweep) {
-                (false, _) => one.is_of_gpus |= is_same_sweep,
-                (true, true) if one.is_undecided() => one.verdict = Verdict::Cleared,
-                (true, false) if one.verdict != Verdict::Unknown => one.others_ran = true,
+            match (has_run_at(&incident.site), is_same_sweep) {
+                (false, _) => incident.blames_gpus |= is_same_sweep,
+                (true, true) if incident.is_undecided() => incident.verdict = Verdict::Cleared,
+                (true, false) if incident.verdict != Verdict::Unknown => incident.others_ran = true,
                 (true, _) => return false,
             }
             true
         });
 
-        self.quarantines.retain(|(_, sweep), one| {
+        self.quarantines.retain(|(_, sweep), quarantine| {
             let applies = sweep.is_none_or(|sweep| sweep == id.trial.sweep);
-            !(applies && started > one.since && has_run_at(&one.charge.site))
+            !(applies && started > quarantine.since && has_run_at(&quarantine.charge.site))
         });
 
         for site in sites.iter().filter(|site| !site.gpus.is_empty()) {
-            let latest = self.worked.entry(site.worker).or_insert(started);
+            let latest = self.last_good_starts.entry(site.worker).or_insert(started);
             *latest = started.max(*latest);
         }
 
@@ -297,23 +319,33 @@ impl Ledger {
 
     /// Settles the incidents of a trial that has ended without running well.
     pub(in crate::leader) fn record_end(&mut self, trial: TrialId, has_failed: bool) {
-        let own = self.of_trial(trial).filter(|(_, one)| one.is_undecided());
-        let ids: Vec<AttemptId> = own.map(|(id, _)| *id).collect();
-        let take = |id: AttemptId| Some((id, self.incidents.remove(&id)?));
-        let mut own: Vec<(AttemptId, Incident)> = ids.into_iter().filter_map(take).collect();
-        let Some((id, mut last)) = own.pop().filter(|_| has_failed) else {
+        let ids: Vec<AttemptId> = self
+            .of_trial(trial)
+            .filter(|(_, incident)| incident.is_undecided())
+            .map(|(id, _)| *id)
+            .collect();
+        let mut undecided: Vec<(AttemptId, Incident)> = ids
+            .into_iter()
+            .filter_map(|id| Some((id, self.incidents.remove(&id)?)))
+            .collect();
+        if !has_failed {
+            return;
+        }
+        let Some((id, mut last)) = undecided.pop() else {
             return;
         };
 
-        let is_elsewhere = |(_, one): &(AttemptId, Incident)| {
-            one.machine != last.machine || (one.is_of_gpus && !one.site.includes(&last.site))
+        let is_elsewhere = |(_, incident): &(AttemptId, Incident)| {
+            incident.machine != last.machine
+                || (incident.blames_gpus && !incident.site.includes(&last.site))
         };
-        if !own.iter().any(is_elsewhere) {
+        if !undecided.iter().any(is_elsewhere) {
             last.verdict = Verdict::Unknown;
-            let is_alike = |one: &Incident| {
-                (one.verdict, &one.site, &one.owner) == (last.verdict, &last.site, &last.owner)
+            let is_alike = |incident: &Incident| {
+                (incident.verdict, &incident.site, &incident.owner)
+                    == (last.verdict, &last.site, &last.owner)
             };
-            self.incidents.retain(|_, one| !is_alike(one));
+            self.incidents.retain(|_, incident| !is_alike(incident));
             self.incidents.insert(id, last);
         }
     }
@@ -322,54 +354,88 @@ impl Ledger {
     /// justify.
     pub(in crate::leader) fn charge(&self, id: AttemptId) -> Option<Charge> {
         let latest = self.incidents.get(&id)?;
-        let confirmed = |counts: &dyn Fn(&AttemptId, &Incident) -> bool| {
-            let mut all: Vec<(&AttemptId, &Incident)> = self.incidents.iter().collect();
-            all.retain(|(id, one)| {
-                one.verdict == Verdict::Confirmed
-                    && one.site.worker == latest.site.worker
-                    && counts(id, one)
-            });
-            let trials: BTreeSet<_> = all.iter().map(|(id, _)| id.trial).collect();
-            let sweeps: BTreeSet<_> = trials.iter().map(|trial| trial.sweep).collect();
-            let all: Vec<&Incident> = all.into_iter().map(|(_, one)| one).collect();
-            (all, trials.len(), sweeps.len())
-        };
-        let (mut all, trials, sweeps) = confirmed(&|_, one| !one.others_ran);
+        let worker = latest.site.worker;
+        let of_all_sweeps = self.evidence_against(worker, |_, incident| !incident.others_ran);
 
-        let mut sweep = None;
-        let mut who = format!("{trials} trials of {sweeps} sweeps");
-        if trials < QUARANTINE_TRIALS || sweeps < 2 {
-            let (own, trials, _) = confirmed(&|other, _| other.trial.sweep == id.trial.sweep);
-            if trials < SWEEP_TRIALS {
-                return None;
-            }
-            all = own;
-            sweep = Some(id.trial.sweep);
-            who = format!("{trials} of its trials");
-        }
+        let (evidence, sweep, failed_trials) =
+            if of_all_sweeps.trials >= QUARANTINE_TRIALS && of_all_sweeps.sweeps >= 2 {
+                let Evidence { trials, sweeps, .. } = of_all_sweeps;
+                (
+                    of_all_sweeps,
+                    None,
+                    format!("{trials} trials of {sweeps} sweeps"),
+                )
+            } else {
+                let sweep = id.trial.sweep;
+                let of_sweep = self.evidence_against(worker, |other, _| other.trial.sweep == sweep);
+                let trials = of_sweep.trials;
+                if trials < SWEEP_QUARANTINE_TRIALS {
+                    return None;
+                }
+                (of_sweep, Some(sweep), format!("{trials} of its trials"))
+            };
 
         Some(Charge {
             site: Site {
-                worker: latest.site.worker,
-                gpus: self.blamed_gpus(&all),
+                worker,
+                gpus: self.blamed_gpus(&evidence.incidents),
             },
             sweep,
-            reason: format!("{who} failed there, but run elsewhere ({})", latest.error),
+            reason: format!(
+                "{failed_trials} failed there, but run elsewhere ({})",
+                latest.error
+            ),
             at: latest.at,
         })
     }
 
+    /// The confirmed incidents on a worker for which `counts` is true.
+    fn evidence_against(
+        &self,
+        worker: WorkerId,
+        counts: impl Fn(&AttemptId, &Incident) -> bool,
+    ) -> Evidence<'_> {
+        let mut incidents = Vec::new();
+        let mut trials = BTreeSet::new();
+        let mut sweeps = BTreeSet::new();
+        for (id, incident) in &self.incidents {
+            if incident.verdict == Verdict::Confirmed
+                && incident.site.worker == worker
+                && counts(id, incident)
+            {
+                incidents.push(incident);
+                trials.insert(id.trial);
+                sweeps.insert(id.trial.sweep);
+            }
+        }
+
+        Evidence {
+            incidents,
+            trials: trials.len(),
+            sweeps: sweeps.len(),
+        }
+    }
+
     /// The GPUs that explain these incidents of one worker; empty if the whole machine is to blame.
     fn blamed_gpus(&self, incidents: &[&Incident]) -> Vec<String> {
-        let used: BTreeSet<&String> = incidents.iter().flat_map(|one| &one.site.gpus).collect();
-        let is_common = |gpu: &&&String| incidents.iter().all(|one| one.site.gpus.contains(*gpu));
+        let used: BTreeSet<&String> = incidents
+            .iter()
+            .flat_map(|incident| &incident.site.gpus)
+            .collect();
+        let is_common = |gpu: &&&String| {
+            incidents
+                .iter()
+                .all(|incident| incident.site.gpus.contains(*gpu))
+        };
         let common: Vec<String> = used
             .iter()
             .filter(is_common)
             .map(|gpu| (*gpu).clone())
             .collect();
 
-        let others_work = |one: &&Incident| !one.site.gpus.is_empty() && self.has_worked_since(one);
+        let others_work = |incident: &&Incident| {
+            !incident.site.gpus.is_empty() && self.has_worked_since(incident)
+        };
         if common.is_empty() && incidents.iter().all(others_work) {
             used.into_iter().cloned().collect()
         } else {
@@ -404,17 +470,17 @@ impl Ledger {
 
     /// Forgets the incidents and quarantines of a worker, or of one of its GPUs.
     pub(in crate::leader) fn forgive(&mut self, worker: WorkerId, device: Option<&str>) {
-        let is_meant = |gpu: &String| device.is_none_or(|device| gpu == device);
+        let is_forgiven = |gpu: &String| device.is_none_or(|device| gpu == device);
         self.incidents.retain(|_, Incident { site, .. }| {
-            site.worker != worker || !(device.is_none() || site.gpus.iter().any(is_meant))
+            site.worker != worker || !(device.is_none() || site.gpus.iter().any(is_forgiven))
         });
 
-        self.quarantines.retain(|(other, _), one| {
-            let gpus = &mut one.charge.site.gpus;
+        self.quarantines.retain(|(other, _), quarantine| {
+            let gpus = &mut quarantine.charge.site.gpus;
             if *other != worker || gpus.is_empty() {
                 return *other != worker || device.is_some();
             }
-            gpus.retain(|gpu| !is_meant(gpu));
+            gpus.retain(|gpu| !is_forgiven(gpu));
             !gpus.is_empty()
         });
     }
@@ -423,21 +489,23 @@ impl Ledger {
     /// run.
     pub(in crate::leader) fn tidy(&mut self, runs: impl Fn(SweepId) -> bool) {
         let now = self.now;
-        self.incidents.retain(|id, one| {
-            now.since(one.at) < REMEMBERED_MS && (!one.is_undecided() || runs(id.trial.sweep))
+        self.incidents.retain(|id, incident| {
+            now.since(incident.at) < REMEMBERED_MS
+                && (!incident.is_undecided() || runs(id.trial.sweep))
         });
-        self.quarantines.retain(|(_, sweep), one| {
-            now.since(one.began) < REMEMBERED_MS && sweep.is_none_or(&runs)
+        self.quarantines.retain(|(_, sweep), quarantine| {
+            now.since(quarantine.began) < REMEMBERED_MS && sweep.is_none_or(&runs)
         });
         let workers = self.workers();
-        self.worked.retain(|worker, _| workers.contains(worker));
+        self.last_good_starts
+            .retain(|worker, _| workers.contains(worker));
     }
 }
 
 /// Whether the machine may have caused a failure. Exceeded time or memory limits, panics and
 /// non-finite values say nothing about a machine. Servers have their own rules.
 pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
-    let may_be = match failure {
+    let is_possible = match failure {
         Failure::Command
         | Failure::Crashed { .. }
         | Failure::Exited { .. }
@@ -449,5 +517,5 @@ pub(super) fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
         Failure::Unusable => sweep.spec.program.is_some(),
         _ => false,
     };
-    may_be && !sweep.spec.is_server()
+    is_possible && !sweep.spec.is_server()
 }

@@ -16,7 +16,7 @@ impl Leader {
         contact.is_some_and(|contact| contact.status.disk_full)
     }
 
-    /// Ends an attempt that waits for a full disk, if its trial can continue on idle slots. This
+    /// Ends an attempt that waits for disk space, if its trial can continue on idle slots. This
     /// does not count as a failure. Without idle slots the attempt keeps waiting, and loses nothing
     /// if disk space is freed.
     pub(in crate::leader) fn move_from_full_disk(
@@ -45,7 +45,10 @@ impl Leader {
         let is_running = cluster
             .current(id)
             .is_some_and(|t| t.stop_request.is_none());
-        let Some(sweep) = cluster.sweep(id.trial.sweep).filter(|_| is_running) else {
+        if !is_running {
+            return false;
+        }
+        let Some(sweep) = cluster.sweep(id.trial.sweep) else {
             return false;
         };
 
@@ -56,6 +59,7 @@ impl Leader {
         }
         let free = self.free_slots(cluster, sweep, &load).unwrap_or_default();
         let idle = free.iter().filter(|slots| load.is_idle(slots));
+        // The attempts that are already moving will take idle slots, too.
         idle.count() > self.moving.iter().filter(|other| **other != id).count()
     }
 }

@@ -1,5 +1,8 @@
-//! Tells the ledger in `blame.rs` which attempts have failed early and which run well, and decides
-//! which failures are excused.
+//! Tells the ledger in `blame.rs` which attempts have failed early and which run well. An early
+//! failure is called an incident, and a site is the worker or the GPUs where an attempt runs.
+//!
+//! Also decides which failures are excused. An excused failure counts against `retry.lost` instead
+//! of `retry.attempts`, because the machine may be the cause.
 
 mod review;
 
@@ -33,11 +36,11 @@ const ERROR_CHARS_MAX: usize = 200;
 pub(in crate::leader) struct Health {
     pub(in crate::leader) ledger: Ledger,
     /// The workers whose last heartbeat reported health conditions.
-    pub(in crate::leader) troubled: BTreeSet<WorkerId>,
+    pub(in crate::leader) unhealthy: BTreeSet<WorkerId>,
     /// The workers on which an attempt has reached its target.
     proven: BTreeSet<WorkerId>,
     /// When running attempts were last seen to download or prepare something.
-    loaded: BTreeMap<AttemptId, WallMs>,
+    last_loading: BTreeMap<AttemptId, WallMs>,
     reviewed: Now,
 }
 
@@ -49,13 +52,14 @@ impl Health {
         status: &WorkerStatus,
     ) {
         if status.health_conditions.is_empty() {
-            self.troubled.remove(&worker);
+            self.unhealthy.remove(&worker);
         } else {
-            self.troubled.insert(worker);
+            self.unhealthy.insert(worker);
         }
-        let loading = status.loading.iter();
-        self.loaded
-            .extend(loading.map(|one| (one.id.without_member(), time.wall)));
+        for loading in &status.loading {
+            self.last_loading
+                .insert(loading.id.without_member(), time.wall);
+        }
     }
 
     pub(in crate::leader) fn record_trial_end(&mut self, cluster: &Cluster, id: TrialId) {
@@ -67,15 +71,15 @@ impl Health {
     }
 
     pub(in crate::leader) fn forget(&mut self, worker: WorkerId) {
-        self.troubled.remove(&worker);
+        self.unhealthy.remove(&worker);
         self.proven.remove(&worker);
         self.ledger.forgive(worker, None);
     }
 
     /// For how long the attempt of a running trial has worked.
     fn lasted_ms(&self, time: Time, sweep: &Sweep, trial: &Trial) -> u64 {
-        let loaded = self.loaded.get(&sweep.attempt_of(trial)).copied();
-        let began = loaded.max(trial.limit_start()).unwrap_or(time.wall);
+        let last_loading = self.last_loading.get(&sweep.attempt_of(trial)).copied();
+        let began = last_loading.max(trial.limit_start()).unwrap_or(time.wall);
         time.wall.0.saturating_sub(began.0)
     }
 
@@ -84,7 +88,7 @@ impl Health {
     }
 
     /// Whether other trials of a sweep get clearly further than the trial of an incident.
-    fn works(&self, time: Time, sweep: &Sweep, incident: &Incident) -> bool {
+    fn others_get_further(&self, time: Time, sweep: &Sweep, incident: &Incident) -> bool {
         let results = [
             TrialState::Completed,
             TrialState::Pruned,
@@ -117,20 +121,19 @@ impl Leader {
         self.health.ledger.now = time.now;
         let has_failed = matches!(end, AttemptEnd::Failed { .. });
         if has_failed || (trial.is_failing() && trial.has_failed()) {
-            let reason = self.judge_failure(time, cluster, worker, sweep, trial, end);
-            return reason
-                .map(|reason| Command::Excuse { id, reason })
-                .into_iter()
-                .collect::<Vec<_>>();
+            return match self.judge_failure(time, cluster, worker, sweep, trial, end) {
+                Some(reason) => vec![Command::Excuse { id, reason }],
+                None => vec![],
+            };
         }
 
-        let is_judged = matches!(
+        let is_stopped_by_scheduler = matches!(
             trial.stop_request,
             Some(StopRequest::Prune { .. } | StopRequest::Converge { .. })
         );
         // Another member may end without an error while the first member fails.
         let has_reached = *end == AttemptEnd::Reached && member.attempt.member() == 0;
-        if trial.is_failing() || !(has_reached || is_judged) {
+        if trial.is_failing() || !(has_reached || is_stopped_by_scheduler) {
             return vec![];
         }
 
@@ -138,9 +141,9 @@ impl Leader {
         self.record_success(time, cluster, id)
     }
 
-    /// Returns the commands that excuse the failed attempts which still have a member on a lost
-    /// worker. A program fails as soon as it loses a peer, which may be long before the leader
-    /// declares the peer's worker lost. The machines of the other members are no longer suspect.
+    /// Returns the commands that excuse failed attempts with a member on this lost worker. A
+    /// program fails as soon as it loses a peer, which may be long before the leader declares the
+    /// peer's worker lost. So the machines of the other members are no longer suspect.
     pub(in crate::leader) fn excuse_peers_of(
         &mut self,
         cluster: &Cluster,
@@ -212,19 +215,14 @@ impl Leader {
                 return None;
             }
 
-            let is_last = failure.fault().retry == Retry::Never
+            let has_no_retry_left = failure.fault().retry == Retry::Never
                 || trial.faults + 1 >= sweep.spec.retry.attempts;
             let runs_once = sweep.spec.program.iter().any(|program| program.runs_once)
                 || !sweep.spec.may_start_over();
 
             let incident = self.incident(time, cluster, worker, sweep, trial, end)?;
-            self.record_incident(
-                time,
-                cluster,
-                id,
-                incident,
-                is_last && may_restart && !runs_once,
-            )?;
+            let needs_excuse = has_no_retry_left && may_restart && !runs_once;
+            self.record_incident(time, cluster, id, incident, needs_excuse);
         }
 
         let incident = self.health.ledger.incidents.get(&id)?;
@@ -242,10 +240,11 @@ impl Leader {
         });
         let hold = holds.iter().find(|hold| {
             let places = cluster.places_of(id);
-            let mut here = places.iter().filter(|place| place.worker == hold.worker);
+            let mut on_worker = places.iter().filter(|place| place.worker == hold.worker);
             let worker = cluster.worker(hold.worker);
             worker.is_some_and(|worker| {
-                here.any(|on| hold.device.is_none() || hold.covers(&on.devices(&worker.info)))
+                on_worker
+                    .any(|place| hold.device.is_none() || hold.covers(&place.devices(&worker.info)))
             })
         })?;
         Some(HoldDocument::of(cluster, hold).line(hold.name))
@@ -273,9 +272,9 @@ impl Leader {
             error: error.chars().take(ERROR_CHARS_MAX).collect(),
             verdict: Verdict::Open,
             is_excused: false,
-            keeps_away: false,
+            waits_for_other_site: false,
             patience_ms: PATIENCE_MS,
-            is_of_gpus: false,
+            blames_gpus: false,
             awaits_repair: has_left_for_repair(cluster, trial, worker)
                 || (self.health.ledger.has_quarantined(worker, sweep.id)
                     && self.expects_repair(cluster)),
@@ -283,8 +282,9 @@ impl Leader {
         })
     }
 
-    /// Adds an incident to the ledger, and decides whether to excuse it. `needs_excuse` says that
-    /// the trial would fail without an excuse.
+    /// Adds an incident to the ledger, unless there is no other site to compare with, and decides
+    /// whether to excuse the incident. `needs_excuse` says that the trial would fail without an
+    /// excuse.
     fn record_incident(
         &mut self,
         time: Time,
@@ -292,59 +292,69 @@ impl Leader {
         id: AttemptId,
         mut incident: Incident,
         needs_excuse: bool,
-    ) -> Option<()> {
-        let sweep = cluster.sweep(id.trial.sweep)?;
+    ) {
+        let Some(sweep) = cluster.sweep(id.trial.sweep) else {
+            return;
+        };
+
         let ledger = &self.health.ledger;
         let earlier: Vec<&Incident> = ledger
             .of_trial(id.trial)
-            .map(|(_, one)| one)
-            .filter(|one| one.is_undecided())
+            .map(|(_, recorded)| recorded)
+            .filter(|recorded| recorded.is_undecided())
             .collect();
         let can_move = |latest: &Incident| {
-            let open = earlier.iter().filter(|one| one.verdict == Verdict::Open);
+            let open = earlier
+                .iter()
+                .filter(|recorded| recorded.verdict == Verdict::Open);
             let all: Vec<&Incident> = open.copied().chain([latest]).collect();
             self.slots_at_incidents(cluster, sweep, &all).is_some()
         };
-        let has_machine = can_move(&incident);
+        let has_other_machine = can_move(&incident);
 
-        let has_moved = earlier.iter().any(|one| one.machine != incident.machine);
-        incident.is_of_gpus = !has_machine && !has_moved && !incident.site.gpus.is_empty();
-        let has_gpu = incident.is_of_gpus && can_move(&incident);
-        if !has_machine && !has_gpu && earlier.is_empty() {
-            return None; // there is nothing to compare with
+        let has_moved = earlier
+            .iter()
+            .any(|recorded| recorded.machine != incident.machine);
+        incident.blames_gpus = !has_other_machine && !has_moved && !incident.site.gpus.is_empty();
+        let has_other_gpu = incident.blames_gpus && can_move(&incident);
+        if !has_other_machine && !has_other_gpu && earlier.is_empty() {
+            return; // there is nothing to compare with
         }
 
-        let excuses = earlier.iter().filter(|one| one.is_excused).count();
+        let excuses = earlier
+            .iter()
+            .filter(|recorded| recorded.is_excused)
+            .count();
         let is_worth_a_try = || {
-            if !has_machine {
-                // A job has no other trials that could show that its GPU is bad.
+            if !has_other_machine {
+                // A job has no other trials that could show that its GPU is bad, so its first
+                // failure is always tried on another GPU.
                 let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
-                return has_gpu && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
+                return has_other_gpu
+                    && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
             }
 
             // The trial itself is at fault if it has failed on this worker twice, while other
             // trials of its sweep have run well there in between.
-            let is_own_fault = |one: &&Incident| {
-                one.site.worker == incident.site.worker
-                    && (one.verdict == Verdict::Cleared || one.is_of_gpus)
+            let is_own_fault = |recorded: &&Incident| {
+                recorded.site.worker == incident.site.worker
+                    && (recorded.verdict == Verdict::Cleared || recorded.blames_gpus)
             };
             if earlier.iter().any(is_own_fault) {
                 return false;
             }
 
-            let works = self.health.works(time, sweep, &incident);
-            let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
+            let sweep_works = self.health.others_get_further(time, sweep, &incident);
+            let seems_broken = !sweep_works && sweep.count(TrialState::Failed) > 0;
             incident.awaits_repair
                 || (excuses == 0 && !has_moved && !seems_broken)
-                || ledger.is_suspect(id, &incident, works)
+                || ledger.is_suspect(id, &incident, sweep_works)
         };
 
         let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
         incident.is_excused = is_excused;
-
-        incident.keeps_away = is_excused;
+        incident.waits_for_other_site = is_excused;
         self.health.ledger.incidents.insert(id, incident);
-        Some(())
     }
 
     /// Whether another trial has failed on the same GPU before, while another GPU of the worker did
@@ -353,28 +363,34 @@ impl Leader {
     fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
         let ledger = &self.health.ledger;
         let site = &incident.site;
-        let workers = cluster.worker(site.worker).into_iter();
-        let running = workers.flat_map(|worker| cluster.running_on(worker));
-        let on_other_gpus = running.filter(|(other, sweep, _)| {
-            sweep.spec.resources.gpu > 0.0
-                && !sites_of(cluster, *other).iter().any(|at| site.includes(at))
-        });
-        let starts = on_other_gpus.filter_map(|(other, ..)| cluster.current(other)?.limit_start());
-        let oldest = starts.min();
+        let oldest_start_on_other_gpus = cluster
+            .worker(site.worker)
+            .into_iter()
+            .flat_map(|worker| cluster.running_on(worker))
+            .filter(|(other, sweep, _)| {
+                sweep.spec.resources.gpu > 0.0
+                    && !sites_of(cluster, *other)
+                        .iter()
+                        .any(|used| site.includes(used))
+            })
+            .filter_map(|(other, ..)| cluster.current(other)?.limit_start())
+            .min();
 
-        ledger.incidents.iter().any(|(other, one)| {
-            let is_outlived = oldest.is_some_and(|start| {
-                let ended = one.started.0 + one.lasted_ms;
-                start.0 <= one.started.0 + SAME_START_MS
+        ledger.incidents.iter().any(|(other, recorded)| {
+            let is_outlived = oldest_start_on_other_gpus.is_some_and(|start| {
+                let ended = recorded.started.0 + recorded.lasted_ms;
+                start.0 <= recorded.started.0 + SAME_START_MS
                     && ended <= incident.started.0 + SAME_START_MS
             });
             other.trial != id.trial
-                && one.site.includes(site)
-                && !one.others_ran
-                && match one.verdict {
+                && recorded.site.includes(site)
+                && !recorded.others_ran
+                && match recorded.verdict {
                     Verdict::Cleared => false,
                     Verdict::Confirmed => true,
-                    Verdict::Open | Verdict::Unknown => is_outlived || ledger.has_worked_since(one),
+                    Verdict::Open | Verdict::Unknown => {
+                        is_outlived || ledger.has_worked_since(recorded)
+                    }
                 }
         })
     }
@@ -382,8 +398,10 @@ impl Leader {
     /// Records that an attempt has run well. Returns the commands that excuse its trial's failures
     /// at other sites.
     fn record_success(&mut self, time: Time, cluster: &Cluster, id: AttemptId) -> Vec<Command> {
-        let started = cluster.current(id).and_then(Trial::limit_start);
-        let Some(started) = started.filter(|_| !self.health.ledger.is_empty()) else {
+        if self.health.ledger.is_empty() {
+            return vec![];
+        }
+        let Some(started) = cluster.current(id).and_then(Trial::limit_start) else {
             return vec![];
         };
 
@@ -391,7 +409,11 @@ impl Leader {
         let mut commands = Vec::new();
         for id in self.health.ledger.record_success(id, &sites, started) {
             let ledger = &self.health.ledger;
-            if ledger.incidents.get(&id).is_some_and(|one| !one.is_excused) {
+            if ledger
+                .incidents
+                .get(&id)
+                .is_some_and(|recorded| !recorded.is_excused)
+            {
                 let reason = "it runs elsewhere".to_owned();
                 commands.push(Command::Excuse { id, reason });
             }
@@ -411,50 +433,60 @@ impl Leader {
         cluster: &Cluster,
         worker: WorkerId,
         reason: String,
-    ) -> Option<()> {
-        let crashes = &cluster.worker(worker)?.crashes;
-        let sweep = crashes.last()?.0.sweep;
-        let is_alone = crashes.iter().all(|(trial, _)| trial.sweep == sweep);
-        let gpus = Vec::new();
+    ) {
+        let Some(state) = cluster.worker(worker) else {
+            return;
+        };
+        let Some((last_trial, _)) = state.crashes.last() else {
+            return;
+        };
+
+        let sweep = last_trial.sweep;
+        let is_single_sweep = state.crashes.iter().all(|(trial, _)| trial.sweep == sweep);
         let charge = Charge {
-            site: Site { worker, gpus },
-            sweep: is_alone.then_some(sweep),
+            site: Site {
+                worker,
+                gpus: Vec::new(),
+            },
+            sweep: is_single_sweep.then_some(sweep),
             reason,
             at: time.now,
         };
-        self.quarantine(time, cluster, sweep, charge)
+        self.quarantine(time, cluster, sweep, charge);
     }
 
     /// Quarantines a site, unless it is the last site on which this sweep can run.
-    fn quarantine(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        sweep: SweepId,
-        mut charge: Charge,
-    ) -> Option<()> {
-        let slots = cluster.worker(charge.site.worker)?.info.slots.iter();
-        let mut gpus = slots.filter(|slot| slot.device != CPU);
+    fn quarantine(&mut self, time: Time, cluster: &Cluster, sweep: SweepId, mut charge: Charge) {
+        let Some(worker) = cluster.worker(charge.site.worker) else {
+            return;
+        };
+        let mut gpus = worker.info.slots.iter().filter(|slot| slot.device != CPU);
         if gpus.all(|slot| charge.site.gpus.contains(&slot.device)) {
             charge.site.gpus.clear();
         }
 
         self.health.ledger.now = time.now;
-        self.can_spare(cluster, cluster.sweep(sweep)?, &charge.site)
-            .then(|| self.health.ledger.quarantine(charge, time.wall))
+        if let Some(sweep) = cluster.sweep(sweep)
+            && self.can_spare(cluster, sweep, &charge.site)
+        {
+            self.health.ledger.quarantine(charge, time.wall);
+        }
     }
 }
 
 /// Whether the last checkpoint of a running trial is from another worker, which now has a cordon.
-fn has_left_for_repair(cluster: &Cluster, trial: &Trial, now_on: WorkerId) -> bool {
+fn has_left_for_repair(cluster: &Cluster, trial: &Trial, current_worker: WorkerId) -> bool {
     let saver = trial.last_checkpoint().map(|saved| saved.attempt);
     let mut records = trial.history.iter();
     let record = records.find(|record| Some(record.attempt.without_member()) == saver);
-    // Match by machine name, because a restarted worker has different digits after the name of its
-    // machine.
-    let has_saved = |one: &Cordon| record.is_some_and(|on| on.worker.contains(&one.machine));
-    let mut cordons = cluster.cordons().iter();
-    cordons.any(|one| one.worker != now_on && has_saved(one))
+    // Match by machine name. A worker's name is its machine's name plus digits, and these digits
+    // change when the worker restarts.
+    let is_saver =
+        |cordon: &Cordon| record.is_some_and(|record| record.worker.contains(&cordon.machine));
+    cluster
+        .cordons()
+        .iter()
+        .any(|cordon| cordon.worker != current_worker && is_saver(cordon))
 }
 
 /// The sites of an attempt, one for each of its workers.

@@ -1,7 +1,8 @@
 //! Collects the [holds](crate::model::hold) on workers and GPUs, and keeps trials away from them.
 //!
-//! Cordons and reported health conditions always apply. A hold that the leader has only inferred
-//! from failures is ignored if a trial could run nowhere else.
+//! Cordons and reported health conditions always apply. Other holds the leader only infers from
+//! incidents, which are early failures (see `blame.rs`). Such a hold is ignored if a trial could
+//! run nowhere else.
 
 use std::borrow::Cow;
 use std::vec::IntoIter;
@@ -17,7 +18,7 @@ use crate::model::place::Place;
 use crate::placement::Load;
 
 /// The most holds that are named in the reason why a trial waits.
-const NAMED_MAX: usize = 3;
+const NAMED_HOLDS_MAX: usize = 3;
 
 /// The slots that a trial avoids because it has failed early there.
 pub(in crate::leader) struct Exclusions {
@@ -27,18 +28,25 @@ pub(in crate::leader) struct Exclusions {
     last_resort: Vec<SlotId>,
 }
 
+/// A worker or GPU on which a job must not start.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::leader) struct ExcludedSite {
+    site: Site,
+    awaits_repair: bool,
+}
+
 /// All holds, including the holds on unreachable workers. Without a leader, only the holds that
 /// users have set are known.
 pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'a>> {
     let mut holds: Vec<Hold<'a>> = cluster.cordons().iter().map(Cordon::hold).collect();
     for worker in cluster.workers() {
-        holds.extend(match &worker.admission {
-            Admission::Open => None,
-            Admission::Draining => Some(Hold::new(&worker.info, HoldKind::Draining, "")),
+        match &worker.admission {
+            Admission::Open => {}
+            Admission::Draining => holds.push(Hold::new(&worker.info, HoldKind::Draining, "")),
             Admission::Quarantined { reason } => {
-                Some(Hold::new(&worker.info, HoldKind::Quarantined, reason))
+                holds.push(Hold::new(&worker.info, HoldKind::Quarantined, reason));
             }
-        });
+        }
     }
     if let Some(leader) = leader {
         holds.extend(leader.health_conditions(cluster));
@@ -56,7 +64,7 @@ impl Leader {
         let mut holds = Vec::new();
         let workers = self
             .health
-            .troubled
+            .unhealthy
             .iter()
             .filter_map(|id| cluster.worker(*id).zip(self.contact(*id)));
         for (worker, contact) in workers {
@@ -79,21 +87,26 @@ impl Leader {
 
     fn quarantines<'a>(&'a self, cluster: &'a Cluster) -> Vec<Hold<'a>> {
         let mut holds = Vec::new();
-        for one in self.health.ledger.quarantines() {
-            let site = &one.charge.site;
-            let sweep = one.charge.sweep;
+        for quarantine in self.health.ledger.quarantines() {
+            let site = &quarantine.charge.site;
+            let sweep = quarantine.charge.sweep;
             let Some(worker) = cluster.worker(site.worker) else {
                 continue;
             };
+
             let kind = sweep.map_or(HoldKind::Quarantined, |_| HoldKind::Avoided);
-            let gpus = site.gpus.iter().map(|gpu| Some(gpu.as_str()));
-            for device in gpus.chain(site.gpus.is_empty().then_some(None)) {
+            let devices: Vec<Option<&str>> = if site.gpus.is_empty() {
+                vec![None]
+            } else {
+                site.gpus.iter().map(|gpu| Some(gpu.as_str())).collect()
+            };
+            for device in devices {
                 holds.push(Hold {
                     device,
                     sweep,
-                    since: Some(one.since),
-                    until: Some(WallMs(one.since.0 + one.length_ms)),
-                    ..Hold::new(&worker.info, kind, &one.charge.reason)
+                    since: Some(quarantine.since),
+                    until: Some(WallMs(quarantine.since.0 + quarantine.length_ms)),
+                    ..Hold::new(&worker.info, kind, &quarantine.charge.reason)
                 });
             }
         }
@@ -114,22 +127,23 @@ impl Leader {
         !cluster.cordons().is_empty()
             || !self.unusable_slots(cluster).is_empty()
             || cluster.workers().any(|w| w.admission != Admission::Open)
-            || self.unreachable_workers(cluster).next().is_some()
+            || self.absent_workers(cluster).next().is_some()
     }
 
     /// The slots that pools should not count as capacity.
     pub(in crate::leader) fn slots_set_aside(&self, cluster: &Cluster) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
-        let quarantines = self.health.ledger.quarantines();
-        for one in quarantines.filter(|one| one.charge.sweep.is_none()) {
-            slots.extend(slots_at(cluster, &one.charge.site));
+        for quarantine in self.health.ledger.quarantines() {
+            if quarantine.charge.sweep.is_none() {
+                slots.extend(slots_at(cluster, &quarantine.charge.site));
+            }
         }
         slots
     }
 
-    /// The slots that the sweep cannot use, plus the quarantined slots as far as the sweep can run
-    /// without them.
-    fn slots_out(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
+    /// The slots that the sweep cannot use, plus the quarantined slots. A quarantine is left out if
+    /// the sweep could not run without its slots.
+    fn unavailable_slots(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
         if sweep.spec.has_image() {
             let health_conditions = self
@@ -140,10 +154,10 @@ impl Leader {
             slots.extend(workers.flat_map(|worker| slots_of(worker, |_| true)));
         }
 
-        for one in self.health.ledger.quarantines() {
-            if one.charge.sweep.is_none_or(|id| id == sweep.id) {
+        for quarantine in self.health.ledger.quarantines() {
+            if quarantine.charge.sweep.is_none_or(|id| id == sweep.id) {
                 let count = slots.len();
-                slots.extend(slots_at(cluster, &one.charge.site));
+                slots.extend(slots_at(cluster, &quarantine.charge.site));
                 if !self.can_start_without(cluster, sweep, &slots) {
                     slots.truncate(count);
                 }
@@ -160,12 +174,16 @@ impl Leader {
         sweep: &Sweep,
         site: &Site,
     ) -> bool {
-        let slots = [self.slots_out(cluster, sweep), slots_at(cluster, site)].concat();
+        let slots = [
+            self.unavailable_slots(cluster, sweep),
+            slots_at(cluster, site),
+        ]
+        .concat();
         self.can_start_without(cluster, sweep, &slots)
     }
 
-    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot run without
-    /// these slots and no incident waits for a repair.
+    /// The slots of the machines or GPUs of these incidents, which the sweep should avoid. `None`
+    /// if the sweep cannot run without these slots, unless an incident waits for a repair.
     pub(in crate::leader) fn slots_at_incidents(
         &self,
         cluster: &Cluster,
@@ -173,28 +191,34 @@ impl Leader {
         incidents: &[&Incident],
     ) -> Option<Vec<SlotId>> {
         let mut slots = Vec::new();
-        for one in incidents.iter().filter(|one| one.is_of_gpus) {
-            slots.extend(slots_at(cluster, &one.site));
+        for incident in incidents.iter().filter(|incident| incident.blames_gpus) {
+            slots.extend(slots_at(cluster, &incident.site));
         }
 
         for worker in cluster.workers() {
             let machine = machine_of(&worker.info);
-            let is_here = |one: &&Incident| !one.is_of_gpus && one.machine == machine;
-            if incidents.iter().any(is_here) {
+            let is_on_machine =
+                |incident: &&Incident| !incident.blames_gpus && incident.machine == machine;
+            if incidents.iter().any(is_on_machine) {
                 slots.extend(slots_of(worker, |_| true));
             }
         }
 
-        let all = [&self.slots_out(cluster, sweep)[..], &slots[..]].concat();
-        let awaits_repair = incidents.iter().any(|one| one.awaits_repair);
+        let all = [&self.unavailable_slots(cluster, sweep)[..], &slots[..]].concat();
+        let awaits_repair = incidents.iter().any(|incident| incident.awaits_repair);
         (awaits_repair || self.can_start_without(cluster, sweep, &all)).then_some(slots)
     }
 
     /// The open incidents of a trial, if the trial waits for another machine; otherwise empty.
-    fn awaited(&self, trial: TrialId) -> Vec<&Incident> {
-        let all = self.health.ledger.of_trial(trial).map(|(_, one)| one);
-        let mut open: Vec<&Incident> = all.filter(|one| one.verdict == Verdict::Open).collect();
-        if !open.last().is_some_and(|last| last.is_waiting()) {
+    fn blocking_incidents(&self, trial: TrialId) -> Vec<&Incident> {
+        let mut open: Vec<&Incident> = self
+            .health
+            .ledger
+            .of_trial(trial)
+            .map(|(_, incident)| incident)
+            .filter(|incident| incident.verdict == Verdict::Open)
+            .collect();
+        if !open.last().is_some_and(|last| last.awaits_other_site()) {
             open.clear();
         }
         open
@@ -202,26 +226,23 @@ impl Leader {
 
     /// The slots on which no trial of a sweep may start now.
     pub(in crate::leader) fn barred_slots(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
-        let mut slots = self.slots_out(cluster, sweep);
+        let mut slots = self.unavailable_slots(cluster, sweep);
         let health_conditions = self.health_conditions(cluster).into_iter();
         for hold in health_conditions.filter(|hold| hold.kind == HoldKind::Checking) {
             slots.extend(slots_held(cluster, &hold));
         }
 
         if self.health.ledger.of_sweep(sweep.id).next().is_some() {
-            let only = sweep
-                .waiting()
-                .first()
-                .filter(|_| sweep.waiting().len() == 1);
             // If only one trial wants slots, its exclusions apply to the whole sweep, so that the
             // sweep can reserve other slots.
-            let incidents = match only.filter(|_| sweep.trials_left() == 0) {
-                Some(number) => self.awaited(sweep.id_of(*number)),
-                None => self.health.ledger.pauses(sweep.id),
+            let has_single_trial = sweep.waiting().len() == 1 && sweep.trials_left() == 0;
+            let incidents = match sweep.waiting().first() {
+                Some(number) if has_single_trial => self.blocking_incidents(sweep.id_of(*number)),
+                _ => self.health.ledger.pauses(sweep.id),
             };
             if !incidents.is_empty() {
-                let more = self.slots_at_incidents(cluster, sweep, &incidents);
-                slots.extend(more.unwrap_or_default());
+                let excluded = self.slots_at_incidents(cluster, sweep, &incidents);
+                slots.extend(excluded.unwrap_or_default());
             }
         }
 
@@ -246,25 +267,24 @@ impl Leader {
     /// use.
     pub(in crate::leader) fn has_own_holds(&self, sweep: SweepId) -> bool {
         let ledger = &self.health.ledger;
-        ledger.of_sweep(sweep).any(|(_, one)| one.is_waiting())
+        ledger
+            .of_sweep(sweep)
+            .any(|(_, incident)| incident.awaits_other_site())
             || ledger
                 .quarantines()
-                .any(|one| one.charge.sweep == Some(sweep))
+                .any(|quarantine| quarantine.charge.sweep == Some(sweep))
     }
 
-    /// The sites that a job's only trial must avoid, each with whether the trial waits for a
-    /// repair; empty for a search. Jobs of one queue with the same excluded sites fit the same
-    /// slots.
-    pub(in crate::leader) fn sites_excluded_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
-        let site = |one: &Incident| {
-            let mut site = one.site.clone();
-            site.gpus.retain(|_| one.is_of_gpus);
-            (site, one.awaits_repair)
-        };
-        match sweep.spec.search {
-            None => self.awaited(sweep.id_of(0)).into_iter().map(site).collect(),
-            Some(_) => Vec::new(),
+    /// The sites that a job's only trial must avoid; empty for a search. Jobs of one queue with the
+    /// same excluded sites fit the same slots.
+    pub(in crate::leader) fn sites_excluded_by_job(&self, sweep: &Sweep) -> Vec<ExcludedSite> {
+        if sweep.spec.search.is_some() {
+            return Vec::new();
         }
+        self.blocking_incidents(sweep.id_of(0))
+            .into_iter()
+            .map(ExcludedSite::of)
+            .collect()
     }
 
     /// The slots that a trial avoids; `None` unless the trial has failed early.
@@ -275,14 +295,27 @@ impl Leader {
         number: u32,
     ) -> Option<Exclusions> {
         let trial = sweep.id_of(number);
-        self.health.ledger.of_trial(trial).next()?;
-        let awaited = Some(self.awaited(trial)).filter(|all| !all.is_empty());
-        let barred = awaited.and_then(|all| self.slots_at_incidents(cluster, sweep, &all));
-        let sites = self.health.ledger.of_trial(trial).map(|(_, one)| &one.site);
-        let on_gpus = sites.filter(|site| !site.gpus.is_empty());
+        self.health.ledger.of_trial(trial).next()?; // `None` without an incident
+
+        let incidents = self.blocking_incidents(trial);
+        let barred = if incidents.is_empty() {
+            Vec::new()
+        } else {
+            self.slots_at_incidents(cluster, sweep, &incidents)
+                .unwrap_or_default()
+        };
+        let last_resort = self
+            .health
+            .ledger
+            .of_trial(trial)
+            .map(|(_, incident)| &incident.site)
+            .filter(|site| !site.gpus.is_empty())
+            .flat_map(|site| slots_at(cluster, site))
+            .collect();
+
         Some(Exclusions {
-            barred: barred.unwrap_or_default(),
-            last_resort: on_gpus.flat_map(|site| slots_at(cluster, site)).collect(),
+            barred,
+            last_resort,
         })
     }
 
@@ -303,8 +336,8 @@ impl Leader {
         });
 
         let line = |hold: &Hold<'_>| HoldDocument::of(cluster, hold).line(hold.name);
-        let mut lines: Vec<String> = holds.iter().take(NAMED_MAX).map(line).collect();
-        if holds.len() > NAMED_MAX {
+        let mut lines: Vec<String> = holds.iter().take(NAMED_HOLDS_MAX).map(line).collect();
+        if holds.len() > NAMED_HOLDS_MAX {
             lines.push("bonfire fleet list shows more".to_owned());
         }
         (!lines.is_empty()).then(|| lines.join("; "))
@@ -317,17 +350,35 @@ impl Leader {
         sweep: &Sweep,
     ) -> Option<String> {
         let mut incidents = self.health.ledger.of_sweep(sweep.id);
-        let (id, one) = incidents
-            .find(|(id, one)| one.is_waiting() && sweep.waiting().contains(&id.trial.number))?;
+        let (id, incident) = incidents.find(|(id, incident)| {
+            incident.awaits_other_site() && sweep.waiting().contains(&id.trial.number)
+        })?;
         let trial = sweep.label_of(id.trial.number);
-        let name = &cluster.worker(one.site.worker)?.info.name;
-        let what = if one.is_of_gpus { "GPU" } else { "machine" };
+        let name = &cluster.worker(incident.site.worker)?.info.name;
+        let what = if incident.blames_gpus {
+            "GPU"
+        } else {
+            "machine"
+        };
         Some(format!(
             "{trial} failed on {name} ({}), and is tried on another {what} in case that one is the cause; it waits up to {} minutes for \
              one, so cancel it if the error is its own",
-            one.error,
-            one.patience_ms / 60_000
+            incident.error,
+            incident.patience_ms / 60_000
         ))
+    }
+}
+
+impl ExcludedSite {
+    fn of(incident: &Incident) -> ExcludedSite {
+        let mut site = incident.site.clone();
+        if !incident.blames_gpus {
+            site.gpus.clear();
+        }
+        ExcludedSite {
+            site,
+            awaits_repair: incident.awaits_repair,
+        }
     }
 }
 
@@ -340,29 +391,33 @@ impl Exclusions {
         take: impl FnOnce(&mut IntoIter<Vec<Place>>) -> Option<Vec<Place>>,
     ) -> Option<Vec<Place>> {
         let uses = |places: &[Place], slots: &[SlotId]| {
-            let mut own = places.iter().flat_map(Place::slot_ids);
-            own.any(|slot| slots.contains(&slot))
+            places
+                .iter()
+                .flat_map(Place::slot_ids)
+                .any(|slot| slots.contains(&slot))
         };
-        let (barred, mut others): (Vec<Vec<Place>>, Vec<Vec<Place>>) =
+        let (barred, mut allowed): (Vec<Vec<Place>>, Vec<Vec<Place>>) =
             free.partition(|places| uses(places, &self.barred));
-        others.sort_by_key(|places| uses(places, &self.last_resort));
-        let mut others = others.into_iter();
-        let taken = take(&mut others);
-        *free = others.chain(barred).collect::<Vec<_>>().into_iter();
+        allowed.sort_by_key(|places| uses(places, &self.last_resort));
+        let mut allowed = allowed.into_iter();
+        let taken = take(&mut allowed);
+        *free = allowed.chain(barred).collect::<Vec<_>>().into_iter();
         taken
     }
 }
 
 fn slots_held(cluster: &Cluster, hold: &Hold<'_>) -> Vec<SlotId> {
-    let worker = cluster.worker(hold.worker);
-    let slots = worker.map(|worker| slots_of(worker, |device| hold.covers(&[device])));
-    slots.unwrap_or_default()
+    cluster
+        .worker(hold.worker)
+        .map(|worker| slots_of(worker, |device| hold.covers(&[device])))
+        .unwrap_or_default()
 }
 
 fn slots_at(cluster: &Cluster, site: &Site) -> Vec<SlotId> {
     let is_chosen =
         |device: &str| site.gpus.is_empty() || site.gpus.iter().any(|gpu| gpu == device);
-    let worker = cluster.worker(site.worker);
-    let slots = worker.map(|worker| slots_of(worker, is_chosen));
-    slots.unwrap_or_default()
+    cluster
+        .worker(site.worker)
+        .map(|worker| slots_of(worker, is_chosen))
+        .unwrap_or_default()
 }

@@ -26,7 +26,8 @@ pub struct Contact {
     /// The wall-clock time of the last message, to show to users; `None` if this leader has never
     /// heard from the worker.
     pub last_heard: Option<WallMs>,
-    /// See [`WorkerTimeouts::silent_ms`](crate::model::worker_timeouts::WorkerTimeouts::silent_ms).
+    /// Whether the worker has sent nothing for
+    /// [`WorkerTimeouts::silent_ms`](crate::model::worker_timeouts::WorkerTimeouts::silent_ms).
     pub is_silent: bool,
     /// When the worker's last silence ended.
     pub returned: Option<Now>,
@@ -70,7 +71,7 @@ impl Contact {
         self.connected && !self.is_silent
     }
 
-    fn hear(&mut self, time: Time) {
+    fn record_message(&mut self, time: Time) {
         if self.is_silent {
             self.returned = Some(time.now);
         }
@@ -86,14 +87,13 @@ impl Leader {
         self.contacts.get(&worker)
     }
 
-    /// The capabilities of each worker. A worker that has not greeted this leader yet gets no
-    /// trials anyway, so it is not reported as lacking any capability.
+    /// The capabilities of each worker. A worker that has not greeted this leader yet counts as
+    /// having all of them. It gets no trials anyway, and must not be reported as lacking one.
     pub(in crate::leader) fn capabilities(&self) -> impl Fn(WorkerId) -> Capabilities {
         |worker| {
-            let greeted = self
-                .contact(worker)
-                .and_then(|contact| contact.capabilities);
-            greeted.unwrap_or(Capabilities::ALL)
+            self.contact(worker)
+                .and_then(|contact| contact.capabilities)
+                .unwrap_or(Capabilities::ALL)
         }
     }
 
@@ -116,7 +116,7 @@ impl Leader {
             returned: earlier.and_then(|earlier| earlier.returned),
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
-            predecessor: self.closed_predecessor(cluster, &info, status.replaces),
+            predecessor: self.cordoned_predecessor(cluster, &info, status.replaces),
             ..Contact::absent(time.now)
         };
         self.contacts.insert(worker, contact);
@@ -128,8 +128,8 @@ impl Leader {
             if self.can_be_removed(cluster, replaced) {
                 actions.push(self.remove(time, cluster, replaced));
             } else if let Some(contact) = self.contacts.get_mut(&replaced) {
-                // The replaced worker's connection may be dead, or the new worker's directory may
-                // be a copy.
+                // Only mark the replaced worker. Its connection may be dead, but it may also be
+                // alive, if the new worker's data directory is a copy of its own.
                 contact.is_replaced = true;
             }
         }
@@ -156,7 +156,7 @@ impl Leader {
             return vec![];
         };
 
-        contact.hear(time);
+        contact.record_message(time);
         contact.is_replaced = false;
         contact.status = status.clone();
         let since = contact.disk_full_since.unwrap_or(time.now);
@@ -168,31 +168,31 @@ impl Leader {
             // The worker was declared lost. A leaving worker only joins again so that the ends of
             // its attempts can be acknowledged.
             None => !status.leaving || !status.attempts.is_empty(),
-            // The worker joined with an old heartbeat, and no longer has the event that the leader
-            // expects next.
+            // The worker's join was based on an old heartbeat. So the leader expects an event that
+            // the worker no longer has.
             Some(state) => state.next_event < status.first_unacknowledged,
         };
-        let must_join = must_join && !self.is_changing(worker);
-        if let Some(info) = info.filter(|_| must_join) {
+        if must_join
+            && !self.has_pending_worker_change(worker)
+            && let Some(info) = info
+        {
             return vec![self.join(time, cluster, info, status.first_unacknowledged)];
         }
 
         let confirmations = self.confirm_ends(time, cluster, worker, &status);
         match cluster.worker(worker) {
             None => self.hide_resumable(cluster, worker, &mut status),
-            Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
+            Some(_) if !self.has_pending_worker_change(worker) => {
+                self.stranded.remove(&worker);
+            }
             Some(_) => {}
         }
 
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
             actions.extend(self.raise_limits(cluster, state));
-            for upload in status
-                .uploading
-                .iter()
-                .filter(|upload| upload.has_released_slot)
-            {
-                if state.holders().any(|(_, id)| id == upload.id) {
+            for upload in &status.uploading {
+                if upload.has_released_slot && state.holders().any(|(_, id)| id == upload.id) {
                     let command = Command::ReleaseSlot {
                         worker,
                         id: upload.id,
@@ -213,7 +213,7 @@ impl Leader {
     }
 
     /// Whether a command that adds, removes or drains this worker is proposed but not applied yet.
-    pub(in crate::leader) fn is_changing(&self, worker: WorkerId) -> bool {
+    pub(in crate::leader) fn has_pending_worker_change(&self, worker: WorkerId) -> bool {
         self.pending.values().any(|p| p.worker == Some(worker))
     }
 
@@ -234,7 +234,7 @@ impl Leader {
         first_unacknowledged: u64,
     ) -> Action {
         let worker = info.worker;
-        let mut commands = self.give_back(time, cluster, &info);
+        let mut commands = self.rejoin_commands(time, cluster, &info);
         let join = Command::Join {
             info,
             first_unacknowledged,
@@ -261,7 +261,7 @@ impl Leader {
 
         let is_busy = !status.attempts.is_empty() || state.attempts().next().is_some();
         match state.admission {
-            _ if self.is_changing(worker) => vec![],
+            _ if self.has_pending_worker_change(worker) => vec![],
             Admission::Draining if !is_busy => vec![Action::Order {
                 worker,
                 order: Order::Leave,
@@ -282,7 +282,7 @@ impl Leader {
     /// even if another worker claims to replace it.
     fn can_be_removed(&self, cluster: &Cluster, worker: WorkerId) -> bool {
         let connected = self.contacts.get(&worker).is_some_and(|c| c.connected);
-        cluster.worker(worker).is_some() && !connected && !self.is_changing(worker)
+        cluster.worker(worker).is_some() && !connected && !self.has_pending_worker_change(worker)
     }
 
     pub(in crate::leader) fn disconnected(
@@ -302,7 +302,7 @@ impl Leader {
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // The worker has left as planned, so there is no need to wait for it.
             if let Some(info) = contact.info.clone() {
-                self.record_away(time, info);
+                self.record_absent(time, info);
             }
             self.forget_loss(worker);
             return vec![self.lose(time, cluster, worker)];
@@ -312,7 +312,8 @@ impl Leader {
 
     /// Removes a worker that has not left as planned.
     pub(super) fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
-        // A new leader has no description of a worker that has not connected to it.
+        // Read the label from the cluster: a new leader's contact has no description of a worker
+        // that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
         let at = time.wall;
         let (cause, command) = if cluster.worker(worker).is_some_and(is_job) {
@@ -321,17 +322,18 @@ impl Leader {
             (LostCause::WorkerGone, Command::Lose { worker, at })
         };
 
-        let state = cluster.worker(worker).into_iter();
-        let members: Vec<AttemptId> = state
+        let members: Vec<AttemptId> = cluster
+            .worker(worker)
+            .into_iter()
             .flat_map(WorkerState::attempts)
             .map(|(_, id)| id)
             .collect();
         for &id in &members {
-            self.record_cut_short(time, cluster, worker, id);
+            self.record_end_with_job(time, cluster, worker, id);
         }
 
         let mut commands = self.excuse_peers_of(cluster, worker);
-        commands.extend(self.guard_loss(cluster, worker));
+        commands.extend(self.guard_in_place_loss(cluster, worker));
         commands.extend(judge_loss(
             cluster,
             worker,
@@ -343,6 +345,7 @@ impl Leader {
         self.change_worker(worker, commands)
     }
 
+    /// Removes a worker that is known to have exited.
     pub(in crate::leader) fn lose(
         &mut self,
         time: Time,
@@ -351,7 +354,7 @@ impl Leader {
     ) -> Action {
         let at = time.wall;
         let commands = self
-            .guard_loss(cluster, worker)
+            .guard_in_place_loss(cluster, worker)
             .into_iter()
             .chain([Command::Lose { worker, at }]);
         self.change_worker(worker, commands.collect())
@@ -359,7 +362,7 @@ impl Leader {
 
     /// Postpones an event whose blobs cannot be confirmed now, so that the worker's later events
     /// can proceed.
-    pub(in crate::leader) fn event_waits(
+    pub(in crate::leader) fn postpone_event(
         &mut self,
         time: Time,
         cluster: &Cluster,
@@ -368,14 +371,16 @@ impl Leader {
         event: WorkerEvent,
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
-            contact.hear(time);
+            contact.record_message(time);
         }
 
         // Two kinds of events change nothing, so their blobs do not matter: a repeated event, and a
         // checkpoint of an outdated attempt.
-        let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
+        let timing = cluster
+            .worker(worker)
+            .map(|w| w.timing_of(sequence, &event));
         let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
-        if turn == Some(EventTiming::Past) || is_outdated {
+        if timing == Some(EventTiming::Past) || is_outdated {
             return self.events(time, cluster, worker, vec![(sequence, event)]);
         }
 
@@ -401,11 +406,11 @@ impl Leader {
         events: Vec<(u64, WorkerEvent)>,
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
-            contact.hear(time);
+            contact.record_message(time);
         }
 
-        // The worker's attempts seem to have ended, but may be restored by the time these events
-        // are applied. Drop the events: the worker sends them again.
+        // This worker was declared lost, so its attempts seem to have ended. But it may get them
+        // back before these events are applied. Drop the events: the worker sends them again.
         if self.may_get_attempts_back(cluster, worker) {
             return vec![];
         }
@@ -426,13 +431,16 @@ impl Leader {
                 if let AttemptEnd::Lost(cause) = end {
                     *cause = LostCause::JobEnded;
                 }
-                self.record_cut_short(time, cluster, worker, *id);
+                self.record_end_with_job(time, cluster, worker, *id);
             }
 
-            let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
-            // Servers are left out, because they may restart on the same slot.
+            let timing = cluster
+                .worker(worker)
+                .map(|w| w.timing_of(sequence, &event));
+            // The attempt's slot counts as free from now on. Servers are left out, because they may
+            // restart on the same slot.
             if let WorkerEvent::Ended { id, .. } = event
-                && turn != Some(EventTiming::Behind)
+                && timing != Some(EventTiming::BehindPostponed)
                 && let Some(slot) = cluster.current(id).and_then(|trial| trial.slot)
                 && id.attempt.member() == 0
                 && let Some(sweep) = cluster.sweep(id.trial.sweep)
@@ -448,7 +456,7 @@ impl Leader {
                 if !has_yielded {
                     commands.extend(self.judge_end(time, cluster, worker, *id, end));
                 }
-                commands.extend(self.guard_end(cluster, worker, *id, end, &commands));
+                commands.extend(self.guard_in_place_end(cluster, worker, *id, end, &commands));
             }
 
             commands.push(Command::Report {

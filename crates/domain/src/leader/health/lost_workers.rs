@@ -9,7 +9,7 @@ use crate::model::worker::WorkerInfo;
 
 const REMEMBERED_MS: u64 = 3_600_000;
 /// For this long, a worker that was lost or has left is expected to come back.
-const AWAY_MS: u64 = 24 * 3_600_000;
+const EXPECTED_BACK_MS: u64 = 24 * 3_600_000;
 /// Maximum number of remembered workers. The oldest entries are forgotten first.
 const REMEMBERED_MAX: usize = 100;
 
@@ -36,6 +36,13 @@ pub struct LostWorker {
     since: Now,
 }
 
+/// A worker that was lost or has left, and may come back.
+#[derive(Clone, Debug)]
+pub(in crate::leader) struct AbsentWorker {
+    info: WorkerInfo,
+    since: Now,
+}
+
 impl Leader {
     /// The workers that were lost recently and have not come back, oldest first. Leaves out workers
     /// that have left as planned or were restarted.
@@ -43,27 +50,33 @@ impl Leader {
         &'a self,
         cluster: &'a Cluster,
     ) -> impl Iterator<Item = &'a LostWorker> {
-        let lost = self.lost.iter();
-        lost.filter(|lost| cluster.worker(lost.info.worker).is_none())
+        self.lost
+            .iter()
+            .filter(|lost| cluster.worker(lost.info.worker).is_none())
     }
 
     /// The workers that were lost or have left, and may come back. Leaves out workers that run as
     /// jobs, because their pools report which workers they can provide.
-    pub fn unreachable_workers<'a>(
+    pub fn absent_workers<'a>(
         &'a self,
         cluster: &'a Cluster,
     ) -> impl Iterator<Item = &'a WorkerInfo> {
-        let away = self.away.iter().map(|(info, _)| info);
-        away.filter(|info| cluster.worker(info.worker).is_none())
+        self.absent
+            .iter()
+            .map(|worker| &worker.info)
+            .filter(|info| cluster.worker(info.worker).is_none())
     }
 
-    pub(in crate::leader) fn record_away(&mut self, time: Time, info: WorkerInfo) {
+    pub(in crate::leader) fn record_absent(&mut self, time: Time, info: WorkerInfo) {
         if !info.labels.contains_key(JOB_LABEL) {
-            self.away.retain(|(away, _)| away.name != info.name);
-            self.away.push_back((info, time.now));
+            self.absent.retain(|worker| worker.info.name != info.name);
+            self.absent.push_back(AbsentWorker {
+                info,
+                since: time.now,
+            });
         }
-        if self.away.len() > REMEMBERED_MAX {
-            self.away.pop_front();
+        if self.absent.len() > REMEMBERED_MAX {
+            self.absent.pop_front();
         }
     }
 
@@ -75,13 +88,14 @@ impl Leader {
         info: &WorkerInfo,
         replaces: Option<WorkerId>,
     ) {
-        let count = self.away.len();
-        self.away
-            .retain(|(away, _)| away.name != info.name && Some(away.worker) != replaces);
-        // The worker counts as unreachable until its join is in the log. Otherwise trials that wait
-        // for the worker would take a mix of GPU models in the meantime.
-        if self.away.len() < count || replaces.is_some() {
-            self.record_away(time, info.clone());
+        let count = self.absent.len();
+        self.absent.retain(|earlier| {
+            earlier.info.name != info.name && Some(earlier.info.worker) != replaces
+        });
+        // The worker counts as absent until its join is in the log. Otherwise trials that wait for
+        // the worker would take a mix of GPU models in the meantime.
+        if self.absent.len() < count || replaces.is_some() {
+            self.record_absent(time, info.clone());
         }
     }
 
@@ -91,7 +105,7 @@ impl Leader {
 
     pub(in crate::leader) fn record_loss(&mut self, time: Time, worker: &WorkerState, loss: Loss) {
         self.forget_loss(worker.id());
-        self.record_away(time, worker.info.clone());
+        self.record_absent(time, worker.info.clone());
         let is_job = worker.info.labels.contains_key(JOB_LABEL);
         self.lost.push_back(LostWorker {
             info: worker.info.clone(),
@@ -107,11 +121,13 @@ impl Leader {
     pub(in crate::leader) fn forget_old_losses(&mut self, time: Time) {
         self.lost
             .retain(|lost| time.now.since(lost.since) < REMEMBERED_MS);
-        self.away
-            .retain(|(_, since)| time.now.since(*since) < AWAY_MS);
-        self.stranded.retain(|worker, all| {
+        self.absent
+            .retain(|worker| time.now.since(worker.since) < EXPECTED_BACK_MS);
+        self.stranded.retain(|worker, attempts| {
             self.unconfirmed.contains_key(worker)
-                || all.iter().any(|one| time.now.since(one.since) < AWAY_MS)
+                || attempts
+                    .iter()
+                    .any(|attempt| time.now.since(attempt.since) < EXPECTED_BACK_MS)
         });
     }
 }

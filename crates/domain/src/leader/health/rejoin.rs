@@ -11,8 +11,8 @@ use crate::messages::order::WorkerStatus;
 use crate::model::hold::{Cordon, machine_of};
 use crate::model::worker::WorkerInfo;
 
-/// An attempt that a lost worker may still be running. A new leader only knows the stranded
-/// attempts of trials that run in place, which cannot start elsewhere instead.
+/// An attempt that a lost worker may still be running. A new leader only knows such attempts for
+/// trials that run in place, because these trials cannot start elsewhere.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct Stranded {
     attempt: StrandedAttempt,
@@ -22,7 +22,7 @@ pub(in crate::leader) struct Stranded {
 impl Leader {
     /// The earlier process of a new worker, if that process has cordons. Call this before
     /// [`Leader::record_return`].
-    pub(in crate::leader) fn closed_predecessor(
+    pub(in crate::leader) fn cordoned_predecessor(
         &self,
         cluster: &Cluster,
         info: &WorkerInfo,
@@ -32,27 +32,31 @@ impl Leader {
             return None;
         }
 
-        let is_gone = |id| self.contact(id).is_none_or(|contact| !contact.connected);
-        // A machine may have several workers. A worker whose own past is known does not inherit
-        // from the other workers of its machine.
+        let is_disconnected = |id| self.contact(id).is_none_or(|contact| !contact.connected);
+        // A machine may have several workers. A new worker only inherits from another worker of its
+        // machine if the leader knows neither the new worker nor the process that it replaces.
         let is_known = |id: WorkerId| {
-            cluster.worker(id).is_some()
-                || self.unreachable_workers(cluster).any(|w| w.worker == id)
+            cluster.worker(id).is_some() || self.absent_workers(cluster).any(|w| w.worker == id)
         };
-        let has_past = is_known(info.worker) || replaces.is_some_and(is_known);
+        let has_known_past = is_known(info.worker) || replaces.is_some_and(is_known);
 
-        let rank = |one: &Cordon| match one.worker {
+        // The lower the rank, the more certain it is that a cordon was meant for this worker.
+        let rank = |cordon: &Cordon| match cordon.worker {
             id if id == info.worker => Some(0),
             id if Some(id) == replaces => Some(1),
-            id if is_gone(id) && one.name == info.name => Some(2),
-            id if is_gone(id) && !has_past && one.machine == machine_of(info) => Some(3),
+            id if is_disconnected(id) && cordon.name == info.name => Some(2),
+            id if is_disconnected(id) && !has_known_past && cordon.machine == machine_of(info) => {
+                Some(3)
+            }
             _ => None,
         };
 
-        let cordons = cluster.cordons().iter();
-        let ranked = cordons.filter_map(|one| Some((rank(one)?, one.worker)));
-        let best = ranked.min().map(|(_, id)| id);
-        best.filter(|id| *id != info.worker)
+        let (_, best) = cluster
+            .cordons()
+            .iter()
+            .filter_map(|cordon| Some((rank(cordon)?, cordon.worker)))
+            .min()?;
+        (best != info.worker).then_some(best)
     }
 
     /// Remembers the attempts of a worker that is about to be removed.
@@ -63,21 +67,24 @@ impl Leader {
         worker: &WorkerState,
     ) {
         let mut seen = BTreeSet::new();
-        let stranded = |id: AttemptId| {
-            Some(Stranded {
-                attempt: cluster.strand(id, worker.id())?,
-                since: time.now,
-            })
-        };
-        let ids = worker.attempts().map(|(_, id)| id.without_member());
-        let ids = ids.filter(|id| seen.insert(*id));
-        self.stranded
-            .insert(worker.id(), ids.filter_map(stranded).collect());
+        let mut stranded = Vec::new();
+        for (_, member) in worker.attempts() {
+            let id = member.without_member();
+            if seen.insert(id)
+                && let Some(attempt) = cluster.stranded_attempt(id, worker.id())
+            {
+                stranded.push(Stranded {
+                    attempt,
+                    since: time.now,
+                });
+            }
+        }
+        self.stranded.insert(worker.id(), stranded);
     }
 
     /// Takes over the stranded attempts that are in the replicated state.
     pub(in crate::leader) fn adopt_stranded(&mut self, time: Time, cluster: &Cluster) {
-        for attempt in cluster.sweeps().flat_map(Sweep::returnable_in_place) {
+        for attempt in cluster.sweeps().flat_map(Sweep::resumable_in_place) {
             if let Some((_, place)) = attempt.members.first() {
                 let stranded = Stranded {
                     attempt: attempt.clone(),
@@ -109,14 +116,18 @@ impl Leader {
         worker: WorkerId,
         status: &'a WorkerStatus,
     ) -> impl Iterator<Item = &'a StrandedAttempt> {
-        let all = self.stranded.get(&worker).into_iter().flatten();
-        all.map(|one| &one.attempt).filter(move |one| {
-            cluster.can_give_back(one)
-                && one
-                    .members
-                    .iter()
-                    .all(|(member, _)| status.attempts.contains(member))
-        })
+        self.stranded
+            .get(&worker)
+            .into_iter()
+            .flatten()
+            .map(|stranded| &stranded.attempt)
+            .filter(move |attempt| {
+                cluster.can_resume_stranded(attempt)
+                    && attempt
+                        .members
+                        .iter()
+                        .all(|(member, _)| status.attempts.contains(member))
+            })
     }
 
     /// Removes the attempts that a worker may keep from its status, so that the leader does not
@@ -127,17 +138,17 @@ impl Leader {
         worker: WorkerId,
         status: &mut WorkerStatus,
     ) {
-        let kept: Vec<AttemptId> = self
+        let resumable: Vec<AttemptId> = self
             .resumable(cluster, worker, status)
-            .map(|one| one.id)
+            .map(|attempt| attempt.id)
             .collect();
-        let is_kept = |id: AttemptId| kept.contains(&id.without_member());
-        status.attempts.retain(|id| !is_kept(*id));
-        status.uploading.retain(|one| !is_kept(one.id));
+        let is_resumable = |id: AttemptId| resumable.contains(&id.without_member());
+        status.attempts.retain(|id| !is_resumable(*id));
+        status.uploading.retain(|upload| !is_resumable(upload.id));
     }
 
     /// The commands that follow the `Join` of a worker in its log entry.
-    pub(in crate::leader) fn give_back(
+    pub(in crate::leader) fn rejoin_commands(
         &self,
         time: Time,
         cluster: &Cluster,
@@ -147,18 +158,18 @@ impl Leader {
             return vec![];
         };
 
-        let keep_closed = |from| Command::KeepClosed {
+        let inherit_cordons = |from| Command::InheritCordons {
             from,
             to: info.worker,
             name: info.name.clone(),
         };
-        let resume = |one: &StrandedAttempt| Command::ResumeAttempt {
-            members: one.members.clone(),
+        let resume = |attempt: &StrandedAttempt| Command::ResumeAttempt {
+            members: attempt.members.clone(),
             at: time.wall,
         };
 
         let attempts = self.resumable(cluster, info.worker, &contact.status);
-        let cordons = contact.predecessor.map(keep_closed).into_iter();
+        let cordons = contact.predecessor.map(inherit_cordons).into_iter();
         cordons.chain(attempts.map(resume)).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Decides how long the leader waits for a silent worker (decision 0047).
 //!
-//! A worker process that dies closes its connection, and is replaced at once. Any other silence may
-//! be a network problem, while the worker keeps training.
+//! A worker process that dies closes its connection, so its trials can move at once. Any other
+//! silence may be a network problem, while the worker keeps training.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ impl Leader {
         cluster: &Cluster,
     ) -> Vec<Action> {
         let timeouts = self.config.timeouts;
-        let mut unheard = Vec::new();
+        let mut unresponsive = Vec::new();
         let mut silent_count = 0;
         for worker in cluster.workers() {
             let contact = self
@@ -37,17 +37,18 @@ impl Leader {
             contact.is_silent |= time.now.since(contact.last_message) >= timeouts.silent_ms;
             silent_count += usize::from(contact.is_silent && contact.closed_after_ms.is_none());
             if !contact.answers() {
-                unheard.push(worker);
+                unresponsive.push(worker);
             }
         }
 
+        // It is an outage if at least half of the fleet is silent.
         if silent_count >= 2 && 2 * silent_count >= cluster.workers().count() {
-            // After an outage, the workers return seconds apart.
+            // After an outage, the workers return seconds apart, so it counts for a while longer.
             self.outage_end = Now(time.now.0.saturating_add(self.config.start_grace_ms));
         }
         self.is_outage = time.now < self.outage_end;
 
-        unheard
+        unresponsive
             .into_iter()
             .filter_map(|worker| self.review_worker(time, cluster, worker))
             .collect()
@@ -60,9 +61,13 @@ impl Leader {
         worker: &WorkerState,
     ) -> Option<Action> {
         let id = worker.id();
-        let contact = self.contact(id).filter(|_| !self.is_changing(id))?;
+        if self.has_pending_worker_change(id) {
+            return None;
+        }
+
+        let contact = self.contact(id)?;
         let silent_ms = time.now.since(contact.last_message);
-        let (limit_ms, loss) = self.limit_of(contact);
+        let (limit_ms, loss) = self.silence_limit(contact);
         let loss = if silent_ms >= limit_ms {
             loss
         } else if silent_ms >= self.config.timeouts.replaceable_ms
@@ -94,14 +99,14 @@ impl Leader {
     }
 
     /// After how much silence a worker counts as lost, and the reason to record for the loss.
-    fn limit_of(&self, contact: &Contact) -> (u64, Loss) {
+    fn silence_limit(&self, contact: &Contact) -> (u64, Loss) {
         let timeouts = self.config.timeouts;
         if contact.is_given_up {
             return (0, Loss::GivenUp);
         }
         if let Some(closed_after_ms) = contact.closed_after_ms {
-            let least_ms = timeouts.lost_ms.min(closed_after_ms + RECONNECT_MS_MIN);
-            return (timeouts.closed_ms.max(least_ms), Loss::Disconnected);
+            let min_ms = timeouts.lost_ms.min(closed_after_ms + RECONNECT_MS_MIN);
+            return (timeouts.closed_ms.max(min_ms), Loss::Disconnected);
         }
 
         let ms = if contact.is_replaced {
@@ -112,14 +117,12 @@ impl Leader {
             timeouts.lost_ms
         };
 
-        (
-            ms,
-            if contact.info.is_some() {
-                Loss::Silent { ms }
-            } else {
-                Loss::NeverConnected
-            },
-        )
+        let loss = if contact.info.is_some() {
+            Loss::Silent { ms }
+        } else {
+            Loss::NeverConnected
+        };
+        (ms, loss)
     }
 
     /// Whether a member on a silent worker is a server, or belongs to an elastic trial that has
@@ -152,9 +155,9 @@ impl Leader {
             .is_some_and(|contact| contact.answers() && contact.returned.is_none_or(is_long_ago))
     }
 
-    /// The excuse for a multi-worker attempt that fails while one of its workers is silent, or has
-    /// just been silent. A program's own connections may time out before the leader gives up on the
-    /// worker.
+    /// Why the failure of a multi-worker attempt should not count: one of its workers is silent, or
+    /// has just been silent. A program's own connections may time out before the leader gives up on
+    /// that worker.
     pub(super) fn silence_in_group(
         &self,
         time: Time,
@@ -163,16 +166,17 @@ impl Leader {
     ) -> Option<String> {
         let members = cluster.fleet().members(id);
         let workers: BTreeSet<WorkerId> = members.iter().map(|(_, slot)| slot.worker).collect();
+        if workers.len() <= 1 {
+            return None;
+        }
+
         let was_silent = |worker: &&WorkerId| {
             self.contact(**worker).is_some_and(|contact| {
                 contact.is_silent || (contact.connected && !self.is_steady(time, **worker))
             })
         };
 
-        let silent = workers
-            .iter()
-            .find(was_silent)
-            .filter(|_| workers.len() > 1)?;
+        let silent = workers.iter().find(was_silent)?;
         Some(format!(
             "its worker {} was silent",
             cluster.worker(*silent)?.info.name
@@ -214,7 +218,8 @@ impl Leader {
     pub fn why_silent(&self, cluster: &Cluster, worker: WorkerId) -> Option<String> {
         let contact = self.contact(worker).filter(|contact| contact.is_silent)?;
         let name = &cluster.worker(worker)?.info.name;
-        let seconds = self.limit_of(contact).0 / 1_000;
+        let (limit_ms, _) = self.silence_limit(contact);
+        let seconds = limit_ms / 1_000;
         let since = contact
             .last_heard
             .map(|at| format!(" since {} UTC", &time_text(at)[11..19]))

@@ -45,9 +45,9 @@ impl PoolDocument {
 
     /// Summarizes the jobs without a worker, such as `3 jobs waiting (Priority)`, and any problems.
     pub fn summary(&self) -> Vec<String> {
-        let mut alike: BTreeMap<(&str, Option<&str>), usize> = BTreeMap::new();
+        let mut counts: BTreeMap<(&str, Option<&str>), usize> = BTreeMap::new();
         for job in self.jobs.iter().filter(|job| job.state != "working") {
-            *alike
+            *counts
                 .entry((&job.state, job.reason.as_deref()))
                 .or_default() += 1;
         }
@@ -66,7 +66,7 @@ impl PoolDocument {
             format!("paused after repeated failures, for {minutes} min or until bonfire fleet resume {name}")
         });
 
-        let jobs = alike.into_iter().rev().take(REASONS_MAX).map(text);
+        let jobs = counts.into_iter().rev().take(REASONS_MAX).map(text);
         jobs.chain(pause).chain(self.reason.clone()).collect()
     }
 
@@ -75,14 +75,14 @@ impl PoolDocument {
     /// # Errors
     /// Says what the pool's workers lack.
     pub fn check_fit(&self, spec: &Spec) -> Result<(), String> {
-        let room = self
+        let capacity = self
             .offers
             .check_fit(spec)
-            .map_err(|skip| skip.to_string())?
+            .map_err(|error| error.to_string())?
             * self.max;
         match usize::from(spec.resources.min_workers()) {
-            wanted if wanted > room => Err(format!(
-                "a trial needs {wanted} workers at once (resources.workers), and its max leaves room for {room}"
+            wanted if wanted > capacity => Err(format!(
+                "a trial needs {wanted} workers at once (resources.workers), and its max leaves room for {capacity}"
             )),
             _ => Ok(()),
         }
@@ -91,20 +91,18 @@ impl PoolDocument {
     /// Explains what the pool is doing for a sweep that waits for slots.
     pub fn explain(&self, sweep: &str, spec: &Spec) -> Option<String> {
         let name = &self.pool;
-        if let Some(lack) = self
+        if let Some(reason) = self
             .check_fit(spec)
             .err()
             .or_else(|| self.unsuitable.get(sweep).cloned())
         {
-            return Some(format!("pool {name} cannot run it: {lack}"));
+            return Some(format!("pool {name} cannot run it: {reason}"));
         }
 
         let mut parts = self.summary();
-        parts.extend(
-            self.last_lines
-                .last()
-                .map(|line| format!("its last line was: {line}")),
-        );
+        if let Some(line) = self.last_lines.last() {
+            parts.push(format!("its last line was: {line}"));
+        }
         if self.count("working") >= self.max {
             parts.push(format!("it has its maximum of {} workers", self.max));
         }

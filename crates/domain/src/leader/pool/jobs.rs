@@ -1,11 +1,12 @@
-//! The lifecycle of one job, from its submission until it is cleaned up.
+//! The lifecycle of one job that a pool submits to a cluster such as Slurm, until the job is
+//! cleaned up. The job runs one worker, and is also called an allocation.
 
 use super::{ClusterError, JobState};
 use crate::id::Now;
 
 /// A job that the cluster has not listed for this long counts as gone. One listing is not enough,
 /// because a listing may be incomplete.
-const MISSING_MS_MAX: u64 = 30_000;
+const UNLISTED_MS_MAX: u64 = 30_000;
 /// Time for the worker of a running job to join.
 const JOIN_MS_MAX: u64 = 900_000;
 /// Time for a lost worker to come back, and for a job to end after its worker has left.
@@ -39,7 +40,9 @@ pub(super) struct Allocation {
     pub since: Now,
     /// Why the job is queued, or why the job cannot be stopped.
     pub reason: Option<String>,
+    /// Whether the job's worker has ever joined the fleet.
     pub has_joined: bool,
+    /// Whether the job's worker is in the fleet now.
     pub has_worker: bool,
     /// Why the job has produced no worker. The pool takes this value once the job is stopped.
     pub failure: Option<String>,
@@ -48,8 +51,8 @@ pub(super) struct Allocation {
     /// Whether the cluster has said that the job has ended, or that there is no capacity for the
     /// job.
     is_over: bool,
-    absent_since: Option<Now>,
-    missing_since: Option<Now>,
+    worker_absent_since: Option<Now>,
+    unlisted_since: Option<Now>,
     stop_failures: u32,
 }
 
@@ -64,8 +67,8 @@ impl Allocation {
             failure: None,
             was_accepted: true,
             is_over: false,
-            absent_since: None,
-            missing_since: None,
+            worker_absent_since: None,
+            unlisted_since: None,
             stop_failures: 0,
         }
     }
@@ -79,12 +82,12 @@ impl Allocation {
     }
 
     /// Whether the job's worker is still expected to join.
-    pub fn is_under_way(&self) -> bool {
+    pub fn awaits_worker(&self) -> bool {
         !self.has_joined && (self.is_active() || self.phase == AllocationPhase::Submitting)
     }
 
     /// Whether the job may count against a limit of the cluster.
-    pub fn takes_room(&self) -> bool {
+    pub fn counts_against_limit(&self) -> bool {
         !self.is_over
     }
 
@@ -108,7 +111,7 @@ impl Allocation {
     }
 
     pub fn started(&mut self, now: Now, result: Result<(), ClusterError>) {
-        let error = result.err().filter(|_| !self.has_joined);
+        let error = if self.has_joined { None } else { result.err() };
         self.was_accepted = error.is_none();
         match error {
             None => self.enter(now, AllocationPhase::Queued),
@@ -141,8 +144,8 @@ impl Allocation {
             return;
         }
 
-        let missing_since = self.missing_since.unwrap_or(now);
-        self.missing_since = state.is_none().then_some(missing_since);
+        let unlisted_since = self.unlisted_since.unwrap_or(now);
+        self.unlisted_since = state.is_none().then_some(unlisted_since);
         self.was_accepted |= state.is_some();
         self.is_over = !self.has_worker && state.is_some_and(JobState::is_over);
 
@@ -160,7 +163,7 @@ impl Allocation {
             Some(JobState::Ended) => self.stop(now),
             Some(JobState::Failed(reason)) => self.fail(now, reason),
             Some(JobState::Evicted(eviction)) => self.fail(now, &eviction.reason),
-            None if now.since(missing_since) < MISSING_MS_MAX => {}
+            None if now.since(unlisted_since) < UNLISTED_MS_MAX => {}
             None if self.was_accepted => self.fail(now, "the cluster no longer lists it"),
             None => self.stop(now),
         }
@@ -174,8 +177,8 @@ impl Allocation {
         self.has_worker = has_worker;
         self.has_joined |= has_worker;
         self.was_accepted |= has_worker;
-        let absent_since = self.absent_since.unwrap_or(now);
-        self.absent_since = (self.has_joined && !has_worker).then_some(absent_since);
+        let worker_absent_since = self.worker_absent_since.unwrap_or(now);
+        self.worker_absent_since = (self.has_joined && !has_worker).then_some(worker_absent_since);
 
         if !self.is_active() {
             return;
@@ -186,7 +189,7 @@ impl Allocation {
             self.reason = None;
             self.enter(now, AllocationPhase::Running);
         } else if self.has_joined {
-            if (has_left && !can_list) || now.since(absent_since) >= ABSENT_MS_MAX {
+            if (has_left && !can_list) || now.since(worker_absent_since) >= ABSENT_MS_MAX {
                 self.stop(now);
             }
         } else if has_begun && now.since(self.since) >= JOIN_MS_MAX {
@@ -202,17 +205,18 @@ impl Allocation {
         result: Result<(), String>,
         can_list: bool,
     ) -> Option<String> {
-        let Some(error) = result.err().filter(|_| self.was_accepted) else {
-            self.reason = None;
-            self.enter(
-                now,
-                if can_list && !self.is_over {
+        let error = match result {
+            Err(error) if self.was_accepted => error,
+            _ => {
+                let phase = if can_list && !self.is_over {
                     AllocationPhase::Stopped
                 } else {
                     AllocationPhase::Gone
-                },
-            );
-            return None;
+                };
+                self.reason = None;
+                self.enter(now, phase);
+                return None;
+            }
         };
 
         let at = Now(now.0 + (STOP_PAUSE_MS << self.stop_failures));

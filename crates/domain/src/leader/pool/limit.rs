@@ -8,6 +8,7 @@ const RETRY_MS: u64 = 60_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Limit {
+    /// The number of jobs that the cluster is known to accept.
     jobs: usize,
     refusal: String,
     refused_at: Now,
@@ -36,7 +37,7 @@ impl Limit {
     }
 
     /// How many more jobs the pool may submit if it already has `jobs` jobs.
-    pub fn room(&self, jobs: usize) -> usize {
+    pub fn submissions_left(&self, jobs: usize) -> usize {
         (self.jobs + usize::from(self.is_due)).saturating_sub(jobs)
     }
 

@@ -10,17 +10,17 @@ use crate::id::Now;
 use crate::leader::pool::{JobDocument, PoolDocument};
 use crate::placement::check_fit;
 
-/// Maximum number of submitted jobs whose worker has not joined yet. If more jobs than this have a
-/// worker, the number of those jobs is the maximum instead.
-const UNDER_WAY_MAX: usize = 32;
+/// Maximum number of submitted jobs whose worker has not joined yet. A pool that already has more
+/// workers than this may have as many pending jobs as it has workers.
+const PENDING_JOBS_MAX: usize = 32;
 /// A queued job is cancelled after nothing has needed the job for this long, or for the pool's idle
 /// time if that is shorter.
 const SURPLUS_MS_MAX: u64 = 60_000;
-/// The intervals at which a pool lists its jobs. `LIST_MS` is the usual interval, and
-/// `LIST_SOON_MS` applies while a job is expected to change. `LIST_RELEASED_MS` is the minimum
-/// while a command waits for the jobs to end.
+/// The usual interval at which a pool lists its jobs.
 const LIST_MS: u64 = 30_000;
+/// The interval while a job is expected to change.
 const LIST_SOON_MS: u64 = 10_000;
+/// The shortest interval after the pool was released, while a command waits for the jobs to end.
 const LIST_RELEASED_MS: u64 = 2_000;
 /// How long after its last change a job without a worker is expected to change again.
 const CHANGING_MS: u64 = 30_000;
@@ -42,10 +42,12 @@ pub(super) struct Pool {
     is_listing: bool,
     /// Set while the cluster accepts fewer jobs than the pool needs.
     limit: Option<Limit>,
+    /// Since when the pool has had more pending jobs than it needs.
     surplus_since: Option<Now>,
     failures: Failures,
     /// The workers that cannot run a sweep, by the name of the sweep.
-    misfits: BTreeMap<String, IncompatibleWorkers>,
+    incompatible: BTreeMap<String, IncompatibleWorkers>,
+    /// Whether the pool is shutting down: it stops its jobs and submits no new ones.
     is_released: bool,
 }
 
@@ -78,7 +80,7 @@ impl Pool {
             limit: None,
             surplus_since: None,
             failures: Failures::default(),
-            misfits: BTreeMap::new(),
+            incompatible: BTreeMap::new(),
             is_released: false,
         }
     }
@@ -90,7 +92,7 @@ impl Pool {
 
     pub fn resume(&mut self) {
         self.failures = Failures::default();
-        self.misfits.clear();
+        self.incompatible.clear();
         self.limit = None;
     }
 
@@ -102,10 +104,10 @@ impl Pool {
     pub fn receive(&mut self, now: Now, reply: Reply) -> Option<String> {
         match reply {
             Reply::Listed(result) => {
-                for (name, job) in self.jobs.iter_mut() {
-                    result
-                        .iter()
-                        .for_each(|list| job.listed(now, list.get(name)));
+                if let Ok(list) = &result {
+                    for (name, job) in &mut self.jobs {
+                        job.listed(now, list.get(name));
+                    }
                 }
                 self.is_listing = false;
                 self.set_listed(now, result.map(drop))
@@ -137,12 +139,15 @@ impl Pool {
     fn set_listed(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
         let was_reachable = self.list_error().is_none();
         self.listed = Some((now, result));
-        let error = self.list_error().filter(|_| was_reachable);
-        error.map(ClusterError::to_string)
+        if !was_reachable {
+            return None;
+        }
+        self.list_error().map(ClusterError::to_string)
     }
 
     fn list_error(&self) -> Option<&ClusterError> {
-        self.listed.as_ref()?.1.as_ref().err()
+        let (_, result) = self.listed.as_ref()?;
+        result.as_ref().err()
     }
 
     /// Records what the reply to a job submission says about the cluster. Returns a message if a
@@ -150,13 +155,14 @@ impl Pool {
     fn started(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
         match result {
             Ok(()) => {
-                let accepted =
-                    self.count(|job| job.takes_room() && job.phase != AllocationPhase::Submitting);
+                let accepted = self.count(|job| {
+                    job.counts_against_limit() && job.phase != AllocationPhase::Submitting
+                });
                 self.limit.as_mut()?.raise(accepted);
                 None
             }
             Err(ClusterError::Full(refusal)) => {
-                let limit = Limit::new(now, self.count(Allocation::takes_room), refusal);
+                let limit = Limit::new(now, self.count(Allocation::counts_against_limit), refusal);
                 let reason = limit.reason();
                 self.limit.replace(limit).is_none().then_some(reason)
             }
@@ -174,13 +180,13 @@ impl Pool {
         situation: &PoolSituation,
         workers: &BTreeMap<&str, &Machine>,
     ) {
-        let mut own = Vec::new();
+        let mut own_workers = Vec::new();
         for (name, job) in &mut self.jobs {
             let worker = workers.get(name.as_str());
             let had_joined = job.has_joined;
             let is_lost = situation.lost_jobs.contains(name);
             job.observe(now, worker.is_some(), is_lost, self.settings.can_list);
-            own.extend(worker.copied());
+            own_workers.extend(worker.copied());
             if job.has_joined && !had_joined {
                 self.joined.push(name.clone());
                 self.failures = Failures::default();
@@ -191,21 +197,23 @@ impl Pool {
             limit.observe(now);
         }
         self.failures.paused_until.take_if(|until| now >= *until);
-        self.misfits
-            .retain(|_, misfit| now.since(misfit.at) < PAUSE_MS_MAX);
+        self.incompatible
+            .retain(|_, mismatch| now.since(mismatch.at) < PAUSE_MS_MAX);
 
-        for demand in situation.demands.iter().filter(|_| !own.is_empty()) {
-            self.check_workers(now, demand, &own);
+        if !own_workers.is_empty() {
+            for demand in &situation.demands {
+                self.check_workers(now, demand, &own_workers);
+            }
         }
     }
 
     /// Records a mismatch if none of the pool's workers could ever run the trials of a sweep.
     fn check_workers(&mut self, now: Now, demand: &SweepDemand, workers: &[&Machine]) {
-        let lacks = workers
+        let reasons = workers
             .iter()
-            .map(|worker| Some((worker.job()?, lack(demand, worker)?)));
-        let Some(lacks) = lacks.collect::<Option<Vec<_>>>() else {
-            self.misfits.remove(&demand.sweep);
+            .map(|worker| Some((worker.job()?, why_incompatible(demand, worker)?)));
+        let Some(reasons) = reasons.collect::<Option<Vec<_>>>() else {
+            self.incompatible.remove(&demand.sweep);
             return;
         };
 
@@ -213,11 +221,11 @@ impl Pool {
             return;
         }
 
-        let misfit = self.misfits.entry(demand.sweep.clone()).or_default();
-        for (job, reason) in lacks {
-            if misfit.jobs.len() < FAILURES_MAX && misfit.jobs.insert(job.to_owned()) {
-                misfit.reason = reason;
-                misfit.at = now;
+        let mismatch = self.incompatible.entry(demand.sweep.clone()).or_default();
+        for (job, reason) in reasons {
+            if mismatch.jobs.len() < FAILURES_MAX && mismatch.jobs.insert(job.to_owned()) {
+                mismatch.reason = reason;
+                mismatch.at = now;
             }
         }
     }
@@ -225,11 +233,10 @@ impl Pool {
     /// The sweeps for which the pool submits no more jobs, each with the reason.
     fn unsuitable(&self) -> impl Iterator<Item = (&str, &str)> {
         let enough = FAILURES_MAX.min(self.settings.max);
-        let misfits = self
-            .misfits
+        self.incompatible
             .iter()
-            .filter(move |(_, m)| m.jobs.len() >= enough);
-        misfits.map(|(sweep, misfit)| (sweep.as_str(), misfit.reason.as_str()))
+            .filter(move |(_, mismatch)| mismatch.jobs.len() >= enough)
+            .map(|(sweep, mismatch)| (sweep.as_str(), mismatch.reason.as_str()))
     }
 
     fn count(&self, counts: fn(&Allocation) -> bool) -> usize {
@@ -241,17 +248,18 @@ impl Pool {
             && self.failures.paused_until.is_none()
             && !self.is_released;
 
-        let mut room = self.settings.max.saturating_sub(self.jobs.len());
+        let mut submissions_left = self.settings.max.saturating_sub(self.jobs.len());
         // When it is time to probe the cluster's limit, the plan must see the pool's full capacity.
         // Otherwise a group that needs several more jobs would get no job.
         if let Some(limit) = self.limit.as_ref().filter(|limit| !limit.is_due) {
-            room = room.min(limit.room(self.count(Allocation::takes_room)));
+            submissions_left = submissions_left
+                .min(limit.submissions_left(self.count(Allocation::counts_against_limit)));
         }
 
         Supply {
             offer: &self.settings.offer,
-            under_way: self.count(Allocation::is_under_way),
-            room: if is_open { room } else { 0 },
+            pending_jobs: self.count(Allocation::awaits_worker),
+            submissions_left: if is_open { submissions_left } else { 0 },
             unsuitable: self.unsuitable().map(|(sweep, _)| sweep).collect(),
         }
     }
@@ -266,27 +274,27 @@ impl Pool {
     ) -> Vec<Request> {
         let joined = self.joined.drain(..);
         let mut requests: Vec<Request> = joined.map(|job| Request::MarkJoined { job }).collect();
-        let under_way = self.count(Allocation::is_under_way);
-        self.cancel_surplus(now, under_way.saturating_sub(wanted));
+        let pending_jobs = self.count(Allocation::awaits_worker);
+        self.cancel_surplus(now, pending_jobs.saturating_sub(wanted));
 
         // After a pause, a single job tests whether the pool works again.
-        let under_way_max = if self.failures.count >= FAILURES_MAX {
+        let pending_jobs_max = if self.failures.count >= FAILURES_MAX {
             1
         } else {
-            UNDER_WAY_MAX.max(self.count(|job| job.has_worker))
+            PENDING_JOBS_MAX.max(self.count(|job| job.has_worker))
         };
 
         // Submit nothing while a failure is not counted yet, because that failure may pause the
         // pool.
         let is_failing = self.count(|job| job.failure.is_some()) > 0;
         self.limit
-            .take_if(|limit| limit.is_due && wanted <= under_way);
-        let room = match &self.limit {
+            .take_if(|limit| limit.is_due && wanted <= pending_jobs);
+        let submissions_left = match &self.limit {
             _ if is_failing => 0,
-            Some(limit) => limit.room(self.count(Allocation::takes_room)),
+            Some(limit) => limit.submissions_left(self.count(Allocation::counts_against_limit)),
             None => usize::MAX,
         };
-        for _ in (under_way..wanted.min(under_way_max)).take(room) {
+        for _ in (pending_jobs..wanted.min(pending_jobs_max)).take(submissions_left) {
             let job = new_name(&self.settings.name);
             self.jobs.insert(
                 job.clone(),
@@ -313,7 +321,9 @@ impl Pool {
                 AllocationPhase::Gone => {
                     // The failures may have been refusals for lack of capacity, and this job frees
                     // capacity.
-                    self.failures.paused_until.take_if(|_| job.has_joined);
+                    if job.has_joined {
+                        self.failures.paused_until = None;
+                    }
                     requests.push(Request::Forget { job: name.clone() });
                 }
                 _ => {}
@@ -337,8 +347,9 @@ impl Pool {
             return;
         }
 
-        let jobs = self.jobs.values_mut();
-        let mut queued: Vec<&mut Allocation> = jobs
+        let mut queued: Vec<&mut Allocation> = self
+            .jobs
+            .values_mut()
             .filter(|job| job.phase == AllocationPhase::Queued && !job.has_joined)
             .collect();
 
@@ -351,8 +362,8 @@ impl Pool {
         self.surplus_since = None;
     }
 
-    /// Whether it is time to list the jobs. Clusters are shared, so a pool polls only for what no
-    /// worker shows, and polls more often only while a change is expected.
+    /// Whether it is time to list the jobs. Clusters are shared, so a pool polls sparingly: not for
+    /// jobs whose worker is connected, and more often only while a change is expected.
     fn must_list(&self, now: Now) -> bool {
         if !self.settings.can_list || self.is_listing {
             return false;
@@ -361,7 +372,7 @@ impl Pool {
             return true;
         };
 
-        let pause_ms = |job: &Allocation| match now.since(job.since) {
+        let interval_ms = |job: &Allocation| match now.since(job.since) {
             ms if self.is_released => Some((ms / 2).clamp(LIST_RELEASED_MS, LIST_SOON_MS)),
             _ if job.has_worker && job.is_active() => None,
             _ if job.has_joined && job.is_active() => Some(LIST_SOON_MS),
@@ -369,12 +380,12 @@ impl Pool {
             _ => Some(LIST_MS),
         };
 
-        let mut pauses = self
+        let mut intervals = self
             .jobs
             .values()
-            .filter_map(pause_ms)
+            .filter_map(interval_ms)
             .chain(result.is_err().then_some(LIST_MS));
-        pauses.any(|ms| now.since(*at) >= ms)
+        intervals.any(|ms| now.since(*at) >= ms)
     }
 
     pub fn document(&self, now: Now) -> PoolDocument {
@@ -396,15 +407,14 @@ impl Pool {
             job: name.clone(),
             state: match job.phase {
                 _ if job.has_worker => "working",
-                AllocationPhase::Running if job.is_under_way() => "starting",
-                _ if job.is_under_way() => "waiting",
+                AllocationPhase::Running if job.awaits_worker() => "starting",
+                _ if job.awaits_worker() => "waiting",
                 _ => "ending",
             }
             .to_owned(),
             reason: job.reason.clone(),
         };
 
-        let unsuitable = self.unsuitable();
         PoolDocument {
             pool: settings.name.clone(),
             kind: settings.kind.to_owned(),
@@ -417,8 +427,9 @@ impl Pool {
             max: settings.max,
             offers: settings.offer.clone(),
             jobs: self.jobs.iter().map(job).collect(),
-            unsuitable: unsuitable
-                .map(|(a, b)| (a.to_owned(), b.to_owned()))
+            unsuitable: self
+                .unsuitable()
+                .map(|(sweep, reason)| (sweep.to_owned(), reason.to_owned()))
                 .collect(),
         }
     }
@@ -438,13 +449,13 @@ impl Failures {
 }
 
 /// Why a worker could not run the trials of a sweep even if it were new and idle.
-fn lack(demand: &SweepDemand, worker: &Machine) -> Option<String> {
+fn why_incompatible(demand: &SweepDemand, worker: &Machine) -> Option<String> {
     let info = &worker.info;
-    if let Err(skip) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
-        return Some(format!("{skip}; make the pool's jobs match its offers"));
+    if let Err(error) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
+        return Some(format!("{error}; make the pool's jobs match its offers"));
     }
-    if let Err(skip) = worker.capabilities.check(&demand.spec) {
-        return Some(skip.to_string());
+    if let Err(error) = worker.capabilities.check(&demand.spec) {
+        return Some(error.to_string());
     }
 
     let time = worker.time.filter(|time| time.total_ms < demand.save_ms)?;

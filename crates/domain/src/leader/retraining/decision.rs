@@ -14,9 +14,9 @@ use crate::messages::command::{Command, SweepAction};
 use crate::model::origin::Origin;
 use crate::spec::{DeploymentSpec, Notify, RETRAINING_TAG, Spec, check};
 
-/// The percentage of differing predictions at which a rollout is rolled back, unless labels have
-/// shown that the new version is better.
-const DIFFER_PERCENT: u8 = 10;
+/// A rollout is rolled back if this percentage of its predictions differs from the served
+/// version's. This does not apply if labels have shown that the new version is better.
+const DIFFERING_PERCENT_MAX: u8 = 10;
 
 /// What the leader knows about a deployment.
 pub struct DeploymentSituation<'a> {
@@ -49,6 +49,7 @@ pub struct RolloutSettings {
     pub version: i64,
     /// The canary's shares of traffic, in percent.
     pub steps: Vec<u8>,
+    /// The percentage of differing predictions at which the rollout is rolled back.
     pub differ: u8,
     pub shadow: bool,
     pub step_time_ms: Option<u64>,
@@ -70,40 +71,48 @@ pub enum RetrainingStep {
 }
 
 /// Returns the retraining's next step, or `None` if there is nothing to do now.
-pub fn decide(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<RetrainingStep> {
+pub fn decide(
+    retraining: &Retraining,
+    situation: &DeploymentSituation<'_>,
+) -> Option<RetrainingStep> {
     let step = match retraining.state {
-        State::Wanted | State::Judging => run_job(retraining, now),
+        State::Wanted | State::Judging => run_job(retraining, situation),
         State::Packaging => {
-            check_may_register(retraining, now).and_then(|()| run_job(retraining, now))
+            check_may_register(retraining, situation).and_then(|()| run_job(retraining, situation))
         }
-        State::Chosen | State::Judged => start_sweep(retraining, now),
-        State::Searching | State::Refitting => await_sweep(retraining, now),
-        State::Packaged => register(retraining, now),
-        State::Registered => roll_out(retraining, now),
-        State::RollingOut => Ok(await_rollout(retraining, now)),
+        State::Chosen | State::Judged => start_sweep(retraining, situation),
+        State::Searching | State::Refitting => await_sweep(retraining, situation),
+        State::Packaged => register(retraining, situation),
+        State::Registered => roll_out(retraining, situation),
+        State::RollingOut => Ok(await_rollout(retraining, situation)),
         State::Ended => Ok(None),
     };
-    step.unwrap_or_else(|reason| Some(RetrainingStep::Store(retraining.end(reason, now.time()))))
+    step.unwrap_or_else(|reason| {
+        Some(RetrainingStep::Store(
+            retraining.end(reason, situation.time()),
+        ))
+    })
 }
 
 /// The command that stops or deletes the sweep of a job that is no longer needed. A failed sweep is
 /// kept for its log.
-pub fn remove_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<Command> {
+pub fn remove_job(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> Option<Command> {
     let jobs = [
         RetrainingTask::Choose,
         RetrainingTask::Judge,
         RetrainingTask::Package,
-    ]
-    .into_iter();
-    let mut done = jobs.filter(|job| retraining.job() != Some(*job));
-    done.find_map(|job| {
-        let sweep = now.sweep(retraining, job.name())?;
+    ];
+    let mut not_awaited = jobs
+        .into_iter()
+        .filter(|job| retraining.job() != Some(*job));
+    not_awaited.find_map(|job| {
+        let sweep = situation.sweep(retraining, job.name())?;
         let action = match sweep.state {
             SweepState::Running | SweepState::Paused => SweepAction::Cancel { save: false },
             SweepState::Completed | SweepState::Cancelled => SweepAction::Delete,
             SweepState::Stopping { .. } | SweepState::Failed => return None,
         };
-        Some(now.control(sweep, action))
+        Some(situation.control(sweep, action))
     })
 }
 
@@ -142,7 +151,8 @@ impl DeploymentSituation<'_> {
     fn submit(&self, request: u64, spec: &Spec, dataset: Option<Digest>) -> RetrainingStep {
         RetrainingStep::Submit(Command::SubmitSweep {
             request,
-            // The name contains the log index, so a name conflict only delays the start.
+            // The name contains the log index. After a name conflict, the next try therefore has
+            // a new name.
             name: format!("{}-{}", spec.name, self.cluster.applied().0),
             spec: spec.canonical(),
             dataset,
@@ -158,8 +168,8 @@ impl DeploymentSituation<'_> {
     }
 
     fn stored_spec(&self) -> Result<Spec, String> {
-        let none = "the deployment no longer has monitor.on_drift";
-        Spec::from_canonical(self.spec.ok_or(none)?).map_err(|_| {
+        let missing = "the deployment no longer has monitor.on_drift";
+        Spec::from_canonical(self.spec.ok_or(missing)?).map_err(|_| {
             "the spec of monitor.on_drift.run cannot be read: apply the deployment again".to_owned()
         })
     }
@@ -175,20 +185,20 @@ impl DeploymentSituation<'_> {
     }
 }
 
-fn run_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
+fn run_job(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> RetrainingDecision {
     let Some(job) = retraining.job() else {
         return Ok(None);
     };
-    let Some(sweep) = now.sweep(retraining, job.name()) else {
-        let spec = job_spec(retraining, job, now)?;
-        let request = now.request(retraining, job.name());
-        return Ok(Some(now.submit(request, &spec, None)));
+    let Some(sweep) = situation.sweep(retraining, job.name()) else {
+        let spec = job_spec(retraining, job, situation)?;
+        let request = situation.request(retraining, job.name());
+        return Ok(Some(situation.submit(request, &spec, None)));
     };
 
     match sweep.state {
         // A command such as `run` pauses the sweeps that it finds in its data directory.
         SweepState::Paused => Ok(Some(RetrainingStep::Resume(
-            now.control(sweep, SweepAction::Resume),
+            situation.control(sweep, SweepAction::Resume),
         ))),
         _ if sweep.state.is_terminal() => Err(describe_end(sweep)),
         _ => Ok(None),
@@ -198,9 +208,9 @@ fn run_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retraining
 fn job_spec(
     retraining: &Retraining,
     job: RetrainingTask,
-    now: &DeploymentSituation<'_>,
+    situation: &DeploymentSituation<'_>,
 ) -> Result<Spec, String> {
-    let name = now.name;
+    let name = situation.name;
     let spec = json!({
         "kind": "sweep",
         "version": 1,
@@ -220,7 +230,7 @@ fn job_spec(
     })?;
 
     // The workers that may train the model also have the binary that a custom model needs.
-    spec.resources.labels = now.stored_spec()?.resources.labels;
+    spec.resources.labels = situation.stored_spec()?.resources.labels;
     Ok(spec)
 }
 
@@ -233,9 +243,9 @@ fn describe_end(sweep: &Sweep) -> String {
     }
 }
 
-/// Submits the search or the refit that a job has prepared. Programs and addresses only come from
-/// the spec that a user has applied.
-fn start_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
+/// Submits the search or the refit that a job has prepared. A worker has written that spec, so its
+/// program and its webhook URLs are not trusted: these only come from the spec that a user applied.
+fn start_sweep(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> RetrainingDecision {
     if let Some(comparison) = retraining.comparison.as_ref().filter(|c| !c.is_better()) {
         let metric = &comparison.metric;
         return Err(if comparison.is_worse() {
@@ -249,7 +259,7 @@ fn start_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
 
     let is_search = retraining.state == State::Chosen;
     let purpose = if is_search { "search" } else { "refit" };
-    if let Some(sweep) = now.sweep(retraining, purpose) {
+    if let Some(sweep) = situation.sweep(retraining, purpose) {
         let name = Some(sweep.name.clone());
         return Ok(Some(RetrainingStep::Store(if is_search {
             Retraining {
@@ -267,7 +277,7 @@ fn start_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
     let unreadable = || format!("a worker has sent a spec for the {purpose} that cannot be read");
     let next = retraining.next.as_ref().ok_or_else(unreadable)?;
     let mut spec = Spec::from_canonical(&next.spec).map_err(|_| unreadable())?;
-    let stored = now.stored_spec()?;
+    let stored = situation.stored_spec()?;
     if spec.program != stored.program {
         return Err("the deployment was applied with another program meanwhile".to_owned());
     }
@@ -280,22 +290,22 @@ fn start_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
         tags.retain(|key, _| !key.starts_with("bonfire."));
     }
 
-    let request = now.request(retraining, purpose);
-    Ok(Some(now.submit(request, &spec, next.dataset)))
+    let request = situation.request(retraining, purpose);
+    Ok(Some(situation.submit(request, &spec, next.dataset)))
 }
 
-fn await_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
+fn await_sweep(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> RetrainingDecision {
     let name = retraining.last_sweep().unwrap_or_default();
-    let sweep = now
+    let sweep = situation
         .cluster
         .sweep_named(name)
-        .and_then(|id| now.cluster.sweep(id))
+        .and_then(|id| situation.cluster.sweep(id))
         .ok_or_else(|| format!("{name} is deleted"))?;
 
     let needs_refit = |data: &Data| data.held_out.is_some() || data.served_is_refitted;
-    let is_refitted = retraining.data.iter().any(needs_refit);
+    let must_refit = retraining.data.iter().any(needs_refit);
     let next = match sweep.state {
-        SweepState::Completed if retraining.state == State::Searching && is_refitted => {
+        SweepState::Completed if retraining.state == State::Searching && must_refit => {
             State::Judging
         }
         SweepState::Completed => State::Packaging,
@@ -309,50 +319,60 @@ fn await_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrai
 /// alias switch to every newly registered version.
 fn check_may_register(
     retraining: &Retraining,
-    now: &DeploymentSituation<'_>,
+    situation: &DeploymentSituation<'_>,
 ) -> Result<(), String> {
-    let model = &now.deployment.model;
+    let model = &situation.deployment.model;
     let sweep = retraining.last_sweep().unwrap_or_default();
-    match retraining.doubt() {
-        Some(doubt) if now.is_newest_served => Err(format!(
+    match retraining.why_not_to_serve() {
+        Some(doubt) if situation.is_newest_served => Err(format!(
             "the new model {doubt}; to serve it anyway: bonfire model register {sweep} {model}"
         )),
         _ => Ok(()),
     }
 }
 
-fn register(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
-    now.check_served(retraining)?;
-    check_may_register(retraining, now)?;
+fn register(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> RetrainingDecision {
+    situation.check_served(retraining)?;
+    check_may_register(retraining, situation)?;
 
     let package = retraining
         .package
         .clone()
         .ok_or("the files of the new version are unknown")?;
 
-    let registered = match now.deployment.selector() {
+    let alias = situation.deployment.selector();
+    let registered = match alias {
         Some(_) => retraining.in_state(State::Registered),
         None => Retraining {
             replaced: true,
-            ..retraining.end("the servers switch to the newest version", now.time())
+            ..retraining.end("the servers switch to the newest version", situation.time())
         },
     };
     Ok(Some(RetrainingStep::Register(registered, package)))
 }
 
-fn roll_out(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
-    now.check_served(retraining)?;
-    let settings = now.deployment.selector().zip(now.deployment.on_drift());
+fn roll_out(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> RetrainingDecision {
+    situation.check_served(retraining)?;
+    let settings = situation
+        .deployment
+        .selector()
+        .zip(situation.deployment.on_drift());
     let ((alias, on_drift), version) = settings
         .zip(retraining.version)
         .ok_or("the deployment no longer has an alias and monitor.on_drift")?;
 
     // In shadow mode, a version answers no client until a user promotes the version.
     let shadow = on_drift.shadow.unwrap_or(false);
-    if let Some(doubt) = retraining.doubt().filter(|_| !shadow) {
-        let model = now.deployment.model.split('@').next().unwrap_or_default();
+    if !shadow && let Some(doubt) = retraining.why_not_to_serve() {
+        let model = situation
+            .deployment
+            .model
+            .split('@')
+            .next()
+            .unwrap_or_default();
         let command = match retraining.other_classes {
-            // A canary release would roll the version back because its predictions differ.
+            // Suggest moving the alias directly: a canary release would roll the version back,
+            // because its predictions differ.
             Some(_) => format!("model alias {model}@{version} {alias}"),
             None => format!("deploy {model}@{version} --alias {alias}"),
         };
@@ -361,12 +381,19 @@ fn roll_out(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrainin
         ));
     }
 
-    if now.rollout.is_some_and(|rollout| rollout.end.is_none()) {
+    if situation
+        .rollout
+        .is_some_and(|rollout| rollout.end.is_none())
+    {
         return Ok(None); // a model has one rollout at a time
     }
 
     let is_better = retraining.comparison.iter().any(|c| c.is_better());
-    let differ = if is_better { 100 } else { DIFFER_PERCENT };
+    let differ = if is_better {
+        100
+    } else {
+        DIFFERING_PERCENT_MAX
+    };
     let settings = RolloutSettings {
         alias: alias.to_owned(),
         version,
@@ -380,12 +407,18 @@ fn roll_out(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Retrainin
     Ok(Some(RetrainingStep::RollOut(rolling_out, settings)))
 }
 
-fn await_rollout(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<RetrainingStep> {
+fn await_rollout(
+    retraining: &Retraining,
+    situation: &DeploymentSituation<'_>,
+) -> Option<RetrainingStep> {
     let is_own = |rollout: &&Rollout| Some(rollout.version) == retraining.version;
-    let (replaced, reason) = match now.rollout.filter(is_own) {
+    let (replaced, reason) = match situation.rollout.filter(is_own) {
         Some(rollout) => (rollout.is_promoted, rollout.end.as_deref()?),
-        None => (now.served == retraining.version, "its rollout has ended"),
+        None => (
+            situation.served == retraining.version,
+            "its rollout has ended",
+        ),
     };
-    let ended = retraining.end(reason, now.time());
+    let ended = retraining.end(reason, situation.time());
     Some(RetrainingStep::Store(Retraining { replaced, ..ended }))
 }

@@ -5,18 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use super::fair_share::{Account, Class, Lines, Position, Running, size};
+use super::fair_share::{Account, Class, Position, Running, UserQueues, size};
 use super::pass::SchedulingPass;
 use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
 use crate::id::{AttemptId, SlotId, TrialId, WallMs};
 use crate::leader::placement::{can_use, decide_starts};
 use crate::leader::{Leader, Pending};
 use crate::model::place::Place;
-use crate::placement::{CPU, Load, holds_slots_alone, takes_several};
+use crate::placement::{CPU, Load, holds_slots_alone, needs_more_than_one_slot};
 
 /// The assumed duration of an attempt without `limits.time`, as a multiple of the length of a short
 /// job. By default that is three weeks.
-const NO_LIMIT: u64 = 1_008;
+const NO_LIMIT_FACTOR: u64 = 1_008;
 
 /// An attempt that has slots, or is about to get them.
 pub(in crate::leader) struct SlotHolder<'a> {
@@ -36,8 +36,8 @@ pub(in crate::leader) struct ReservedSlots<'a> {
     pub(in crate::leader) wait: Option<Wait>,
 }
 
-/// How long a reservation waits for the attempts on its slots. Once the reservation is overdue,
-/// other trials may only backfill the slots if they end by `until`.
+/// What a reservation knows about the attempts that still occupy its slots. Once the reservation is
+/// overdue, other trials may only backfill the slots if they end by `until`.
 #[derive(Clone, Copy)]
 pub(in crate::leader) struct Wait {
     /// When the last of these attempts reaches its time limit.
@@ -54,11 +54,13 @@ impl Leader {
     pub(in crate::leader) fn holders<'a>(
         &self,
         cluster: &'a Cluster,
-    ) -> (Vec<SlotHolder<'a>>, Lines) {
+    ) -> (Vec<SlotHolder<'a>>, UserQueues) {
         let mut attempts: BTreeMap<AttemptId, (&Sweep, Vec<Place>)> = BTreeMap::new();
         for (id, sweep, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
-            let attempt = attempts.entry(id.without_member());
-            attempt.or_insert((sweep, Vec::new())).1.push(place);
+            let (_, places) = attempts
+                .entry(id.without_member())
+                .or_insert((sweep, Vec::new()));
+            places.push(place);
         }
 
         let mut starts: BTreeMap<TrialId, Vec<Place>> = BTreeMap::new();
@@ -69,23 +71,24 @@ impl Leader {
         let mut holders = Vec::new();
         let mut running = Vec::new();
         let mut trials = Vec::new();
-        let mut add = |sweep: &'a Sweep, places: Vec<Place>, trial: Option<&'a Trial>, counts| {
-            if let Some(rank) = self.sweep_queues.rank(sweep.id).filter(|_| counts) {
-                running.push(Running {
-                    account: Account::of(sweep),
-                    rank,
-                    is_movable: trial.is_some_and(|trial| self.is_preemptible(sweep, trial)),
-                    size: size(&sweep.spec, places.len()),
+        let mut add =
+            |sweep: &'a Sweep, places: Vec<Place>, trial: Option<&'a Trial>, is_staying: bool| {
+                if is_staying && let Some(rank) = self.sweep_queues.rank(sweep.id) {
+                    running.push(Running {
+                        account: Account::of(sweep),
+                        rank,
+                        is_movable: trial.is_some_and(|trial| self.is_preemptible(sweep, trial)),
+                        size: size(&sweep.spec, places.len()),
+                    });
+                    trials.push((holders.len(), trial));
+                }
+                holders.push(SlotHolder {
+                    sweep,
+                    places,
+                    running: None,
+                    is_leaving: !is_staying,
                 });
-                trials.push((holders.len(), trial));
-            }
-            holders.push(SlotHolder {
-                sweep,
-                places,
-                running: None,
-                is_leaving: !counts,
-            });
-        };
+            };
 
         for (id, (sweep, places)) in attempts {
             let ends = |p: &Pending| p.ends.iter().any(|(trial, _)| *trial == id.trial);
@@ -108,12 +111,12 @@ impl Leader {
             }
         }
 
-        let (lines, positions) = Lines::new(&running);
+        let (user_queues, positions) = UserQueues::new(&running);
         for ((index, trial), position) in trials.into_iter().zip(positions) {
             holders[index].running = trial.map(|trial| (trial, position));
         }
 
-        (holders, lines)
+        (holders, user_queues)
     }
 
     /// Whether a trial of this sweep could start if all other trials ended. Servers keep their
@@ -130,51 +133,60 @@ impl Leader {
         sweep: &Sweep,
         barred: &[SlotId],
     ) -> bool {
-        let mut servers = Load::new();
-        barred.iter().for_each(|slot| servers.block(*slot));
+        let mut load = Load::new();
+        for slot in barred {
+            load.block(*slot);
+        }
         for (_, other, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
             if other.spec.is_server() {
-                servers.add(&other.spec, &place);
+                load.add(&other.spec, &place);
             }
         }
 
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
         let spec = &sweep.spec;
-        decide_starts(cluster, self.capabilities(), spec, &servers, false, usable).is_ok()
+        decide_starts(cluster, self.capabilities(), spec, &load, false, usable).is_ok()
     }
 }
 
 impl<'a> SchedulingPass<'a> {
-    /// The load plus the reservations for which `counts` is true; `None` if there are no such
-    /// reservations.
+    /// The load plus the reservations that `counts` selects; `None` if it selects none.
     pub(in crate::leader) fn load_with(
         &self,
         counts: impl Fn(&ReservedSlots<'a>) -> bool,
     ) -> Option<Load> {
         let mut load = None;
-        for kept in self.kept.iter().filter(|kept| counts(kept)) {
+        for reservation in self
+            .reservations
+            .iter()
+            .filter(|reservation| counts(reservation))
+        {
             let load = load.get_or_insert_with(|| self.load.clone());
-            for place in &kept.places {
-                load.add(&kept.sweep.spec, place);
+            for place in &reservation.places {
+                load.add(&reservation.sweep.spec, place);
             }
         }
         load
     }
 
-    /// Whether a trial of this sweep would delay the trial that holds the reservation `kept`.
-    pub(in crate::leader) fn would_delay(&self, sweep: &Sweep, kept: &ReservedSlots<'_>) -> bool {
-        let Some(wait) = kept.wait else {
+    /// Whether a trial of this sweep would delay the trial that holds a reservation.
+    pub(in crate::leader) fn would_delay(
+        &self,
+        sweep: &Sweep,
+        reservation: &ReservedSlots<'_>,
+    ) -> bool {
+        let Some(wait) = reservation.wait else {
             return true;
         };
 
         let usage = &self.leader.sweep_queues.usage;
         let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
-        // If the reservation was just overtaken, users with less recent usage get all its slots. If
-        // they got one slot at a time, the other slots would idle, and these users would never
-        // catch up.
+        // If the reservation was just overtaken, users with less recent usage may take all its
+        // slots. If they got only one slot at a time, the other reserved slots would idle, and
+        // these users would never catch up.
         if wait.is_overtaken
-            && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
-            && recent_use(sweep) < recent_use(kept.sweep)
+            && Class::of(&sweep.spec) == Class::of(&reservation.sweep.spec)
+            && recent_use(sweep) < recent_use(reservation.sweep)
         {
             return false;
         }
@@ -185,32 +197,31 @@ impl<'a> SchedulingPass<'a> {
         // Most jobs have no useful time limit, so guess whether the sweep is short. The guess is
         // only trusted while the reservation waits for a long job, so that short jobs alone cannot
         // keep the slots busy.
-        let seems_to = wait.seems_long && usage.seems_short(sweep);
-        sweep.spec.is_server() || !(ends_in_time || seems_to)
+        let seems_to_end_in_time = wait.seems_long && usage.seems_short(sweep);
+        sweep.spec.is_server() || !(ends_in_time || seems_to_end_in_time)
     }
 
-    /// Reserves for a trial the slots that will be free first, going by time limits. Only the first
-    /// trial in the order gets a reservation, because each further reservation would leave more
-    /// slots idle. A trial that needs different workers than the first trial gets its own
-    /// reservation.
-    pub(in crate::leader) fn reserve(
-        &mut self,
-        sweep: &'a Sweep,
-        position: &Position,
-    ) -> Option<()> {
+    /// Reserves for a trial the slots that will be free first, going by time limits.
+    ///
+    /// Only the first trial in the fair-share order gets a reservation, because each further
+    /// reservation would leave more slots idle. The exception is a trial that cannot use any of the
+    /// slots that are already reserved.
+    pub(in crate::leader) fn reserve(&mut self, sweep: &'a Sweep, position: &Position) {
         let mut reserved = self
-            .kept
+            .reservations
             .iter()
-            .filter(|kept| kept.wait.is_some())
-            .flat_map(|kept| &kept.places);
-        if !takes_several(&sweep.spec) || reserved.any(|place| self.can_use(sweep, place.first())) {
-            return None;
+            .filter(|reservation| reservation.wait.is_some())
+            .flat_map(|reservation| &reservation.places);
+        if !needs_more_than_one_slot(&sweep.spec)
+            || reserved.any(|place| self.can_use(sweep, place.first()))
+        {
+            return;
         }
 
         let load = self.load_with(|_| true);
         let load = load.as_ref().unwrap_or(&self.load);
         if !self.has_idle_slot(sweep, load) {
-            return None; // there is nothing to keep yet
+            return; // there is nothing to reserve yet
         }
 
         let mut ends: Vec<(WallMs, usize)> = self
@@ -222,35 +233,40 @@ impl<'a> SchedulingPass<'a> {
         ends.sort_unstable();
 
         let candidates = ends.iter().map(|(_, index)| *index).collect();
-        let (chosen, mut groups) = self.decide_room(sweep, load, candidates, 1);
-        let places = groups.pop()?;
+        let (chosen, mut groups) = self.choose_leaving_holders(sweep, load, candidates, 1);
+        let Some(places) = groups.pop() else {
+            return;
+        };
         ends.retain(|(_, index)| chosen.contains(index));
-        let now = self.time.wall.0;
+        let Some(&(until, _)) = ends.last() else {
+            return;
+        };
 
+        let now = self.time.wall.0;
         let short_ms = self.leader.config.short_ms;
         let is_long = |(end, index): &(WallMs, usize)| {
             let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
             ran_ms >= short_ms && end.0.saturating_sub(now) >= short_ms
         };
 
-        let staying = chosen.iter().map(|index| &self.holders[*index]);
-        let starts = staying
-            .filter(|h| !h.is_leaving)
-            .map(|h| self.start_of(h).0);
-        let is_recent = |start: u64| now.saturating_sub(start) < self.leader.config.moment_ms();
-        let is_patient = !self.is_overdue(sweep.id);
+        let starts = chosen
+            .iter()
+            .map(|index| &self.holders[*index])
+            .filter(|holder| !holder.is_leaving)
+            .map(|holder| self.start_of(holder).0);
+        let is_recent = |start: u64| now.saturating_sub(start) < self.leader.config.just_now_ms();
+        let may_be_overtaken = !self.is_overdue(sweep.id);
         let wait = Some(Wait {
-            until: ends.last()?.0,
-            seems_long: is_patient && ends.iter().any(is_long),
-            is_overtaken: is_patient && starts.min().is_some_and(is_recent),
+            until,
+            seems_long: may_be_overtaken && ends.iter().any(is_long),
+            is_overtaken: may_be_overtaken && starts.min().is_some_and(is_recent),
         });
 
-        self.kept.push(ReservedSlots {
+        self.reservations.push(ReservedSlots {
             sweep,
             places,
             wait,
         });
-        Some(())
     }
 
     fn can_use(&self, sweep: &Sweep, slot: SlotId) -> bool {
@@ -273,9 +289,11 @@ impl<'a> SchedulingPass<'a> {
     }
 
     fn start_of(&self, holder: &SlotHolder<'_>) -> WallMs {
-        let running = holder.running.as_ref();
-        let start = running.and_then(|(trial, _)| trial.limit_start());
-        start.unwrap_or(self.time.wall)
+        holder
+            .running
+            .as_ref()
+            .and_then(|(trial, _)| trial.limit_start())
+            .unwrap_or(self.time.wall)
     }
 
     /// The latest time at which a waiting trial can have the slots of an attempt; `None` if the
@@ -286,75 +304,83 @@ impl<'a> SchedulingPass<'a> {
             return Some(self.time.wall);
         }
         let spec = &holder.sweep.spec;
-        let no_limit = self.leader.config.short_ms.saturating_mul(NO_LIMIT);
+        let no_limit = self.leader.config.short_ms.saturating_mul(NO_LIMIT_FACTOR);
         let limit_ms = spec.limits.time.map_or(no_limit, |limit| limit.0);
         (!spec.is_server()).then(|| WallMs(self.start_of(holder).0.saturating_add(limit_ms)))
     }
 
-    /// Where trials of a sweep could start if the holders in `gone` released their slots.
+    /// Where trials of a sweep could start if some holders released their slots. `leaving` has
+    /// their indices in `self.holders`.
     pub(in crate::leader) fn places_without(
         &self,
         sweep: &Sweep,
         load: &Load,
-        gone: &[usize],
+        leaving: &[usize],
     ) -> Vec<Vec<Place>> {
         let mut load = load.clone();
-        for holder in gone.iter().map(|index| &self.holders[*index]) {
+        for holder in leaving.iter().map(|index| &self.holders[*index]) {
             for place in &holder.places {
                 load.remove(&holder.sweep.spec, place);
             }
         }
-        let free = self.leader.free_slots(self.cluster, sweep, &load);
-        free.unwrap_or_default()
+        self.leader
+            .free_slots(self.cluster, sweep, &load)
+            .unwrap_or_default()
     }
 
     /// Chooses the holders that must leave so that `count` trials fit. Takes holders from the start
-    /// of `gone` until the trials fit, and then drops the holders that are not needed. Returns the
-    /// chosen holders and the places of the trials. Both lists are empty if even all of `gone` is
-    /// not enough.
-    pub(in crate::leader) fn decide_room(
+    /// of `leaving` until the trials fit, and then drops the holders that are not needed. Returns
+    /// the chosen holders and the places of the trials. Both lists are empty if even all of
+    /// `leaving` is not enough.
+    pub(in crate::leader) fn choose_leaving_holders(
         &self,
         sweep: &Sweep,
         load: &Load,
-        mut gone: Vec<usize>,
+        mut leaving: Vec<usize>,
         count: usize,
     ) -> (Vec<usize>, Vec<Vec<Place>>) {
-        let places = |gone: &[usize]| {
-            let mut groups = self.places_without(sweep, load, gone);
+        let places = |leaving: &[usize]| {
+            let mut groups = self.places_without(sweep, load, leaving);
             groups.truncate(count);
             (groups.len() == count).then_some(groups)
         };
-        let Some(mut groups) = places(&gone) else {
+        let Some(mut groups) = places(&leaving) else {
             return (vec![], vec![]);
         };
 
-        let mut too_few = 0;
-        while too_few < gone.len() {
-            let middle = usize::midpoint(too_few, gone.len());
-            match places(&gone[..middle]) {
-                Some(found) => {
-                    groups = found;
-                    gone.truncate(middle);
+        // Binary search for the shortest prefix of `leaving` that is enough.
+        let mut lower_bound = 0;
+        while lower_bound < leaving.len() {
+            let middle = usize::midpoint(lower_bound, leaving.len());
+            match places(&leaving[..middle]) {
+                Some(new_groups) => {
+                    groups = new_groups;
+                    leaving.truncate(middle);
                 }
-                None => too_few = middle + 1,
+                None => lower_bound = middle + 1,
             }
         }
 
         // Most holders are on workers that the trials do not use, and need not be tried one by one.
-        let is_used = |on: &Place| groups.iter().flatten().any(|to| to.worker == on.worker);
-        gone.retain(|index| self.holders[*index].places.iter().any(is_used));
+        let is_used = |held: &Place| {
+            groups
+                .iter()
+                .flatten()
+                .any(|place| place.worker == held.worker)
+        };
+        leaving.retain(|index| self.holders[*index].places.iter().any(is_used));
 
         // The last holder is needed, or a shorter list would have been enough.
-        for at in (0..gone.len().saturating_sub(1)).rev() {
-            if !self.holders[gone[at]].is_leaving {
-                let index = gone.remove(at);
-                match places(&gone) {
-                    Some(found) => groups = found,
-                    None => gone.insert(at, index),
+        for offset in (0..leaving.len().saturating_sub(1)).rev() {
+            if !self.holders[leaving[offset]].is_leaving {
+                let index = leaving.remove(offset);
+                match places(&leaving) {
+                    Some(new_groups) => groups = new_groups,
+                    None => leaving.insert(offset, index),
                 }
             }
         }
 
-        (gone, groups)
+        (leaving, groups)
     }
 }

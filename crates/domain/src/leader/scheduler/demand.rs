@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fair_share::{Account, Rank, size};
-use super::job_time::time_to_save;
+use super::job_time::ms_until_work_is_safe;
 use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
 use crate::id::{SlotId, SweepId};
 use crate::leader::Leader;
@@ -37,7 +37,8 @@ impl Leader {
             for mut demand in self.demands(cluster, sweep, queued) {
                 // More workers do not help beyond the owner's GPU limit.
                 let allowed = self.members_allowed(cluster, sweep, *promised);
-                if allowed >= demand.group.0 {
+                let (min_members, _) = demand.group;
+                if allowed >= min_members {
                     demand.members = demand.members.min(allowed);
                     *promised = promised.saturating_add(size(&sweep.spec, demand.members));
                     demands.push(demand);
@@ -63,8 +64,8 @@ impl Leader {
         }
     }
 
-    /// A sweep's demand for members: the members that its running trials could add, and the members
-    /// of the trials that could start.
+    /// How many more members a sweep could run. There are up to two demands: one for growing the
+    /// running trials, and one for the trials that could start.
     ///
     /// - `queued`: the number of the sweep's attempts that are queued behind another attempt on a
     ///   slot. These attempts would move to a free slot.
@@ -102,7 +103,7 @@ impl Leader {
             .saturating_mul(max)
             .saturating_sub(starts);
         if members > 0 {
-            demands.push(demand(members, (min, max), time_to_save(sweep)));
+            demands.push(demand(members, (min, max), ms_until_work_is_safe(sweep)));
         }
 
         demands.retain(|demand| demand.members > 0);
@@ -120,14 +121,16 @@ impl Leader {
             && status.is_none_or(|status| !status.leaving && !status.disk_full);
 
         let mut load = load.of_worker(worker.id());
-        for &slot in worker.slots.keys().filter(|_| !is_open) {
-            let worker = worker.id();
-            load.block(SlotId { worker, slot });
+        if !is_open {
+            for &slot in worker.slots.keys() {
+                let worker = worker.id();
+                load.block(SlotId { worker, slot });
+            }
         }
 
-        let matters =
+        let is_relevant =
             load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
-        matters.then(|| Machine {
+        is_relevant.then(|| Machine {
             info: worker.info.clone(),
             capabilities: self.capabilities()(worker.id()),
             load,
@@ -139,11 +142,15 @@ impl Leader {
 /// The number of trials that would start if there were enough slots, not counting speculative
 /// trials.
 fn startable_trials(sweep: &Sweep) -> usize {
-    let waiting = sweep.waiting().difference(sweep.promoted_early()).count();
+    let waiting = sweep
+        .waiting()
+        .difference(sweep.speculative_trials())
+        .count();
+    // A move is a promotion, or the replacement of a trial by a fork.
     let moves = match (sweep.next_move(), sweep.scheduler().kind().population()) {
         (None, _) => 0,
         (Some(_), Some(_)) => sweep.count(TrialState::Paused),
-        // The following promotion depends on this promotion, so count only one.
+        // Each promotion depends on the one before it, so count only one.
         (Some(_), None) => 1,
     };
     (waiting + moves as usize + sweep.trials_left() as usize).min(sweep.parallel_left())

@@ -6,12 +6,12 @@ use bonfire_search::SchedulerKind;
 
 use super::fair_share::Rank;
 use super::pass::SchedulingPass;
-use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
-use crate::id::{AttemptId, SweepId, WallMs};
+use crate::cluster::{Cluster, Sweep, SweepState};
+use crate::id::{AttemptId, SweepId, WallMs, WorkerId};
 use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::order::Order;
 use crate::model::fault::AttemptEnd;
-use crate::placement::{Load, reuses_slots, takes_several};
+use crate::placement::{Load, needs_more_than_one_slot, reuses_slots};
 
 /// Time after which a trial that is queued behind another trial may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
@@ -23,35 +23,36 @@ impl Leader {
     /// samplers for new trials.
     pub(in crate::leader) fn schedule(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = self.answer_without_trial(cluster);
-        self.update_agenda(time, cluster);
+        self.update_sweep_queues(time, cluster);
         self.forget_old_saves(time);
-        self.taken_back
+        self.slot_recalls
             .retain(|id, _| cluster.current(*id).is_some());
         self.moving.retain(|id| cluster.current(*id).is_some());
         self.reserved.clear();
 
-        let asked = self
+        let with_waiting_clients = self
             .asks
             .iter()
             .filter_map(|(id, _)| self.sweep_queues.rank(*id));
-        let turns: BTreeSet<Rank> = self.first_turns().chain(asked).collect();
+        let turns: BTreeSet<Rank> = self.first_turns().chain(with_waiting_clients).collect();
         if turns.is_empty() {
             return actions;
         }
 
         let load = self.load(cluster);
-        let has_queued = sweeps_with_queued_attempts(cluster);
-        let open: Vec<&Sweep> = turns
+        let with_queued_attempts = sweeps_with_queued_attempts(cluster);
+        let sweeps: Vec<&Sweep> = turns
             .iter()
             .filter_map(|rank| cluster.sweep(rank.sweep))
             .collect();
-        for &sweep in &open {
-            self.note_sampler(sweep);
+        for &sweep in &sweeps {
+            self.cache_uses_results(sweep);
             actions.extend(self.finish_if_over(time, cluster, sweep));
             if sweep.state == SweepState::Running && sweep.spec.is_external() {
                 actions.extend(self.assign_trials(time, sweep));
-            } else if sweep.state == SweepState::Running && has_queued.contains(&sweep.id) {
-                actions.extend(self.take_back(time, cluster, sweep, &load));
+            } else if sweep.state == SweepState::Running && with_queued_attempts.contains(&sweep.id)
+            {
+                actions.extend(self.move_queued_attempts(time, cluster, sweep, &load));
             }
         }
 
@@ -64,14 +65,14 @@ impl Leader {
 
         actions.extend(starts);
         actions.extend(self.move_from_full_disk(time, cluster, &load));
-        actions.extend(self.use_idle_slots(time, cluster, &open, &load));
-        actions.extend(self.add_member(time, cluster, &open, &load));
+        actions.extend(self.use_idle_slots(time, cluster, &sweeps, &load));
+        actions.extend(self.add_member(time, cluster, &sweeps, &load));
         actions
     }
 
-    pub(in crate::leader) fn update_agenda(&mut self, time: Time, cluster: &Cluster) {
-        for closed in self.sweep_queues.update(time, cluster) {
-            self.uses_results.remove(&closed);
+    pub(in crate::leader) fn update_sweep_queues(&mut self, time: Time, cluster: &Cluster) {
+        for ended in self.sweep_queues.update(time, cluster) {
+            self.uses_results.remove(&ended);
         }
     }
 
@@ -79,14 +80,16 @@ impl Leader {
     pub(in crate::leader) fn record_start(&mut self, cluster: &Cluster, id: AttemptId) {
         let sweep = id.trial.sweep;
         self.reservation_holders
-            .retain(|_, keeper| keeper.sweep != sweep);
-        self.made_way.remove(&id.trial);
+            .retain(|_, holder| holder.sweep != sweep);
+        self.preempted_by.remove(&id.trial);
 
-        let before = cluster
+        let previous_attempt = cluster
             .current(id)
-            .and_then(|t| t.history.iter().nth_back(1));
+            .and_then(|trial| trial.history.iter().nth_back(1));
+        let was_interrupted = previous_attempt
+            .is_some_and(|record| matches!(record.ended, Some((_, AttemptEnd::Yielded))));
         // A trial that continues after an interruption has had its turn already.
-        if !before.is_some_and(|before| matches!(before.ended, Some((_, AttemptEnd::Yielded)))) {
+        if !was_interrupted {
             self.sweep_queues.record_turn(sweep, cluster.applied());
         }
     }
@@ -97,14 +100,19 @@ impl Leader {
         self.sweep_queues.active().chain(self.sweep_queues.heads())
     }
 
-    /// Whether trials of this sweep may be queued on a slot behind running trials. That requires
-    /// that the sweep's sampler does not use results, and that no scheduler pauses or stops trials.
+    /// Whether trials of this sweep may be queued on a slot behind running trials.
+    ///
+    /// The sweep's sampler must not use results, and no scheduler may pause or stop its trials.
     /// Queueing is off while several sweeps need slots, because a slot with a queue never becomes
     /// free for another sweep.
     pub(in crate::leader) fn may_queue(&self, sweep: &Sweep) -> bool {
         match &sweep.spec.search {
             None => false,
-            Some(_) if self.sweep_queues.is_contended() || takes_several(&sweep.spec) => false,
+            Some(_)
+                if self.sweep_queues.is_contended() || needs_more_than_one_slot(&sweep.spec) =>
+            {
+                false
+            }
             // A worker that runs as a job may end before a queued trial gets to run.
             Some(_) if self.contacts.values().any(|contact| contact.is_job) => false,
             Some(_) if sweep.spec.is_server() || reuses_slots(&sweep.spec) => false,
@@ -121,19 +129,20 @@ impl Leader {
         self.uses_results.get(&sweep.id).copied().unwrap_or(true)
     }
 
-    pub(in crate::leader) fn note_sampler(&mut self, sweep: &Sweep) {
+    pub(in crate::leader) fn cache_uses_results(&mut self, sweep: &Sweep) {
         let uses_results = self.uses_results.entry(sweep.id);
         uses_results.or_insert_with(|| sampler_uses_results(sweep));
     }
 
     /// Whether an attempt or member was recently ordered to give back its slot.
-    pub(in crate::leader) fn is_taken_back(&self, time: Time, id: AttemptId) -> bool {
-        let ordered = self.taken_back.get(&id);
+    pub(in crate::leader) fn is_slot_recalled(&self, time: Time, id: AttemptId) -> bool {
+        let ordered = self.slot_recalls.get(&id);
         ordered.is_some_and(|at| time.now.since(*at) < REPEAT_ORDER_MS)
     }
 
-    /// Moves trials that are queued behind a long trial to idle slots.
-    fn take_back(
+    /// Orders workers to give back attempts that are queued behind a long trial, so that their
+    /// trials can start on idle slots.
+    fn move_queued_attempts(
         &mut self,
         time: Time,
         cluster: &Cluster,
@@ -148,20 +157,16 @@ impl Leader {
         };
 
         let idle = free.iter().filter(|slots| load.is_idle(slots)).count();
-        let queued = |worker: &WorkerState| {
-            let queues = worker.slots.values();
-            let next = queues.flat_map(|queue| queue.iter().skip(1)).copied();
-            next.map(|attempt| (worker.id(), attempt))
-                .collect::<Vec<_>>()
-        };
-
         // Attempts that are already moving will take idle slots, even if they belong to other
         // sweeps.
-        let all = cluster.workers().flat_map(queued);
-        let moving = all.filter(|(_, id)| self.is_taken_back(time, *id)).count();
+        let queued = queued_attempts(cluster);
+        let moving = queued
+            .iter()
+            .filter(|(_, id)| self.is_slot_recalled(time, *id))
+            .count();
 
         let mut orders = Vec::new();
-        for (worker, id) in cluster.workers().flat_map(queued) {
+        for (worker, id) in queued {
             if moving + orders.len() >= idle {
                 break;
             }
@@ -169,8 +174,8 @@ impl Leader {
             let since = trial.and_then(|trial| trial.limit_start());
             let has_waited = |since: WallMs| time.wall.0.saturating_sub(since.0) >= QUEUED_MS_MAX;
             let must_move = id.trial.sweep == sweep.id && since.is_some_and(has_waited);
-            if must_move && !self.is_taken_back(time, id) {
-                self.taken_back.insert(id, time.now);
+            if must_move && !self.is_slot_recalled(time, id) {
+                self.slot_recalls.insert(id, time.now);
                 let order = Order::TakeBack { id };
                 orders.push(Action::Order { worker, order });
             }
@@ -216,11 +221,25 @@ pub(in crate::leader) fn needs_slots(sweep: &Sweep) -> bool {
         && (!sweep.waiting().is_empty() || sweep.trials_left() > 0 || sweep.next_move().is_some())
 }
 
+/// The attempts that are queued behind another attempt on their slot, each with its worker.
+fn queued_attempts(cluster: &Cluster) -> Vec<(WorkerId, AttemptId)> {
+    let mut attempts = Vec::new();
+    for worker in cluster.workers() {
+        for queue in worker.slots.values() {
+            attempts.extend(queue.iter().skip(1).map(|id| (worker.id(), *id)));
+        }
+    }
+    attempts
+}
+
 /// The sweeps with an attempt that is queued behind another attempt on its slot.
 fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
-    let queues = cluster.workers().flat_map(|worker| worker.slots.values());
-    let queued = queues.flat_map(|queue| queue.iter().skip(1));
-    queued.map(|id| id.trial.sweep).collect()
+    cluster
+        .workers()
+        .flat_map(|worker| worker.slots.values())
+        .flat_map(|queue| queue.iter().skip(1))
+        .map(|id| id.trial.sweep)
+        .collect()
 }
 
 /// Whether the sampler of a sweep uses results. False without a sampler.

@@ -1,9 +1,10 @@
 //! Fair share: the order in which trials get slots.
 //!
-//! Each user has a queue (a `Line`) of all their trials, including the running trials. Among the
-//! waiting trials with the highest priority, the trial with the fewest GPUs ahead of it in its
-//! user's queue goes next. A tie goes to the user with less recent usage. Within a user's queue,
-//! sweeps take turns by the same rule, and short sweeps come first.
+//! Each user has a queue of all their trials, including the running trials. Waiting trials with a
+//! higher priority go first. Among equal priorities, each trial counts the GPUs of the trials ahead
+//! of it in its user's queue, and the lowest count goes next. A tie goes to the user with less
+//! recent usage. Within a user's queue, sweeps take turns by the same rule, and short sweeps come
+//! first.
 //!
 //! Trials on CPU cores have separate queues. This module knows nothing about workers or the time.
 
@@ -29,7 +30,7 @@ pub(in crate::leader) struct Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::leader) struct Class {
     negated_priority: i32,
-    is_no_server: bool,
+    is_not_server: bool,
 }
 
 /// The properties of a sweep that the order depends on. Sweeps without slots are sorted by `Rank`
@@ -48,12 +49,12 @@ pub(in crate::leader) struct Rank {
 
 /// The sort key of a trial within its user's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Spot {
+struct QueueSortKey {
     class: Class,
     /// False for running trials that cannot be preempted.
     is_movable: bool,
     /// The total size of the trials of the same sweep that are ahead of this trial.
-    in_sweep: u64,
+    ahead_in_sweep: u64,
     is_long: bool,
     is_waiting: bool,
     turn: LogIndex,
@@ -64,7 +65,7 @@ struct Spot {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::leader) struct Position {
     account: Account,
-    spot: Spot,
+    key: QueueSortKey,
     /// The total size of the trials that are ahead of this trial in its user's queue.
     pub(in crate::leader) ahead: u64,
 }
@@ -78,20 +79,20 @@ pub(in crate::leader) struct Running {
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct UserQueue {
     /// The running trials in order, each with the cumulative size up to and including that trial.
-    running: Vec<(Spot, u64)>,
+    running: Vec<(QueueSortKey, u64)>,
     /// The total size of the trials that got slots since this queue was built.
     served: u64,
     recent_use: u64,
     /// The next trial of each sweep that was added.
-    waiting: BTreeSet<Spot>,
+    waiting: BTreeSet<QueueSortKey>,
 }
 
 /// The queues of all users, during one scheduling pass.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct Lines {
-    lines: BTreeMap<Account, Line>,
+pub(in crate::leader) struct UserQueues {
+    queues: BTreeMap<Account, UserQueue>,
     /// The size of each sweep's running and served trials.
     held: BTreeMap<SweepId, u64>,
 }
@@ -110,7 +111,7 @@ impl Class {
     pub(in crate::leader) fn of(spec: &Spec) -> Class {
         Class {
             negated_priority: -i32::from(spec.resources.priority),
-            is_no_server: !spec.is_server(),
+            is_not_server: !spec.is_server(),
         }
     }
 }
@@ -118,19 +119,19 @@ impl Class {
 /// How much a trial with this many members counts in its user's queue: hundredths of GPUs, or slots
 /// if the trial uses no GPUs.
 pub(in crate::leader) fn size(spec: &Spec, members: usize) -> u64 {
-    let each = match gpu_share(spec) {
+    let member_size = match gpu_share(spec) {
         0 => u64::from(spec.resources.slots.max(1)),
         share => u64::from(share),
     };
-    each.saturating_mul(members as u64)
+    member_size.saturating_mul(members as u64)
 }
 
-impl Spot {
-    fn new(rank: Rank, in_sweep: u64, is_movable: bool, is_waiting: bool) -> Spot {
-        Spot {
+impl QueueSortKey {
+    fn new(rank: Rank, ahead_in_sweep: u64, is_movable: bool, is_waiting: bool) -> QueueSortKey {
+        QueueSortKey {
             class: rank.class,
             is_movable,
-            in_sweep,
+            ahead_in_sweep,
             is_long: rank.is_long,
             is_waiting,
             turn: rank.turn,
@@ -141,81 +142,93 @@ impl Spot {
 
 impl Position {
     pub(in crate::leader) fn sweep(&self) -> SweepId {
-        self.spot.sweep
+        self.key.sweep
     }
 
     pub(in crate::leader) fn class(&self) -> Class {
-        self.spot.class
+        self.key.class
     }
 
     /// Whether this running trial should be preempted for a waiting trial. A tie never preempts, or
     /// the two trials would keep preempting each other.
     pub(in crate::leader) fn yields_to(&self, waiting: &Position) -> bool {
-        let own = self.spot;
-        let other = waiting.spot;
-        if !own.is_movable || own.class != other.class {
-            return own.is_movable && own.class > other.class;
+        let running_key = self.key;
+        let waiting_key = waiting.key;
+        if !running_key.is_movable || running_key.class != waiting_key.class {
+            return running_key.is_movable && running_key.class > waiting_key.class;
         }
 
         if self.account == waiting.account {
             // A sweep's waiting trials are behind all its running trials, so a sweep never preempts
             // itself.
-            (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long)
+            (running_key.ahead_in_sweep, running_key.is_long)
+                > (waiting_key.ahead_in_sweep, waiting_key.is_long)
         } else {
             self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead
         }
     }
 }
 
-impl Line {
-    fn ahead_of(&self, spot: &Spot) -> u64 {
-        let count = self.running.partition_point(|(other, _)| other < spot);
+impl UserQueue {
+    fn ahead_of(&self, key: &QueueSortKey) -> u64 {
+        let count = self
+            .running
+            .partition_point(|(running_key, _)| running_key < key);
         self.served + self.running[..count].last().map_or(0, |(_, sum)| *sum)
     }
 }
 
-impl Lines {
+impl UserQueues {
     /// Builds the users' queues, and returns the position of each running trial. The trials of each
     /// sweep must be sorted by trial number.
-    pub(in crate::leader) fn new(running: &[Running]) -> (Lines, Vec<Position>) {
-        let mut all = Lines::default();
-        let mut spots = Vec::with_capacity(running.len());
+    pub(in crate::leader) fn new(running: &[Running]) -> (UserQueues, Vec<Position>) {
+        let mut user_queues = UserQueues::default();
+        let mut keys = Vec::with_capacity(running.len());
         for is_movable in [false, true] {
             let group = running.iter().enumerate();
             for (index, trial) in group.filter(|(_, trial)| trial.is_movable == is_movable) {
-                let held = all.held.entry(trial.rank.sweep).or_default();
-                spots.push((Spot::new(trial.rank, *held, is_movable, false), index));
+                let held = user_queues.held.entry(trial.rank.sweep).or_default();
+                keys.push((
+                    QueueSortKey::new(trial.rank, *held, is_movable, false),
+                    index,
+                ));
                 *held += trial.size;
             }
         }
 
-        spots.sort_unstable();
+        keys.sort_unstable();
         let mut positions = Vec::with_capacity(running.len());
-        for (spot, index) in spots {
+        for (key, index) in keys {
             let account = running[index].account.clone();
-            let line = all.lines.entry(account.clone()).or_default();
-            let ahead = line.running.last().map_or(0, |(_, sum)| *sum);
-            line.running.push((spot, ahead + running[index].size));
+            let queue = user_queues.queues.entry(account.clone()).or_default();
+            let ahead = queue.running.last().map_or(0, |(_, sum)| *sum);
+            queue.running.push((key, ahead + running[index].size));
             let position = Position {
                 account,
-                spot,
+                key,
                 ahead,
             };
             positions.push((index, position));
         }
 
         positions.sort_unstable_by_key(|(index, _)| *index);
-        (all, positions.into_iter().map(|(_, one)| one).collect())
+        (
+            user_queues,
+            positions
+                .into_iter()
+                .map(|(_, position)| position)
+                .collect(),
+        )
     }
 
     /// The position of a sweep's next trial.
     pub(in crate::leader) fn position(&self, account: &Account, rank: Rank) -> Position {
-        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
-        let line = self.lines.get(account);
+        let key = QueueSortKey::new(rank, self.held_by(rank.sweep), true, true);
+        let queue = self.queues.get(account);
         Position {
             account: account.clone(),
-            spot,
-            ahead: line.map_or(0, |line| line.ahead_of(&spot)),
+            key,
+            ahead: queue.map_or(0, |queue| queue.ahead_of(&key)),
         }
     }
 
@@ -225,26 +238,26 @@ impl Lines {
 
     /// Adds a sweep's next trial to the waiting trials of its user's queue.
     pub(in crate::leader) fn add(&mut self, account: &Account, rank: Rank, recent_use: u64) {
-        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
-        let line = self.lines.entry(account.clone()).or_default();
-        line.recent_use = recent_use;
-        line.waiting.insert(spot);
+        let key = QueueSortKey::new(rank, self.held_by(rank.sweep), true, true);
+        let queue = self.queues.entry(account.clone()).or_default();
+        queue.recent_use = recent_use;
+        queue.waiting.insert(key);
     }
 
     /// The waiting trial that goes next.
     pub(in crate::leader) fn next(&self) -> Option<Position> {
-        let firsts = self.lines.iter().filter_map(|(account, line)| {
-            let spot = *line.waiting.first()?;
-            let ahead = line.ahead_of(&spot);
-            let recent_use = line.recent_use;
-            // The key must increase along a user's queue. Otherwise a trial that gets no slots
-            // would block a later trial that wins the tie.
-            Some(((spot.class, ahead, recent_use, spot), account))
+        let heads = self.queues.iter().filter_map(|(account, queue)| {
+            let key = *queue.waiting.first()?;
+            let ahead = queue.ahead_of(&key);
+            let recent_use = queue.recent_use;
+            // This tuple must increase along a user's queue. Otherwise a queue's first trial that
+            // gets no slots would hide a later trial that wins the tie against another user.
+            Some(((key.class, ahead, recent_use, key), account))
         });
-        let ((_, ahead, _, spot), account) = firsts.min_by_key(|(key, _)| *key)?;
+        let ((_, ahead, _, key), account) = heads.min_by_key(|(order, _)| *order)?;
         Some(Position {
             account: account.clone(),
-            spot,
+            key,
             ahead,
         })
     }
@@ -252,9 +265,9 @@ impl Lines {
     /// Removes a waiting trial from its user's queue. `size` is what the trial's sweep has got in
     /// this turn.
     pub(in crate::leader) fn serve(&mut self, position: &Position, size: u64) {
-        let line = self.lines.entry(position.account.clone()).or_default();
-        line.waiting.remove(&position.spot);
-        line.served += size;
+        let queue = self.queues.entry(position.account.clone()).or_default();
+        queue.waiting.remove(&position.key);
+        queue.served += size;
         *self.held.entry(position.sweep()).or_default() += size;
     }
 }

@@ -1,4 +1,5 @@
-//! Compares the time that is left to workers that run as jobs with the time that trials need.
+//! A worker that runs as a job of Slurm or Kubernetes may have a time limit. This module tells how
+//! much time such a worker has left, and how much time a trial needs.
 
 use crate::cluster::{AttemptRecord, Sweep};
 use crate::id::WorkerId;
@@ -7,7 +8,7 @@ use crate::model::allocation::JobTime;
 use crate::model::fault::AttemptEnd;
 
 /// Number of recent trials and attempts from which the time is estimated.
-const RECENT: usize = 9;
+const RECENT_COUNT: usize = 9;
 
 impl Leader {
     /// The time of a worker's job, as of its last heartbeat; `None` if the worker has no time
@@ -20,44 +21,44 @@ impl Leader {
 /// Milliseconds that a trial of this sweep needs until its work is safe. For a program that saves
 /// no checkpoints, that is the median duration of the latest attempts. The result is 0 if trials
 /// can save, or if nothing is known yet.
-pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
+pub(in crate::leader) fn ms_until_work_is_safe(sweep: &Sweep) -> u64 {
     if sweep.spec.program.is_none() || sweep.spec.is_server() {
         return 0;
     }
 
     // Skip running trials: their duration is not known yet, and in a large fleet all of the newest
     // trials are running.
-    let is_known =
+    let has_ended =
         |number: &u32| !sweep.running().contains(number) && !sweep.waiting().contains(number);
-    let ended = (0..sweep.next).rev().filter(is_known).take(RECENT);
-    let numbers = ended.chain(sweep.waiting().iter().copied().take(RECENT));
+    let ended = (0..sweep.next).rev().filter(has_ended).take(RECENT_COUNT);
+    let numbers = ended.chain(sweep.waiting().iter().copied().take(RECENT_COUNT));
     let mut attempts = Vec::new();
     for trial in numbers.filter_map(|number| sweep.trial(number)) {
         if !trial.checkpoints.is_empty() {
             return 0;
         }
-        attempts.extend(trial.history.iter().filter_map(end_and_time));
+        attempts.extend(trial.history.iter().filter_map(end_and_needed_ms));
     }
 
     attempts.sort_unstable();
-    let mut times: Vec<u64> = attempts
+    let mut needed_ms: Vec<u64> = attempts
         .iter()
         .rev()
-        .take(RECENT)
+        .take(RECENT_COUNT)
         .map(|(_, ms)| *ms)
         .collect();
-    times.sort_unstable();
-    times.get(times.len() / 2).copied().unwrap_or(0)
+    needed_ms.sort_unstable();
+    needed_ms.get(needed_ms.len() / 2).copied().unwrap_or(0)
 }
 
 /// When an attempt has ended, and how much time a trial needs, judging by that attempt.
-fn end_and_time(attempt: &AttemptRecord) -> Option<(u64, u64)> {
-    let (at, end) = attempt.ended.as_ref()?;
-    let ms = at.0.saturating_sub(attempt.started.0);
+fn end_and_needed_ms(attempt: &AttemptRecord) -> Option<(u64, u64)> {
+    let (ended_at, end) = attempt.ended.as_ref()?;
+    let ms = ended_at.0.saturating_sub(attempt.started.0);
     match end {
-        AttemptEnd::Reached => Some((at.0, ms)),
+        AttemptEnd::Reached => Some((ended_at.0, ms)),
         // The attempt was interrupted, so it needs more time than it had.
-        AttemptEnd::Yielded => Some((at.0, ms.saturating_add(ms / 10))),
+        AttemptEnd::Yielded => Some((ended_at.0, ms.saturating_add(ms / 10))),
         _ => None,
     }
 }

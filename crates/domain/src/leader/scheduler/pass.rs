@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use super::backfill::{ReservedSlots, SlotHolder};
-use super::fair_share::{Account, Lines, Position, Rank, size};
+use super::fair_share::{Account, Position, Rank, UserQueues, size};
 use super::queues::Queue;
-use super::servers::crowding;
+use super::servers::servers_per_worker;
 use super::slots::take_slots;
-use super::sweep_turn::{Fill, Need};
+use super::sweep_turn::{Need, SweepPlan};
 use crate::cluster::{Cluster, Sweep};
 use crate::id::{Now, SweepId, TrialId};
-use crate::leader::health::blame::Site;
+use crate::leader::health::holds::ExcludedSite;
 use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::command::Command;
 use crate::model::place::Place;
@@ -26,7 +26,7 @@ use crate::placement::Load;
 /// costs a search in every pass, until its victims have saved a checkpoint.
 const PREEMPTIONS_MAX: usize = 32;
 
-/// The sweep that holds the first reservation of GPUs, or the first reservation of CPU cores.
+/// The sweep that is first in line for reserved slots. GPUs and CPU cores each have one such sweep.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::leader) struct ReservationHolder {
     pub(in crate::leader) sweep: SweepId,
@@ -42,8 +42,13 @@ enum TurnOutcome {
     Blocked,
 }
 
-/// The sites that a job must avoid, each with whether the job waits for that site's repair.
-type ExcludedSites = Vec<(Site, bool)>;
+/// Identifies the jobs of a queue that must avoid the same workers or GPUs, after failing there.
+/// These jobs fit the same slots.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct JobGroup {
+    queue: Arc<Queue>,
+    excluded_sites: Vec<ExcludedSite>,
+}
 
 pub(in crate::leader) struct SchedulingPass<'a> {
     pub(in crate::leader) leader: &'a mut Leader,
@@ -52,7 +57,8 @@ pub(in crate::leader) struct SchedulingPass<'a> {
     /// The load on the slots, not counting reservations.
     pub(in crate::leader) load: Load,
     pub(in crate::leader) holders: Vec<SlotHolder<'a>>,
-    pub(in crate::leader) kept: Vec<ReservedSlots<'a>>,
+    pub(in crate::leader) reservations: Vec<ReservedSlots<'a>>,
+    /// The trials whose start or promotion is proposed, but not applied yet.
     pub(in crate::leader) proposed: BTreeSet<TrialId>,
     pub(in crate::leader) preemptions_left: usize,
     /// The commands that preempt trials.
@@ -60,16 +66,17 @@ pub(in crate::leader) struct SchedulingPass<'a> {
     /// Whether at most one sweep uses workers. A single sweep needs no fair-share order and has no
     /// competitors.
     is_alone: bool,
-    lines: Lines,
-    /// The sweeps that this pass has added to their users' queues (`lines`).
-    offered: BTreeSet<SweepId>,
-    blocked: BTreeSet<Arc<Queue>>,
-    /// Like `blocked`, but only for those jobs of a queue that exclude the same sites. One bad
-    /// machine may leave hundreds of such jobs.
-    blocked_jobs: BTreeSet<(Arc<Queue>, ExcludedSites)>,
+    user_queues: UserQueues,
+    /// The sweeps that this pass has added to their users' queues (`user_queues`).
+    enqueued_sweeps: BTreeSet<SweepId>,
+    /// The queues in which a sweep has got no slots. This pass skips their remaining sweeps.
+    blocked_queues: BTreeSet<Arc<Queue>>,
+    /// Like `blocked_queues`, but only for those jobs of a queue that exclude the same sites. One
+    /// bad machine may leave hundreds of such jobs.
+    blocked_jobs: BTreeSet<JobGroup>,
     /// What this pass has granted to each user. The grant counts towards the user's GPU limit.
     promised: BTreeMap<Account, u64>,
-    fills: BTreeMap<Rank, Fill<'a>>,
+    plans: BTreeMap<Rank, SweepPlan<'a>>,
     actions: Vec<Action>,
 }
 
@@ -81,7 +88,7 @@ impl<'a> SchedulingPass<'a> {
         load: Load,
     ) -> SchedulingPass<'a> {
         let is_alone = leader.sweep_queues.on_workers() <= 1;
-        let (holders, lines) = if is_alone {
+        let (holders, user_queues) = if is_alone {
             Default::default()
         } else {
             leader.holders(cluster)
@@ -93,16 +100,16 @@ impl<'a> SchedulingPass<'a> {
             cluster,
             load,
             holders,
-            kept: Vec::new(),
+            reservations: Vec::new(),
             preemptions_left: PREEMPTIONS_MAX,
             stops: Vec::new(),
             is_alone,
-            lines,
-            offered: BTreeSet::new(),
-            blocked: BTreeSet::new(),
+            user_queues,
+            enqueued_sweeps: BTreeSet::new(),
+            blocked_queues: BTreeSet::new(),
             blocked_jobs: BTreeSet::new(),
             promised: BTreeMap::new(),
-            fills: BTreeMap::new(),
+            plans: BTreeMap::new(),
             actions: Vec::new(),
         }
     }
@@ -112,17 +119,17 @@ impl<'a> SchedulingPass<'a> {
     pub(in crate::leader) fn run(mut self, first: &BTreeSet<Rank>) -> (Vec<Action>, Load) {
         let mut overdue = self.overdue_reservations();
         for rank in first.iter().chain(overdue.iter().map(|(rank, _)| rank)) {
-            self.offer(*rank);
+            self.enqueue_sweep(*rank);
         }
 
-        while let Some(next) = self.lines.next() {
+        while let Some(next) = self.user_queues.next() {
             // A reservation holder that has waited long enough goes before all other sweeps of its
-            // class.
-            let due = overdue
+            // priority class.
+            let overdue_index = overdue
                 .iter()
                 .position(|(rank, _)| rank.class <= next.class());
-            let position = match due.map(|at| overdue.remove(at)) {
-                Some((rank, account)) => self.lines.position(&account, rank),
+            let position = match overdue_index.map(|index| overdue.remove(index)) {
+                Some((rank, account)) => self.user_queues.position(&account, rank),
                 None => next,
             };
             self.take_turn(&position);
@@ -133,81 +140,106 @@ impl<'a> SchedulingPass<'a> {
     }
 
     /// Adds a sweep to its user's queue, if the sweep needs slots.
-    fn offer(&mut self, rank: Rank) {
-        let mut next = Some(rank).filter(|rank| self.leader.sweep_queues.is_queued(rank.sweep));
-        while let Some(rank) = next.filter(|rank| self.offered.insert(rank.sweep)) {
-            self.add_to_line(rank);
-            // Proposed starts have moved the sweep back in its user's queue, but not yet in
-            // `sweep_queues`. So the sweep behind it there must be offered, too.
-            let has_moved = !rank.has_slots && self.lines.held_by(rank.sweep) > 0;
-            next = self.leader.sweep_queues.behind(rank).filter(|_| has_moved);
+    fn enqueue_sweep(&mut self, mut rank: Rank) {
+        if !self.leader.sweep_queues.is_queued(rank.sweep) {
+            return;
+        }
+
+        while self.enqueued_sweeps.insert(rank.sweep) {
+            self.add_to_user_queue(rank);
+
+            // A sweep with proposed starts moves back in its user's queue. `sweep_queues` does not
+            // know of these starts yet. So the sweep behind it there may now be first, and must be
+            // offered, too.
+            let has_moved = !rank.has_slots && self.user_queues.held_by(rank.sweep) > 0;
+            match self.leader.sweep_queues.behind(rank) {
+                Some(next_rank) if has_moved => rank = next_rank,
+                _ => break,
+            }
         }
     }
 
-    fn add_to_line(&mut self, rank: Rank) {
+    fn add_to_user_queue(&mut self, rank: Rank) {
         if let Some(sweep) = self.cluster.sweep(rank.sweep) {
-            self.leader.note_sampler(sweep);
+            self.leader.cache_uses_results(sweep);
             let account = Account::of(sweep);
             let recent_use = self.leader.sweep_queues.usage.recent_use(&account);
-            self.lines.add(&account, rank, recent_use);
+            self.user_queues.add(&account, rank, recent_use);
         }
     }
 
-    fn take_turn(&mut self, position: &Position) -> Option<()> {
+    fn take_turn(&mut self, position: &Position) {
         // Remove the position from its user's queue, whatever the outcome of the turn.
-        self.lines.serve(position, 0);
+        self.user_queues.serve(position, 0);
 
         let id = position.sweep();
         let sweep_queues = &self.leader.sweep_queues;
-        let rank = sweep_queues.rank(id)?;
-        let queue = Arc::clone(sweep_queues.queue(id)?);
-        if self.blocked.contains(&queue) {
-            return None;
+        let (Some(rank), Some(queue)) = (sweep_queues.rank(id), sweep_queues.queue(id)) else {
+            return;
+        };
+        let queue = Arc::clone(queue);
+        if self.blocked_queues.contains(&queue) {
+            return;
+        }
+        let Some(sweep) = self.cluster.sweep(id) else {
+            return;
+        };
+
+        let next_in_queue = sweep_queues.behind(rank);
+        let job_group = JobGroup {
+            queue: Arc::clone(&queue),
+            excluded_sites: self.leader.sites_excluded_by_job(sweep),
+        };
+        if self.blocked_jobs.contains(&job_group) {
+            if let Some(next_rank) = next_in_queue {
+                self.enqueue_sweep(next_rank);
+            }
+            return;
         }
 
-        let sweep = self.cluster.sweep(id)?;
-        let behind = sweep_queues.behind(rank);
-        let job = (Arc::clone(&queue), self.leader.sites_excluded_by_job(sweep));
-        if self.blocked_jobs.contains(&job) {
-            self.offer(behind?);
-            return None;
-        }
-
-        let mut fill = self
-            .fills
+        let mut plan = self
+            .plans
             .remove(&rank)
-            .unwrap_or_else(|| Fill::new(self.leader, sweep));
-        let turn = self.serve(sweep, position, &mut fill);
-        self.fills.insert(rank, fill);
+            .unwrap_or_else(|| SweepPlan::new(self.leader, sweep));
+        let outcome = self.serve(sweep, position, &mut plan);
+        self.plans.insert(rank, plan);
 
-        let size = match turn {
+        let size = match outcome {
             TurnOutcome::Served(size) => size,
             TurnOutcome::Passed => 0,
-            // The next sweep may be able to use the slots that this sweep excludes.
+            // Only this sweep is kept from some slots, so the next sweep may be able to use them.
             TurnOutcome::Blocked if self.leader.has_own_holds(id) => {
-                self.blocked_jobs.extend((!job.1.is_empty()).then_some(job));
+                if !job_group.excluded_sites.is_empty() {
+                    self.blocked_jobs.insert(job_group);
+                }
                 0
             }
             TurnOutcome::Blocked => {
-                self.blocked.insert(queue);
-                return None;
+                self.blocked_queues.insert(queue);
+                return;
             }
         };
 
         if size > 0 && !self.is_alone {
-            self.lines.serve(position, size);
+            self.user_queues.serve(position, size);
             *self.promised.entry(Account::of(sweep)).or_default() += size;
-            self.add_to_line(rank);
+            self.add_to_user_queue(rank);
         }
 
-        self.offer(behind?);
-        Some(())
+        if let Some(next_rank) = next_in_queue {
+            self.enqueue_sweep(next_rank);
+        }
     }
 
-    fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> TurnOutcome {
+    fn serve(
+        &mut self,
+        sweep: &'a Sweep,
+        position: &Position,
+        plan: &mut SweepPlan<'a>,
+    ) -> TurnOutcome {
         let time = self.time;
         let cluster = self.cluster;
-        if self.peek(fill).is_none() {
+        if self.peek(plan).is_none() {
             return TurnOutcome::Passed;
         }
 
@@ -215,21 +247,22 @@ impl<'a> SchedulingPass<'a> {
             return TurnOutcome::Blocked;
         };
 
-        let load = self.load_with(|kept| self.would_delay(sweep, kept));
+        let load = self.load_with(|reservation| self.would_delay(sweep, reservation));
         let load = load.as_ref().unwrap_or(&self.load);
         let lacks_time = match self.leader.free_slots(cluster, sweep, load) {
-            Ok(free) => return self.fill_slots(sweep, position, fill, free, allowed),
+            Ok(free) => return self.fill_slots(sweep, position, plan, free, allowed),
             Err(_) if self.is_alone => return TurnOutcome::Blocked,
             Err(Unschedulable::AllBusy { .. } | Unschedulable::TooFew { .. }) => false,
             Err(Unschedulable::TooLittleTime) => true,
             Err(_) => return TurnOutcome::Blocked,
         };
 
-        while matches!(self.peek(fill), Some(Need::Soon(_))) {
-            fill.skip();
+        // Trials that cannot start yet neither preempt nor reserve.
+        while matches!(self.peek(plan), Some(Need::Soon(_))) {
+            plan.skip();
         }
 
-        if self.peek(fill).is_none() {
+        if self.peek(plan).is_none() {
             return TurnOutcome::Passed;
         }
 
@@ -238,7 +271,7 @@ impl<'a> SchedulingPass<'a> {
             self.actions.extend(removal);
         }
 
-        match self.make_room(sweep, position, fill, allowed) {
+        match self.reserve_by_preemption(sweep, position, plan, allowed) {
             Some(size) => TurnOutcome::Served(size),
             // The trials of the next sweep may need less time.
             None if lacks_time => TurnOutcome::Passed,
@@ -249,8 +282,8 @@ impl<'a> SchedulingPass<'a> {
         }
     }
 
-    fn peek<'f>(&self, fill: &'f mut Fill<'a>) -> Option<&'f Need<'a>> {
-        fill.peek(self.leader, self.time, self.cluster, &self.proposed)
+    fn peek<'f>(&self, plan: &'f mut SweepPlan<'a>) -> Option<&'f Need<'a>> {
+        plan.peek(self.leader, self.time, self.cluster, &self.proposed)
     }
 
     /// How many members the owner's GPU limit still allows a sweep; `None` if that is too few for
@@ -264,27 +297,27 @@ impl<'a> SchedulingPass<'a> {
             return Some(allowed);
         }
 
-        // Block the owner's smaller trials, too. Otherwise they would keep using up the limit and
-        // starve this sweep.
-        if leader.is_within_limit(sweep) && leader.can_ever_start(self.cluster, sweep) {
+        // Block the owner's smaller trials, too, by counting the whole limit as promised. Otherwise
+        // they would keep using up the limit and starve this sweep.
+        if leader.gpu_limit_fits_one_trial(sweep) && leader.can_ever_start(self.cluster, sweep) {
             self.promised.insert(account, u64::from(u32::MAX));
         }
         None
     }
 
-    /// How many trials a sweep may start in one turn, if `room` trials fit. A sweep gets at most an
-    /// equal share, so that the other sweeps can catch up. One trial per turn would give the same
-    /// result, but be slow in a large fleet.
-    pub(in crate::leader) fn turn_length(&self, position: &Position, room: usize) -> usize {
+    /// How many trials a sweep may start in one turn, if `capacity` trials fit. A sweep gets at
+    /// most an equal share, so that the other sweeps can catch up. One trial per turn would give
+    /// the same result, but be slow in a large fleet.
+    pub(in crate::leader) fn turn_length(&self, position: &Position, capacity: usize) -> usize {
         let sweeps = self.leader.sweep_queues.queued_in(position.class());
-        (room / sweeps.max(1)).max(1)
+        (capacity / sweeps.max(1)).max(1)
     }
 
     fn fill_slots(
         &mut self,
         sweep: &'a Sweep,
         position: &Position,
-        fill: &mut Fill<'a>,
+        plan: &mut SweepPlan<'a>,
         mut free: Vec<Vec<Place>>,
         mut allowed: usize,
     ) -> TurnOutcome {
@@ -298,24 +331,31 @@ impl<'a> SchedulingPass<'a> {
             free.extend(empty);
         }
 
-        fill.capacity = fill.capacity.max(free.len());
+        plan.capacity = plan.capacity.max(free.len());
         let cluster = self.cluster;
         let spec = &*sweep.spec;
-        let mut left = self.turn_length(position, free.len());
-        let mut got = 0;
+        let mut starts_left = self.turn_length(position, free.len());
+        let mut served_size = 0;
         let mut free = free.into_iter();
 
-        while let Some(history) = self.peek(fill).map(|need| need.history(sweep))
-            && left > 0
+        while let Some(history) = self.peek(plan).map(|need| need.history(sweep))
+            && starts_left > 0
             && allowed >= usize::from(spec.resources.min_workers())
         {
-            let proposed = self.leader.pending.values().chain([&fill.pending]);
-            let crowding = crowding(cluster, sweep, proposed);
+            let proposed = self.leader.pending.values().chain([&plan.pending]);
+            let servers_per_worker = servers_per_worker(cluster, sweep, proposed);
             let take = |free: &mut IntoIter<_>| {
-                take_slots(cluster, spec, &self.load, free, history, &crowding)
+                take_slots(
+                    cluster,
+                    spec,
+                    &self.load,
+                    free,
+                    history,
+                    &servers_per_worker,
+                )
             };
 
-            let exclusions = match self.peek(fill) {
+            let exclusions = match self.peek(plan) {
                 Some(Need::Start(trial)) => self.leader.exclusions(cluster, sweep, trial.number),
                 _ => None,
             };
@@ -326,22 +366,26 @@ impl<'a> SchedulingPass<'a> {
 
             // This trial cannot use the remaining slots, but the next trial may.
             if places.is_none() && free.len() > 0 {
-                fill.skip();
+                plan.skip();
                 continue;
             }
 
-            let Some((mut places, need)) = places.and_then(|on| Some((on, fill.take()?))) else {
+            let Some(mut places) = places else {
                 break;
             };
+            let Some(need) = plan.take() else {
+                break;
+            };
+
             places.truncate(allowed);
-            fill.start(self.time, need, &places);
+            plan.start(self.time, need, &places);
             for place in &places {
                 self.load.add(spec, place);
             }
 
-            left -= 1;
+            starts_left -= 1;
             allowed -= places.len();
-            got += size(spec, places.len());
+            served_size += size(spec, places.len());
             self.holders.push(SlotHolder {
                 sweep,
                 places,
@@ -350,65 +394,74 @@ impl<'a> SchedulingPass<'a> {
             });
         }
 
-        TurnOutcome::Served(got)
+        TurnOutcome::Served(served_size)
     }
 
     /// Returns the reservation holders that have waited so long that other sweeps may no longer
     /// overtake them.
     fn overdue_reservations(&mut self) -> Vec<(Rank, Account)> {
         let sweep_queues = &self.leader.sweep_queues;
-        let reservation_holders = &mut self.leader.reservation_holders;
-        reservation_holders.retain(|_, keeper| sweep_queues.is_queued(keeper.sweep));
+        self.leader
+            .reservation_holders
+            .retain(|_, holder| sweep_queues.is_queued(holder.sweep));
 
-        let ids = self
-            .leader
+        self.leader
             .reservation_holders
             .values()
-            .map(|keeper| keeper.sweep);
-        let entry = |id| Some((sweep_queues.rank(id)?, Account::of(self.cluster.sweep(id)?)));
-        let overdue = ids.filter(|id| self.is_overdue(*id));
-        overdue.filter_map(entry).collect()
+            .map(|holder| holder.sweep)
+            .filter(|id| self.is_overdue(*id))
+            .filter_map(|id| Some((sweep_queues.rank(id)?, Account::of(self.cluster.sweep(id)?))))
+            .collect()
     }
 
     pub(in crate::leader) fn is_overdue(&self, sweep: SweepId) -> bool {
         let patience_ms = self.leader.config.patience_ms();
-        let mut reservation_holders = self.leader.reservation_holders.values();
-        reservation_holders
-            .any(|one| one.sweep == sweep && self.time.now.since(one.since) >= patience_ms)
+        self.leader
+            .reservation_holders
+            .values()
+            .any(|holder| holder.sweep == sweep && self.time.now.since(holder.since) >= patience_ms)
     }
 
     fn update_reservation_holders(&mut self) {
         for on_gpus in [false, true] {
-            let reservations = self.kept.iter().filter(|kept| kept.wait.is_some());
-            let mut sweeps = reservations.map(|kept| kept.sweep);
-            let first = sweeps.find(|sweep| Account::of(sweep).on_gpus == on_gpus);
-            let before = self
+            let first = self
+                .reservations
+                .iter()
+                .filter(|reservation| reservation.wait.is_some())
+                .map(|reservation| reservation.sweep)
+                .find(|sweep| Account::of(sweep).on_gpus == on_gpus);
+            let previous = self
                 .leader
                 .reservation_holders
                 .get(&on_gpus)
-                .map(|keeper| keeper.sweep);
+                .map(|holder| holder.sweep);
 
-            if let Some(sweep) = first.map(|sweep| sweep.id).filter(|id| Some(*id) != before) {
-                let keeper = ReservationHolder {
-                    sweep,
+            if let Some(sweep) = first
+                && Some(sweep.id) != previous
+            {
+                let holder = ReservationHolder {
+                    sweep: sweep.id,
                     since: self.time.now,
                 };
-                self.leader.reservation_holders.insert(on_gpus, keeper);
+                self.leader.reservation_holders.insert(on_gpus, holder);
             }
         }
     }
 
     fn finish(mut self) -> (Vec<Action>, Load) {
-        for kept in &self.kept {
-            let slots = kept.places.iter().flat_map(Place::slot_ids);
-            let idle = slots.filter(|slot| self.load.attempts(*slot) == 0);
-            let idle = idle.map(|slot| (slot, kept.sweep.id));
+        for reservation in &self.reservations {
+            let idle = reservation
+                .places
+                .iter()
+                .flat_map(Place::slot_ids)
+                .filter(|slot| self.load.attempts(*slot) == 0)
+                .map(|slot| (slot, reservation.sweep.id));
             self.leader.reserved.extend(idle);
         }
 
         let load = self.load_with(|_| true).unwrap_or(self.load);
-        for fill in self.fills.into_values() {
-            self.actions.extend(fill.finish(self.leader));
+        for plan in self.plans.into_values() {
+            self.actions.extend(plan.finish(self.leader));
         }
 
         if !self.stops.is_empty() {

@@ -27,85 +27,101 @@ impl Leader {
         cluster: &Cluster,
         sweeps: impl IntoIterator<Item = &'a Sweep>,
     ) -> BTreeMap<SweepId, String> {
-        let mut of_attempts = BTreeMap::new();
+        let mut attempt_reasons = BTreeMap::new();
         let loading = self
             .loading(cluster)
             .into_iter()
-            .map(|(one, _)| (one.id.trial, one.to_string()));
+            .map(|(loading, _)| (loading.id.trial, loading.to_string()));
         let problems = self.worker_problems(cluster).into_iter();
         for (trial, reason) in problems.chain(loading).chain(behind_other_sweeps(cluster)) {
-            of_attempts.entry(trial.sweep).or_insert(reason);
+            attempt_reasons.entry(trial.sweep).or_insert(reason);
         }
 
         let starts = self.pending.values().flat_map(|pending| &pending.starts);
         let starting: BTreeSet<SweepId> = starts.map(|(trial, _)| trial.sweep).collect();
         let reservation_holders: BTreeSet<SweepId> = self.reserved.values().copied().collect();
         let load = self.load(cluster);
-        let mut by_needs = BTreeMap::new();
+        let mut reason_cache = BTreeMap::new();
 
-        let reason = |sweep: &Sweep| {
+        let mut reasons = BTreeMap::new();
+        for sweep in sweeps {
+            if sweep.state != SweepState::Running {
+                continue;
+            }
+
             let id = sweep.id;
             if let Some(reason) = sweep
                 .why_paused_in_place()
-                .or_else(|| of_attempts.remove(&id))
+                .or_else(|| attempt_reasons.remove(&id))
             {
-                return Some((id, reason));
+                reasons.insert(id, reason);
+                continue;
             }
 
             if !self.sweep_queues.is_queued(id)
                 || !sweep.running().is_empty()
                 || starting.contains(&id)
             {
-                return None;
+                continue;
             }
 
-            let reason = by_needs.entry((
+            let key = (
                 self.sweep_queues.queue(id),
-                self.if_special(&reservation_holders, id),
-            ));
-            let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
-            Some((id, format!("waits: {}", reason.as_ref()?)))
-        };
+                self.own_reason_key(&reservation_holders, id),
+            );
+            let reason = reason_cache
+                .entry(key)
+                .or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
+            if let Some(reason) = reason {
+                reasons.insert(id, format!("waits: {reason}"));
+            }
+        }
 
-        let running = sweeps
-            .into_iter()
-            .filter(|sweep| sweep.state == SweepState::Running);
-        running.filter_map(reason).collect()
+        reasons
     }
 
     /// All sweeps that want more slots, each with the reason why it waits, in the fair-share order
     /// of their next trials.
     pub fn queue(&self, cluster: &Cluster) -> Vec<(SweepId, String)> {
-        let (_, mut lines) = self.holders(cluster);
+        let (_, mut user_queues) = self.holders(cluster);
         for rank in self.sweep_queues.fronts(usize::MAX) {
             if let Some(account) = cluster.sweep(rank.sweep).map(Account::of) {
-                lines.add(&account, rank, self.sweep_queues.usage.recent_use(&account));
+                user_queues.add(&account, rank, self.sweep_queues.usage.recent_use(&account));
             }
         }
 
         let reservation_holders: BTreeSet<SweepId> = self.reserved.values().copied().collect();
         let load = self.load(cluster);
         let mut queue = Vec::new();
-        let mut by_needs = BTreeMap::new();
+        let mut reason_cache = BTreeMap::new();
 
-        while let Some(next) = lines.next()
+        while let Some(next) = user_queues.next()
             && let Some(sweep) = cluster.sweep(next.sweep())
         {
             let members = usize::from(sweep.spec.resources.min_workers());
-            lines.serve(&next, size(&sweep.spec, members));
-            let special = self.if_special(&reservation_holders, sweep.id);
-            let reason = by_needs.entry((self.sweep_queues.queue(sweep.id), special));
-            let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
-            let reason = reason.as_deref().unwrap_or(STARTS_SOON);
+            user_queues.serve(&next, size(&sweep.spec, members));
+            let key = (
+                self.sweep_queues.queue(sweep.id),
+                self.own_reason_key(&reservation_holders, sweep.id),
+            );
+            let reason = reason_cache
+                .entry(key)
+                .or_insert_with(|| self.why_no_slot(cluster, sweep, &load))
+                .as_deref()
+                .unwrap_or(STARTS_SOON);
             queue.push((sweep.id, reason.to_owned()));
         }
 
         queue
     }
 
-    /// Returns `id` if the sweep may wait for a different reason than the other sweeps in its
-    /// queue.
-    fn if_special(&self, reservation_holders: &BTreeSet<SweepId>, id: SweepId) -> Option<SweepId> {
+    /// Part of the key under which a reason is cached. The sweeps of a queue share one reason, and
+    /// get `None`. A sweep with a reservation or with its own holds gets its `id`.
+    fn own_reason_key(
+        &self,
+        reservation_holders: &BTreeSet<SweepId>,
+        id: SweepId,
+    ) -> Option<SweepId> {
         (reservation_holders.contains(&id) || self.has_own_holds(id)).then_some(id)
     }
 
@@ -130,7 +146,7 @@ impl Leader {
         if let Some((owner, limit)) = sweep.owner().zip(self.gpu_limit(sweep.owner()))
             && self.members_allowed(cluster, sweep, 0) < members
         {
-            let remedy = if self.is_within_limit(sweep) {
+            let remedy = if self.gpu_limit_fits_one_trial(sweep) {
                 format!("wait, or pause another sweep of {owner}")
             } else {
                 "ask for fewer GPUs, or have the limit raised with bonfire token edit".to_owned()
@@ -152,18 +168,22 @@ impl Leader {
         };
 
         let exclusions = self.why_excluded(cluster, sweep);
-        let mut set_aside = self.why_set_aside(cluster, sweep);
-        let is_shut_out = || {
+        let mut hold_reason = self.why_set_aside(cluster, sweep);
+        let is_blocked_by_holds = || {
             !self.can_start_without(cluster, sweep, &self.barred_slots(cluster, sweep))
                 && self.can_start_without(cluster, sweep, &[])
         };
 
         let reason = match self.free_slots(cluster, sweep, load) {
-            Ok(free) => return self.why_kept(cluster, sweep, load, &free).or(exclusions),
+            Ok(free) => {
+                return self
+                    .why_reserved(cluster, sweep, load, &free)
+                    .or(exclusions);
+            }
             Err(Unschedulable::AllBusy { .. } | Unschedulable::TooFew { .. })
-                if set_aside.is_some() && is_shut_out() =>
+                if hold_reason.is_some() && is_blocked_by_holds() =>
             {
-                let holds = set_aside.take().unwrap_or_default();
+                let holds = hold_reason.take().unwrap_or_default();
                 format!("what it needs is set aside: {holds}")
             }
             Err(Unschedulable::AllBusy {
@@ -175,36 +195,43 @@ impl Leader {
             Err(Unschedulable::AllBusy { .. }) if exclusions.is_some() => {
                 "the others are busy".to_owned()
             }
-            Err(skip @ Unschedulable::AllBusy { .. }) => format!("{skip}; {WHEN_BUSY}"),
-            Err(skip @ Unschedulable::TooFew { .. }) => skip.to_string(),
-            Err(skip @ (Unschedulable::AllDraining | Unschedulable::AllQuarantined { .. })) => {
-                set_aside = None;
-                skip.to_string()
+            Err(error @ Unschedulable::AllBusy { .. }) => format!("{error}; {WHEN_BUSY}"),
+            Err(error @ Unschedulable::TooFew { .. }) => error.to_string(),
+            Err(error @ (Unschedulable::AllDraining | Unschedulable::AllQuarantined { .. })) => {
+                hold_reason = None;
+                error.to_string()
             }
             // These errors say that no worker fits, which is wrong if a worker fits but has a full
             // disk.
-            Err(skip) => return Some(full_disk().unwrap_or_else(|| skip.to_string())),
+            Err(error) => return Some(full_disk().unwrap_or_else(|| error.to_string())),
         };
 
-        let parts = [exclusions, Some(reason), set_aside, full_disk()];
+        let parts = [exclusions, Some(reason), hold_reason, full_disk()];
         Some(parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
     /// Names the sweep for which the free slots are reserved; `None` if enough unreserved slots are
     /// left.
-    fn why_kept(
+    fn why_reserved(
         &self,
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
         free: &[Vec<Place>],
     ) -> Option<String> {
-        let keeper = |slot: &SlotId| self.reserved.get(slot).filter(|id| **id != sweep.id);
+        let other_holder = |slot: &SlotId| self.reserved.get(slot).filter(|id| **id != sweep.id);
         let mut slots = free.iter().flatten().flat_map(Place::slot_ids);
-        let name = &cluster.sweep(*slots.find_map(|slot| keeper(&slot))?)?.name;
+        let name = &cluster
+            .sweep(*slots.find_map(|slot| other_holder(&slot))?)?
+            .name;
         let mut load = load.clone();
-        let kept = self.reserved.keys().filter(|slot| keeper(slot).is_some());
-        kept.for_each(|slot| load.block(*slot));
+        for slot in self
+            .reserved
+            .keys()
+            .filter(|slot| other_holder(slot).is_some())
+        {
+            load.block(*slot);
+        }
         self.free_slots(cluster, sweep, &load).is_err().then(|| {
             format!(
                 "the free slots are kept for a larger trial of {name}; wait, add a worker, or let others go first with bonfire sweep pause {name}"
@@ -214,12 +241,11 @@ impl Leader {
 
     /// Names the sweep for which the latest attempt of a trial was preempted.
     fn why_interrupted(&self, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Option<String> {
-        let other = self
-            .made_way
+        self.preempted_by
             .get(&sweep.id_of(trial.number))
-            .and_then(|id| cluster.sweep(*id));
-        let made_way = |other: &Sweep| format!("made way for {} after a save", other.name);
-        other.map(made_way).or_else(|| sweep.why_preempted(trial))
+            .and_then(|id| cluster.sweep(*id))
+            .map(|preemptor| format!("made way for {} after a save", preemptor.name))
+            .or_else(|| sweep.why_preempted(trial))
     }
 
     /// The trials that are stalled by a problem of their workers, each with the cause and the
@@ -244,7 +270,9 @@ impl Leader {
                     "worker {name} cannot reach the worker at {address} ({error}): allow TCP between workers in the firewall \
                      (bonfire worker --ports sets the range), or give each one an --address that the others can reach"
                 );
-                problems.extend(cluster.current(*id).map(|_| (id.trial, reason)));
+                if cluster.current(*id).is_some() {
+                    problems.push((id.trial, reason));
+                }
             }
         }
         problems
@@ -288,18 +316,24 @@ impl Leader {
             TrialState::Running => {
                 let worker = trial.history.last().map_or("", |r| r.worker.as_str());
                 let attempt = trial.attempt.0;
-                reasons.push(match trial.slot.and_then(|slot| ahead(cluster, slot, id)) {
-                    Some(ahead) => {
-                        format!("attempt {attempt} waits on {worker} until {ahead} has ended")
-                    }
-                    None => format!("attempt {attempt} runs on {worker}"),
-                });
+                reasons.push(
+                    match trial.slot.and_then(|slot| trial_ahead(cluster, slot, id)) {
+                        Some(ahead) => {
+                            format!("attempt {attempt} waits on {worker} until {ahead} has ended")
+                        }
+                        None => format!("attempt {attempt} runs on {worker}"),
+                    },
+                );
                 reasons.extend(self.describe_loading(cluster, id));
                 reasons.extend(self.describe_upload(cluster, id));
                 let problems = self.worker_problems(cluster).into_iter();
-                reasons.extend(problems.filter_map(|(of, text)| (of == id).then_some(text)));
+                reasons.extend(
+                    problems
+                        .filter(|(stalled, _)| *stalled == id)
+                        .map(|(_, text)| text),
+                );
                 reasons.dedup(); // a worker may have several members
-                if sweep.promoted_early().contains(&id.number) {
+                if sweep.speculative_trials().contains(&id.number) {
                     let reason = "trains ahead of its promotion, because a slot was idle";
                     reasons.push(reason.to_owned());
                 }
@@ -349,7 +383,7 @@ impl Leader {
                     Some(_) => format!(
                         "reached the end of its interval at epoch {target}: it will continue, or be replaced by a fork"
                     ),
-                    None if sweep.promoted_early().contains(&id.number) => format!(
+                    None if sweep.speculative_trials().contains(&id.number) => format!(
                         "trained to epoch {} ahead of its promotion, and waits for it",
                         trial.epochs()
                     ),
@@ -368,13 +402,13 @@ impl Leader {
     }
 }
 
-/// The queued trials of sweeps that only have slots behind the trials of other sweeps, each with
-/// the reason why it waits.
+/// Finds the sweeps that train nothing, because their attempts are all queued behind attempts of
+/// other sweeps. Returns the queued trials, each with the reason why it waits.
 fn behind_other_sweeps(cluster: &Cluster) -> Vec<(TrialId, String)> {
     let queues = || cluster.workers().flat_map(|worker| worker.slots.values());
     let firsts = queues().filter_map(|queue| queue.first());
     let training: BTreeSet<SweepId> = firsts.map(|id| id.trial.sweep).collect();
-    let mut found = Vec::new();
+    let mut reasons = Vec::new();
     for queue in queues() {
         if let [first, next] = queue.as_slice()
             && !training.contains(&next.trial.sweep)
@@ -382,14 +416,14 @@ fn behind_other_sweeps(cluster: &Cluster) -> Vec<(TrialId, String)> {
         {
             let ahead = sweep.label_of(first.trial.number);
             let reason = format!("waits: its slot is busy until {ahead} has ended; {WHEN_BUSY}");
-            found.push((next.trial, reason));
+            reasons.push((next.trial, reason));
         }
     }
-    found
+    reasons
 }
 
 /// The name of the trial that runs on this slot, unless it is the trial `waiting` itself.
-fn ahead(cluster: &Cluster, slot: SlotId, waiting: TrialId) -> Option<String> {
+fn trial_ahead(cluster: &Cluster, slot: SlotId, waiting: TrialId) -> Option<String> {
     let queue = cluster.worker(slot.worker)?.slots.get(&slot.slot)?;
     let first = queue.first()?.trial;
     let sweep = cluster.sweep(first.sweep)?;

@@ -45,25 +45,26 @@ struct Entry {
     runs_on_workers: bool,
     /// The total size of the sweep's running trials.
     held: u64,
-    /// For how long the sweep has had slots, up to `seen`.
+    /// For how long the sweep has had slots, up to `updated`.
     ran_ms: u64,
-    seen: Now,
+    updated: Now,
     time_limit_end: Option<WallMs>,
 }
 
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct SweepQueues {
     /// The last revision of the cluster that this index reflects.
-    seen: Option<Revision>,
+    revision: Option<Revision>,
     config: LeaderConfig,
     entries: BTreeMap<SweepId, Entry>,
     active: BTreeSet<Rank>,
     /// No queue is empty.
     queues: BTreeMap<Arc<Queue>, BTreeSet<Rank>>,
-    queued: usize,
+    queued_count: usize,
     queued_by_class: BTreeMap<Class, usize>,
-    /// The long sweeps that need slots and have none, each with the time since when it waits.
+    /// The long sweeps that need slots and have none, each with the start of its wait.
     long_waiting: BTreeSet<(Now, SweepId)>,
+    /// The number of running sweeps whose trials run on workers.
     on_workers: usize,
     time_limits: BTreeSet<(WallMs, SweepId)>,
     pub(in crate::leader) usage: FairShareUsage,
@@ -74,13 +75,13 @@ pub(in crate::leader) struct SweepQueues {
 impl SweepQueues {
     pub(in crate::leader) fn new(config: LeaderConfig) -> SweepQueues {
         SweepQueues {
-            seen: None,
+            revision: None,
             config,
             long_waiting: BTreeSet::new(),
             entries: BTreeMap::new(),
             active: BTreeSet::new(),
             queues: BTreeMap::new(),
-            queued: 0,
+            queued_count: 0,
             queued_by_class: BTreeMap::new(),
             on_workers: 0,
             time_limits: BTreeSet::new(),
@@ -93,11 +94,13 @@ impl SweepQueues {
     /// deleted.
     pub(in crate::leader) fn update(&mut self, time: Time, cluster: &Cluster) -> Vec<SweepId> {
         self.usage.set_time(time.now);
-        let mut closed = Vec::new();
-        for id in cluster.changed_sweeps(self.seen.replace(cluster.revision())) {
-            let before = self.remove(id);
-            if let Some(before) = before.as_ref().filter(|before| before.held > 0) {
-                self.usage.give_back(&before.account, before.held);
+        let mut ended = Vec::new();
+        for id in cluster.changed_sweeps(self.revision.replace(cluster.revision())) {
+            let previous = self.remove(id);
+            if let Some(previous) = &previous
+                && previous.held > 0
+            {
+                self.usage.give_back(&previous.account, previous.held);
             }
 
             let sweep = cluster
@@ -109,7 +112,7 @@ impl SweepQueues {
             };
 
             let Some(sweep) = sweep.filter(|sweep| !sweep.state.is_terminal()) else {
-                closed.push(id);
+                ended.push(id);
                 continue;
             };
 
@@ -119,9 +122,13 @@ impl SweepQueues {
                 continue;
             }
 
-            let (turn, ran_ms) = match before {
-                Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
-                Some(was) => (was.rank.turn, was.ran_ms),
+            let (turn, ran_ms) = match previous {
+                Some(previous) if previous.held > 0 => (
+                    previous.rank.turn,
+                    previous.ran_ms + time.now.since(previous.updated),
+                ),
+                Some(previous) => (previous.rank.turn, previous.ran_ms),
+                // A new sweep, which has no trials yet.
                 None if sweep.next == 0 => (cluster.applied(), 0),
                 // The sweep has started under another leader, or continues after it had ended.
                 None => (cluster.applied(), sweep.running_ms(time.wall)),
@@ -146,7 +153,7 @@ impl SweepQueues {
             self.insert(entry);
         }
 
-        closed
+        ended
     }
 
     /// Records that a sweep has had its turn, so that its user's other sweeps now come first.
@@ -183,8 +190,9 @@ impl SweepQueues {
 
     /// The first `count` sweeps of each queue.
     pub(in crate::leader) fn fronts(&self, count: usize) -> impl Iterator<Item = Rank> + '_ {
-        let queues = self.queues.values();
-        queues.flat_map(move |queue| queue.iter().take(count).copied())
+        self.queues
+            .values()
+            .flat_map(move |queue| queue.iter().take(count).copied())
     }
 
     /// The sweep that follows `rank` in its queue.
@@ -195,7 +203,7 @@ impl SweepQueues {
 
     /// Whether several sweeps need slots.
     pub(in crate::leader) fn is_contended(&self) -> bool {
-        self.queued > 1
+        self.queued_count > 1
     }
 
     /// The number of sweeps of this class that need slots.
@@ -210,8 +218,11 @@ impl SweepQueues {
 
     /// The sweeps whose `search.limit.time` has expired, oldest first.
     pub(in crate::leader) fn overdue(&self, wall: WallMs) -> BTreeSet<SweepId> {
-        let overdue = self.time_limits.iter().take_while(|(end, _)| *end <= wall);
-        overdue.map(|(_, id)| *id).collect()
+        self.time_limits
+            .iter()
+            .take_while(|(end, _)| *end <= wall)
+            .map(|(_, id)| *id)
+            .collect()
     }
 
     fn insert(&mut self, entry: Entry) {
@@ -223,9 +234,9 @@ impl SweepQueues {
         if let Some(queue) = &entry.queue {
             let ranks = self.queues.entry(Arc::clone(queue)).or_default();
             ranks.insert(rank);
-            self.queued += 1;
+            self.queued_count += 1;
             if rank.is_long && !rank.has_slots {
-                self.long_waiting.insert((entry.seen, rank.sweep));
+                self.long_waiting.insert((entry.updated, rank.sweep));
             }
             *self.queued_by_class.entry(rank.class).or_default() += 1;
         }
@@ -246,8 +257,8 @@ impl SweepQueues {
             && let Some(ranks) = self.queues.get_mut(queue)
         {
             ranks.remove(&rank);
-            self.queued -= 1;
-            self.long_waiting.remove(&(entry.seen, id));
+            self.queued_count -= 1;
+            self.long_waiting.remove(&(entry.updated, id));
             *self.queued_by_class.entry(rank.class).or_default() -= 1;
             if ranks.is_empty() {
                 self.queues.remove(queue);
@@ -261,7 +272,7 @@ impl SweepQueues {
         Some(entry)
     }
 
-    fn entry_of(&self, sweep: &Sweep, turn: LogIndex, ran_ms: u64, seen: Now) -> Entry {
+    fn entry_of(&self, sweep: &Sweep, turn: LogIndex, ran_ms: u64, updated: Now) -> Entry {
         let spec = &sweep.spec;
         let account = Account::of(sweep);
         let queue = needs_slots(sweep).then(|| Queue {
@@ -272,7 +283,7 @@ impl SweepQueues {
 
         let has_slots = !spec.is_external() && !sweep.running().is_empty();
         let is_active = has_slots
-            || (sweep.runs_on_workers() && !sweep.promoted_early().is_empty())
+            || (sweep.runs_on_workers() && !sweep.speculative_trials().is_empty())
             || (spec.is_external() && may_be_exhausted(sweep))
             || decide_ending(sweep).is_some();
 
@@ -291,7 +302,7 @@ impl SweepQueues {
             runs_on_workers: sweep.runs_on_workers(),
             held: if has_slots { size(spec, members) } else { 0 },
             ran_ms,
-            seen,
+            updated,
             time_limit_end: time_limit_end(sweep),
         }
     }

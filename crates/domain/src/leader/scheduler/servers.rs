@@ -11,18 +11,18 @@ use crate::leader::{Pending, Time};
 const RESTART_MS_MAX: u64 = 5_000;
 
 /// The number of servers of a sweep on each worker.
-pub(in crate::leader) type Crowding = BTreeMap<WorkerId, usize>;
+pub(in crate::leader) type ServersPerWorker = BTreeMap<WorkerId, usize>;
 
 /// Where the servers of a sweep run or are about to start. Empty if the sweep's trials are not
 /// servers.
-pub(in crate::leader) fn crowding<'a>(
+pub(in crate::leader) fn servers_per_worker<'a>(
     cluster: &Cluster,
     sweep: &Sweep,
     proposed: impl Iterator<Item = &'a Pending>,
-) -> Crowding {
-    let mut crowding = Crowding::new();
+) -> ServersPerWorker {
+    let mut servers_per_worker = ServersPerWorker::new();
     if !sweep.spec.is_server() {
-        return crowding;
+        return servers_per_worker;
     }
 
     let staying = sweep.open_trials().filter(|trial| !trial.is_ending());
@@ -34,20 +34,21 @@ pub(in crate::leader) fn crowding<'a>(
     // A start that was just applied may still be among the proposed starts.
     let slots: BTreeMap<u32, SlotId> = running.chain(starting).collect();
     for slot in slots.values() {
-        *crowding.entry(slot.worker).or_default() += 1;
+        *servers_per_worker.entry(slot.worker).or_default() += 1;
     }
 
-    // Avoid the worker on which the previous server has failed permanently. That worker is the
-    // emptiest, and would otherwise get every replacement server.
+    // If the previous server has failed permanently, make its worker look full. That worker is the
+    // emptiest, and would otherwise get every replacement server. The last trial is the new server,
+    // so the previous server is the last but one.
     let previous = sweep.next.checked_sub(2).and_then(|n| sweep.trial(n));
     if let Some(failed) = previous.filter(|trial| trial.state == TrialState::Failed)
         && let Some(last) = failed.history.last()
         && let Some(worker) = cluster.workers().find(|w| w.info.name == last.worker)
     {
-        crowding.insert(worker.id(), usize::MAX);
+        servers_per_worker.insert(worker.id(), usize::MAX);
     }
 
-    crowding
+    servers_per_worker
 }
 
 /// Whether a trial that starts again at `start` is a server, and a slot stays reserved for it.

@@ -1,10 +1,11 @@
-//! Finds and chooses the places for an attempt.
+//! Finds and chooses the places for an attempt. A place is the slots that one member gets on one
+//! worker.
 
 use std::cell::{Cell, OnceCell};
 use std::vec::IntoIter;
 
-use super::job_time::time_to_save;
-use super::servers::Crowding;
+use super::job_time::ms_until_work_is_safe;
+use super::servers::ServersPerWorker;
 use crate::cluster::{AttemptRecord, Cluster, Sweep, WorkerState};
 use crate::id::{AttemptId, SlotId, WorkerId};
 use crate::leader::placement::decide_starts;
@@ -15,7 +16,8 @@ use crate::model::unschedulable::Unschedulable;
 use crate::model::worker::WorkerInfo;
 use crate::numerics;
 use crate::placement::{
-    Load, check_fit, has_several_gpus, holds_slots_alone, must_mix_models, numerics_class, parts,
+    Load, check_fit, has_several_gpus, holds_slots_alone, labels_memory_and_slots, must_mix_models,
+    numerics_class,
 };
 use crate::spec::Spec;
 
@@ -84,15 +86,15 @@ impl Leader {
         }
 
         let load = &*self.load_with_holds(cluster, sweep, load);
-        // A sweep's time limit would already run while its first trial is queued behind a trial of
-        // another sweep.
+        // Do not queue the first trial of a sweep with a time limit. The limit would already run
+        // while that trial waits behind a trial of another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
         let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
         let save_ms = OnceCell::new();
         let lacks_time = Cell::new(false);
 
         let has_time = |worker: WorkerId| {
-            let save_ms = || *save_ms.get_or_init(|| time_to_save(sweep));
+            let save_ms = || *save_ms.get_or_init(|| ms_until_work_is_safe(sweep));
             let has_time = self.job_time(worker).is_none_or(|t| t.is_enough(save_ms()));
             lacks_time.set(lacks_time.get() || !has_time);
             has_time
@@ -100,45 +102,39 @@ impl Leader {
 
         let reachable = |w: &WorkerState| self.is_reachable(w.id());
         let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
-        decide_starts(cluster, self.capabilities(), spec, load, may_queue, usable).map_err(|skip| {
-            let would_start = || {
-                decide_starts(
-                    cluster,
-                    self.capabilities(),
-                    spec,
-                    load,
-                    may_queue,
-                    reachable,
-                )
-                .is_ok()
-            };
-            if lacks_time.get() && would_start() {
+        let find_starts = |usable: &dyn Fn(&WorkerState) -> bool| {
+            decide_starts(cluster, self.capabilities(), spec, load, may_queue, usable)
+        };
+        find_starts(&usable).map_err(|reason| {
+            if lacks_time.get() && find_starts(&reachable).is_ok() {
                 Unschedulable::TooLittleTime
             } else {
-                skip
+                reason
             }
         })
     }
 
-    /// The name of an unreachable worker that a spec should wait for, because the other workers
-    /// cannot run the spec, or only on a mix of GPU models.
+    /// The name of an absent worker that a spec should wait for. A spec waits if the present
+    /// workers cannot run it, or could only run it on a mix of GPU models.
     fn awaited_worker(&self, cluster: &Cluster, spec: &Spec) -> Option<String> {
         let fits =
             |info: &&WorkerInfo| check_fit(spec, &info.labels, info.memory, &info.slots).is_ok();
-        let away = self.unreachable_workers(cluster).find(fits)?;
-        let here = || cluster.workers().map(|worker| &worker.info);
+        let awaited = self.absent_workers(cluster).find(fits)?;
+        let present = || cluster.workers().map(|worker| &worker.info);
 
         // If there is no worker at all, that is the simpler reason to report.
-        let is_needed = here().next().is_some() && !here().any(|info| fits(&info));
+        let is_needed = present().next().is_some() && !present().any(|info| fits(&info));
         let avoids_mix = || {
             has_several_gpus(spec)
-                && must_mix_models(spec, here().map(parts))
+                && must_mix_models(spec, present().map(labels_memory_and_slots))
                 && !must_mix_models(
                     spec,
-                    here().chain(self.unreachable_workers(cluster)).map(parts),
+                    present()
+                        .chain(self.absent_workers(cluster))
+                        .map(labels_memory_and_slots),
                 )
         };
-        (is_needed || avoids_mix()).then(|| away.name.clone())
+        (is_needed || avoids_mix()).then(|| awaited.name.clone())
     }
 }
 
@@ -173,35 +169,42 @@ pub(in crate::leader) fn take_slots(
     load: &Load,
     free: &mut IntoIter<Vec<Place>>,
     history: &[AttemptRecord],
-    crowding: &Crowding,
+    servers_per_worker: &ServersPerWorker,
 ) -> Option<Vec<Place>> {
-    if history.is_empty() && crowding.is_empty() {
+    if history.is_empty() && servers_per_worker.is_empty() {
         return free.next();
     }
 
-    let failed = history.iter().rev().take_while(|a| a.failed_or_lost());
-    let failed_on: Vec<&str> = failed.map(|a| a.worker.as_str()).collect();
-    let mut rest: Vec<Vec<Place>> = free.collect();
+    let failed_on: Vec<&str> = history
+        .iter()
+        .rev()
+        .take_while(|record| record.failed_or_lost())
+        .map(|record| record.worker.as_str())
+        .collect();
+    let mut candidates: Vec<Vec<Place>> = free.collect();
     let rank = |places: &Vec<Place>| {
         let first = places.first()?.first();
         let worker = &cluster.worker(first.worker)?.info;
-        let failures = failed_on.iter().filter(|on| **on == worker.name).count();
+        let failures = failed_on
+            .iter()
+            .filter(|name| **name == worker.name)
+            .count();
         let class = numerics_class(worker, spec, first.slot);
         let is_other = |last: &AttemptRecord| !numerics::is_same(&class, &last.numerics);
         let is_other_class = history.last().is_some_and(is_other);
-        let servers = crowding.get(&first.worker).copied().unwrap_or(0);
-        let repeated = failures.saturating_sub(1);
+        let servers = servers_per_worker.get(&first.worker).copied().unwrap_or(0);
+        let repeated_failures = failures.saturating_sub(1);
         Some((
             !load.is_idle(places),
-            repeated,
+            repeated_failures,
             servers,
             is_other_class,
             failures,
         ))
     };
 
-    let index = (0..rest.len()).min_by_key(|index| rank(&rest[*index]))?;
-    let taken = rest.remove(index);
-    *free = rest.into_iter();
+    let index = (0..candidates.len()).min_by_key(|index| rank(&candidates[*index]))?;
+    let taken = candidates.remove(index);
+    *free = candidates.into_iter();
     Some(taken)
 }

@@ -16,6 +16,7 @@ use crate::model::place::Place;
 /// A sweep's reason to ask for one trial's worth of slots.
 pub(in crate::leader) enum Need<'a> {
     Start(&'a Trial),
+    /// A promotion of a paused trial, or its replacement by a fork.
     Move(Move),
     /// A trial that the sampler has to suggest first.
     New,
@@ -25,26 +26,27 @@ pub(in crate::leader) enum Need<'a> {
 }
 
 /// The needs of a sweep during one scheduling pass, and the commands for the needs that were met.
-pub(in crate::leader) struct Fill<'a> {
+pub(in crate::leader) struct SweepPlan<'a> {
     sweep: &'a Sweep,
-    /// The need that [`Fill::peek`] has returned and that is not met yet.
+    /// The need that [`SweepPlan::peek`] has returned and that is not met yet.
     next: Option<Need<'a>>,
     /// How many more needs `search.limit.parallel` allows.
-    left: usize,
+    needs_left: usize,
     waiting: Peekable<btree_set::Iter<'a, u32>>,
-    has_regular: bool,
+    /// Whether a waiting trial is not speculative.
+    has_regular_waiting: bool,
     /// The number of trials that are being interrupted and will then wait again.
     returning: usize,
     /// How many more promotions or forks may follow; `None` until the first move has been
     /// considered.
-    moves: Option<usize>,
+    moves_left: Option<usize>,
     is_promoting: bool,
-    /// How many waiting trials were considered (`seen`), and how many of these are backing off
-    /// after a failure (`delayed`).
-    seen: usize,
+    /// The number of waiting trials that were considered so far.
+    considered: usize,
+    /// How many of the considered trials are backing off after a failure.
     delayed: usize,
     /// The number of new trials for which slots are held.
-    new: usize,
+    new_trials: usize,
     /// The largest number of trials for which there were free slots.
     pub(in crate::leader) capacity: usize,
     commands: Vec<Command>,
@@ -67,26 +69,26 @@ impl<'a> Need<'a> {
     }
 }
 
-impl<'a> Fill<'a> {
-    pub(in crate::leader) fn new(leader: &Leader, sweep: &'a Sweep) -> Fill<'a> {
-        let is_regular = |number: &&u32| !sweep.promoted_early().contains(*number);
+impl<'a> SweepPlan<'a> {
+    pub(in crate::leader) fn new(leader: &Leader, sweep: &'a Sweep) -> SweepPlan<'a> {
+        let is_regular = |number: &&u32| !sweep.speculative_trials().contains(*number);
         let is_returning = |number: &&u32| {
             let trial = sweep.live_trial(**number);
             trial.is_some_and(|trial| trial.stop_request == Some(StopRequest::Yield))
         };
         let running = sweep.running().iter().filter(is_regular);
-        Fill {
+        SweepPlan {
             sweep,
             next: None,
-            left: leader.starts_max(sweep),
+            needs_left: leader.starts_max(sweep),
             waiting: sweep.waiting().iter().peekable(),
-            has_regular: sweep.waiting().iter().any(|number| is_regular(&number)),
+            has_regular_waiting: sweep.waiting().iter().any(|number| is_regular(&number)),
             returning: running.filter(is_returning).count(),
-            moves: None,
+            moves_left: None,
             is_promoting: false,
-            seen: 0,
+            considered: 0,
             delayed: 0,
-            new: 0,
+            new_trials: 0,
             capacity: 0,
             commands: Vec::new(),
             pending: Pending::default(),
@@ -101,28 +103,29 @@ impl<'a> Fill<'a> {
         cluster: &Cluster,
         proposed: &BTreeSet<TrialId>,
     ) -> Option<&Need<'a>> {
-        if self.next.is_none() && self.left > 0 {
-            let may_create = |fill: &Fill<'_>| {
-                let left = fill.sweep.trials_left() as usize;
-                left > 0 && fill.new < left.saturating_add(fill.delayed)
-            };
+        if self.next.is_none() && self.needs_left > 0 {
             self.next = self
                 .next_waiting(leader, time, cluster, proposed)
                 .or_else(|| self.next_move(leader, proposed))
-                .or_else(|| may_create(self).then_some(Need::New));
+                .or_else(|| self.may_create_trial().then_some(Need::New));
         }
         self.next.as_ref()
     }
 
-    /// Removes the need that [`Fill::peek`] has returned.
+    fn may_create_trial(&self) -> bool {
+        let trials_left = self.sweep.trials_left() as usize;
+        trials_left > 0 && self.new_trials < trials_left.saturating_add(self.delayed)
+    }
+
+    /// Removes the need that [`SweepPlan::peek`] has returned.
     pub(in crate::leader) fn take(&mut self) -> Option<Need<'a>> {
         let need = self.next.take()?;
-        self.left -= 1;
-        self.new += usize::from(matches!(need, Need::New));
+        self.needs_left -= 1;
+        self.new_trials += usize::from(matches!(need, Need::New));
         Some(need)
     }
 
-    /// Drops the need that [`Fill::peek`] has returned, so that the next need is considered.
+    /// Drops the need that [`SweepPlan::peek`] has returned, so that the next need is considered.
     pub(in crate::leader) fn skip(&mut self) {
         self.next = None;
     }
@@ -146,14 +149,23 @@ impl<'a> Fill<'a> {
 
             let number = *self.waiting.next()?;
             let id = sweep.id_of(number);
-            let is_ahead = self.has_regular && sweep.promoted_early().contains(&number);
-            let Some(trial) = trial.filter(|_| !is_ahead && !proposed.contains(&id)) else {
+            // Speculative trials wait while a regular trial waits.
+            let must_defer =
+                self.has_regular_waiting && sweep.speculative_trials().contains(&number);
+            if must_defer || proposed.contains(&id) {
+                continue;
+            }
+            let Some(trial) = trial else {
                 continue;
             };
 
-            self.seen += 1;
-            match leader.not_before.get(&id).filter(|at| **at > time.now) {
-                Some(at) if !keeps_slot(sweep, time, *at) => self.delayed += 1,
+            self.considered += 1;
+            match leader
+                .not_before
+                .get(&id)
+                .filter(|start| **start > time.now)
+            {
+                Some(start) if !keeps_slot(sweep, time, *start) => self.delayed += 1,
                 None if !awaits_old_members(cluster, sweep, trial) => {
                     return Some(Need::Start(trial));
                 }
@@ -165,8 +177,8 @@ impl<'a> Fill<'a> {
     /// Only one trial is promoted or forked at a time, because each move depends on the previous
     /// move.
     fn next_move(&mut self, leader: &Leader, proposed: &BTreeSet<TrialId>) -> Option<Need<'a>> {
-        if let Some(moves) = &mut self.moves {
-            *moves = moves.checked_sub(1)?;
+        if let Some(moves_left) = &mut self.moves_left {
+            *moves_left = moves_left.checked_sub(1)?;
             return Some(Need::Soon(&[]));
         }
 
@@ -174,9 +186,9 @@ impl<'a> Fill<'a> {
         let pending = || leader.pending.values();
         self.is_promoting = proposed.iter().any(|trial| trial.sweep == sweep.id)
             && pending().any(|p| !p.promotes.is_empty());
-        self.moves = Some(0);
+        self.moves_left = Some(0);
         let next = sweep.next_move()?;
-        self.moves = Some((sweep.count(TrialState::Paused) as usize).saturating_sub(1));
+        self.moves_left = Some((sweep.count(TrialState::Paused) as usize).saturating_sub(1));
 
         // A population also compares results that are proposed but not applied yet.
         let has_population = sweep.scheduler().kind().population().is_some();
@@ -190,7 +202,7 @@ impl<'a> Fill<'a> {
     }
 
     /// Starts the trial of a need on these slots, if the trial is ready.
-    pub(in crate::leader) fn start(&mut self, time: Time, need: Need<'a>, on: &[Place]) {
+    pub(in crate::leader) fn start(&mut self, time: Time, need: Need<'a>, places: &[Place]) {
         let id = match need {
             Need::Start(trial) => AttemptId {
                 trial: self.sweep.id_of(trial.number),
@@ -206,9 +218,9 @@ impl<'a> Fill<'a> {
             Need::New | Need::Soon(_) => return,
         };
 
-        let starts = on.iter().map(|place| (id.trial, place.clone()));
+        let starts = places.iter().map(|place| (id.trial, place.clone()));
         self.pending.starts.extend(starts);
-        let command = start_command(id, on.to_vec(), time);
+        let command = start_command(id, places.to_vec(), time);
         self.commands.push(command);
     }
 
@@ -220,14 +232,15 @@ impl<'a> Fill<'a> {
             actions.push(leader.propose(self.commands, self.pending));
         }
 
-        let advance = if leader.may_queue(self.sweep) {
-            (2 * self.capacity).saturating_sub(self.seen - self.delayed)
+        let prefetch = if leader.may_queue(self.sweep) {
+            (2 * self.capacity).saturating_sub(self.considered - self.delayed)
         } else {
             0
         };
 
-        // Trials that fail at once must not cause an endless stream of new trials.
-        let wanted = (self.new + advance).saturating_sub(self.delayed);
+        // Ask for one trial less for each trial that is backing off. Otherwise trials that fail at
+        // once would cause an endless stream of new trials.
+        let wanted = (self.new_trials + prefetch).saturating_sub(self.delayed);
         if !self.is_promoting {
             let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
             actions.extend(leader.request_trials(self.sweep, wanted));

@@ -4,19 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fair_share::{Account, size};
-use crate::cluster::{AttemptRecord, Cluster, Sweep};
+use crate::cluster::{Cluster, Sweep, Trial};
 use crate::id::{Now, TrialId};
 use crate::leader::Leader;
 use crate::placement::gpu_share;
 
 /// The half-life of recent usage, as a multiple of the length of a short job. By default that is a
 /// week.
-const HALF_LIFE: f64 = 336.0;
+const HALF_LIFE_FACTOR: f64 = 336.0;
 /// A whole GPU in the unit of [`gpu_share`].
-const GPU: u64 = 100;
+const WHOLE_GPU: u64 = 100;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Use {
+struct AccountUsage {
+    /// The total [`size`] of the user's running trials.
     held: u64,
     /// The exponentially decaying average of `held`, up to the time `at`.
     average: f64,
@@ -27,8 +28,8 @@ struct Use {
 pub(in crate::leader) struct FairShareUsage {
     short_ms: u64,
     now: Now,
-    uses: BTreeMap<Account, Use>,
-    /// The pairs of user and trial size whose last trial was short.
+    accounts: BTreeMap<Account, AccountUsage>,
+    /// Contains a user and a trial size if the user's last trial of that size was short.
     short: BTreeSet<(Account, u64)>,
 }
 
@@ -37,7 +38,7 @@ impl FairShareUsage {
         FairShareUsage {
             short_ms,
             now: Now::default(),
-            uses: BTreeMap::new(),
+            accounts: BTreeMap::new(),
             short: BTreeSet::new(),
         }
     }
@@ -49,54 +50,67 @@ impl FairShareUsage {
     pub(in crate::leader) fn take(&mut self, account: &Account, size: u64) {
         let mut current = self.current(account);
         current.held += size;
-        self.uses.insert(account.clone(), current);
+        self.accounts.insert(account.clone(), current);
     }
 
     pub(in crate::leader) fn give_back(&mut self, account: &Account, size: u64) {
         let mut current = self.current(account);
         current.held = current.held.saturating_sub(size);
-        self.uses.insert(account.clone(), current);
+        self.accounts.insert(account.clone(), current);
     }
 
-    /// A user's recent usage, only for comparisons. The bit patterns of positive floats sort like
-    /// the floats themselves.
+    /// A user's recent usage, only for comparisons. It is returned as the bits of a float, because
+    /// these sort like the positive floats themselves.
     pub(in crate::leader) fn recent_use(&self, account: &Account) -> u64 {
         self.current(account).average.to_bits()
     }
 
-    fn current(&self, account: &Account) -> Use {
-        let last = self.uses.get(account).copied().unwrap_or_default();
-        let half_lives = self.now.since(last.at) as f64 / (HALF_LIFE * self.short_ms as f64);
-        let kept = (-half_lives).exp2();
-        Use {
+    fn current(&self, account: &Account) -> AccountUsage {
+        let last = self.accounts.get(account).copied().unwrap_or_default();
+        let half_lives = self.now.since(last.at) as f64 / (HALF_LIFE_FACTOR * self.short_ms as f64);
+        let decay = (-half_lives).exp2();
+        AccountUsage {
             held: last.held,
-            average: last.average * kept + last.held as f64 * (1.0 - kept),
+            average: last.average * decay + last.held as f64 * (1.0 - decay),
             at: self.now,
         }
     }
 
     /// Records whether a trial that has just ended was short.
-    pub(in crate::leader) fn record_end(&mut self, cluster: &Cluster, id: TrialId) -> Option<()> {
-        let sweep = cluster.sweep(id.sweep).filter(|s| !s.spec.is_external())?;
-        let lasted = |record: &AttemptRecord| {
-            Some(record.ended.as_ref()?.0.0.saturating_sub(record.started.0))
+    pub(in crate::leader) fn record_end(&mut self, cluster: &Cluster, id: TrialId) {
+        let Some(sweep) = cluster.sweep(id.sweep).filter(|s| !s.spec.is_external()) else {
+            return;
         };
-        let history = sweep.live_trial(id.number)?.history.iter();
-        if history.filter_map(lasted).reduce(u64::saturating_add)? < self.short_ms {
-            self.short.insert(kind_of(sweep));
+        let Some(ran_ms) = sweep.live_trial(id.number).and_then(total_duration_ms) else {
+            return;
+        };
+
+        if ran_ms < self.short_ms {
+            self.short.insert(account_and_size(sweep));
         } else {
-            self.short.remove(&kind_of(sweep));
+            self.short.remove(&account_and_size(sweep));
         }
-        Some(())
     }
 
     /// Whether the last trial with the same user and size as this sweep was short.
     pub(in crate::leader) fn seems_short(&self, sweep: &Sweep) -> bool {
-        self.short.contains(&kind_of(sweep))
+        self.short.contains(&account_and_size(sweep))
     }
 }
 
-fn kind_of(sweep: &Sweep) -> (Account, u64) {
+/// The total duration of a trial's ended attempts; `None` if no attempt has ended.
+fn total_duration_ms(trial: &Trial) -> Option<u64> {
+    trial
+        .history
+        .iter()
+        .filter_map(|record| {
+            let (ended, _) = record.ended.as_ref()?;
+            Some(ended.0.saturating_sub(record.started.0))
+        })
+        .reduce(u64::saturating_add)
+}
+
+fn account_and_size(sweep: &Sweep) -> (Account, u64) {
     let members = usize::from(sweep.spec.resources.workers);
     (Account::of(sweep), size(&sweep.spec, members))
 }
@@ -104,11 +118,11 @@ fn kind_of(sweep: &Sweep) -> (Account, u64) {
 impl Leader {
     /// Whether the GPU limit of a sweep's owner is enough for one trial of the sweep. The limit may
     /// have been lowered since the sweep was submitted.
-    pub(in crate::leader) fn is_within_limit(&self, sweep: &Sweep) -> bool {
+    pub(in crate::leader) fn gpu_limit_fits_one_trial(&self, sweep: &Sweep) -> bool {
         let members = u64::from(sweep.spec.resources.min_workers());
         let needed = u64::from(gpu_share(&sweep.spec)) * members;
         let limit = self.gpu_limit(sweep.owner());
-        limit.is_none_or(|limit| needed <= u64::from(limit) * GPU)
+        limit.is_none_or(|limit| needed <= u64::from(limit) * WHOLE_GPU)
     }
 
     /// How many more members of this sweep's trials the owner's GPU limit allows; `usize::MAX` if
@@ -122,21 +136,24 @@ impl Leader {
         sweep: &Sweep,
         promised: u64,
     ) -> usize {
-        let each = u64::from(gpu_share(&sweep.spec));
-        let Some(limit) = self.gpu_limit(sweep.owner()).filter(|_| each > 0) else {
-            return usize::MAX;
+        let member_share = u64::from(gpu_share(&sweep.spec));
+        let limit = match self.gpu_limit(sweep.owner()) {
+            Some(limit) if member_share > 0 => limit,
+            _ => return usize::MAX,
         };
 
         let running = cluster.workers().flat_map(|worker| worker.holders());
         let starting = self.pending.values().flat_map(|pending| &pending.starts);
-        let trials = running
+        let held: u64 = running
             .map(|(_, id)| id.trial)
-            .chain(starting.map(|(trial, _)| *trial));
-        let sweeps = trials.filter_map(|trial| cluster.sweep(trial.sweep));
-        let own = sweeps.filter(|other| other.owner == sweep.owner);
-        let held: u64 = own.map(|other| u64::from(gpu_share(&other.spec))).sum();
+            .chain(starting.map(|(trial, _)| *trial))
+            .filter_map(|trial| cluster.sweep(trial.sweep))
+            .filter(|other| other.owner == sweep.owner)
+            .map(|other| u64::from(gpu_share(&other.spec)))
+            .sum();
 
-        let left = (u64::from(limit) * GPU).saturating_sub(held.saturating_add(promised));
-        usize::try_from(left / each).unwrap_or(usize::MAX)
+        let remaining =
+            (u64::from(limit) * WHOLE_GPU).saturating_sub(held.saturating_add(promised));
+        usize::try_from(remaining / member_share).unwrap_or(usize::MAX)
     }
 }

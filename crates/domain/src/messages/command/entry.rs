@@ -17,7 +17,7 @@ const SINCE_0_6: u16 = 4;
 
 /// Version 0.4.0 has no format number of its own, so its entries include this command instead. The
 /// command changes nothing, but version 0.3.0 cannot decode it.
-const STOPS_0_3: Command = Command::ReleaseSlot {
+const UNREADABLE_BY_0_3: Command = Command::ReleaseSlot {
     worker: WorkerId(0),
     id: AttemptId {
         trial: TrialId {
@@ -45,7 +45,7 @@ pub fn encode(commands: &[Command]) -> Vec<u8> {
     let (format, marker) = match commands.iter().filter_map(release_needed).max() {
         None => (COMMAND_FORMAT, None),
         Some(Release::V0_3) => (SINCE_0_3, None),
-        Some(Release::V0_4) => (SINCE_0_3, Some(STOPS_0_3)),
+        Some(Release::V0_4) => (SINCE_0_3, Some(UNREADABLE_BY_0_3)),
         Some(Release::V0_5) => (SINCE_0_5, None),
         Some(Release::V0_6) => (SINCE_0_6, None),
     };

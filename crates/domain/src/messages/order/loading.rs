@@ -27,7 +27,7 @@ pub enum Activity {
     /// A program, its container image, or a pretrained network.
     DownloadingFiles,
     UnpackingFiles,
-    /// Several workers share this activity and the next two activities.
+    /// For this activity and the next two, several workers split the work between them.
     DecodingImages,
     WritingImages,
     ComputingFeatures,
@@ -50,16 +50,20 @@ const ACTIVITIES: [(Activity, &str, &str, &str); 9] = [
 impl Activity {
     /// The name used in messages and JSON.
     pub fn name(self) -> &'static str {
-        ACTIVITIES[self as usize].1
+        let (_, name, _, _) = ACTIVITIES[self as usize];
+        name
     }
 
     pub fn named(name: &str) -> Option<Activity> {
-        let found = ACTIVITIES.iter().find(|row| row.1 == name);
-        found.map(|row| row.0)
+        ACTIVITIES
+            .iter()
+            .find(|(_, row_name, _, _)| *row_name == name)
+            .map(|(activity, ..)| *activity)
     }
 
     pub fn unit(self) -> &'static str {
-        ACTIVITIES[self as usize].2
+        let (_, _, unit, _) = ACTIVITIES[self as usize];
+        unit
     }
 }
 

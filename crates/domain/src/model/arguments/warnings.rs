@@ -6,23 +6,27 @@ use crate::spec::{Piece, Problem, Spec, parameter_names, pieces};
 
 pub fn argument_warnings(spec: &Spec) -> Vec<Problem> {
     let mut warnings = options_without_value(spec);
-    warnings.extend(cargo_run(spec));
+    warnings.extend(cargo_run_warning(spec));
     warnings
 }
 
-fn cargo_run(spec: &Spec) -> Option<Problem> {
-    let command = spec.program.as_ref()?.command.iter();
-    let words = command.flat_map(|argument| argument.split_whitespace());
-    let mut after = words
+fn cargo_run_warning(spec: &Spec) -> Option<Problem> {
+    let mut cargo_arguments = spec
+        .program
+        .as_ref()?
+        .command
+        .iter()
+        .flat_map(|argument| argument.split_whitespace())
         .skip_while(|word| word.rsplit('/').next() != Some("cargo"))
         .skip(1);
-    let subcommand = after.find(|word| !word.starts_with(['+', '-']))?;
+    let subcommand = cargo_arguments.find(|word| !word.starts_with(['+', '-']))?;
     let message = "cargo run compiles the program again for each trial, and needs Rust on each worker: write build: { command: cargo build --release, product: target/release/NAME } and command: [target/release/NAME]";
     matches!(subcommand, "run" | "r").then(|| Problem::at_path("command", message))
 }
 
-/// An argument that names an absent parameter is left out. If that argument is the value of the
-/// preceding option, the option stays, and takes the next argument as its value.
+/// Warns about options that may lose their value. In a trial that lacks a conditional parameter, an
+/// argument that names the parameter is left out. An option before that argument stays, and so
+/// takes the next argument as its value.
 fn options_without_value(spec: &Spec) -> Vec<Problem> {
     let (Some(program), Some(search)) = (&spec.program, &spec.search) else {
         return Vec::new();
@@ -30,54 +34,83 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
 
     let names = parameter_names(spec);
     let parameters = search.space.parameters();
-    let items = program.items().into_iter().enumerate();
-    let warnings = items.filter_map(|(index, item)| {
-        let option = program.command.get(item.start.checked_sub(1)?)?;
+    let mut warnings = Vec::new();
+    for (index, item) in program.items().into_iter().enumerate() {
+        let Some(option) = item
+            .start
+            .checked_sub(1)
+            .and_then(|previous| program.command.get(previous))
+        else {
+            continue;
+        };
         let [value] = &program.command[item] else {
-            return None;
-        };
-        let mut pieces = pieces(value, |name| names.contains(name)).into_iter();
-        let absent = pieces.find_map(|piece| match piece {
-            Piece::Parameter(name) | Piece::Python(name) if may_be_absent(parameters, name) => Some(name),
-            _ => None,
-        })?;
-
-        let is_option = option.starts_with('-')
-            && option.contains(char::is_alphabetic)
-            && !option.contains(['=', '{', ' ']);
-        let remedy = match value {
-            _ if !is_option || value.starts_with('-') => return None,
-            // The text of `sh -c`.
-            text if text.contains(' ') => "pass the parameter in an argument of its own".to_owned(),
-            // A Hydra-style setting that follows a switch.
-            text if text.contains('=') => return None,
-            _ => format!("write [{option}, \"{value}\"], so that both are left out"),
+            continue;
         };
 
-        let message = format!(
-            "in trials without the conditional parameter {absent}, this argument is left out, and {option} stays without its value: {remedy}"
-        );
-        Some(Problem::at_path(format!("command[{index}]"), message))
-    });
-    warnings.collect()
+        let absent = pieces(value, |name| names.contains(name))
+            .into_iter()
+            .find_map(|piece| match piece {
+                Piece::Parameter(name) | Piece::Python(name) if may_be_absent(parameters, name) => {
+                    Some(name)
+                }
+                _ => None,
+            });
+        if let Some(absent) = absent
+            && let Some(remedy) = remedy(option, value)
+        {
+            let message = format!(
+                "in trials without the conditional parameter {absent}, this argument is left out, and {option} stays without its value: {remedy}"
+            );
+            warnings.push(Problem::at_path(format!("command[{index}]"), message));
+        }
+    }
+    warnings
 }
 
-/// Whether some trials may lack the parameter `name`. `parameters` lists parents before their
-/// children.
+/// How to keep `option` from staying without its `value`. `None` if the two arguments are not an
+/// option and its value.
+fn remedy(option: &str, value: &str) -> Option<String> {
+    let is_option = option.starts_with('-')
+        && option.contains(char::is_alphabetic)
+        && !option.contains(['=', '{', ' ']);
+    if !is_option || value.starts_with('-') {
+        return None;
+    }
+
+    if value.contains(' ') {
+        // A whole command line, as after `sh -c`.
+        Some("pass the parameter in an argument of its own".to_owned())
+    } else if value.contains('=') {
+        // `value` is a Hydra-style `key=value`, so `option` is a switch that takes no value.
+        None
+    } else {
+        Some(format!(
+            "write [{option}, \"{value}\"], so that both are left out"
+        ))
+    }
+}
+
+/// Whether some trials may lack the parameter `name`. In `parameters`, a conditional parameter
+/// comes after its parents, the parameters that its conditions name.
 fn may_be_absent(parameters: &[Parameter], name: &str) -> bool {
     let mut absent: Vec<&str> = Vec::new();
     for parameter in parameters {
-        let may_fail = |condition: &Condition| {
-            let mut parents = parameters.iter();
-            let parent = parents.find(|parent| parent.name == condition.parameter);
+        let may_be_false = |condition: &Condition| {
+            let parent = parameters
+                .iter()
+                .find(|parent| parent.name == condition.parameter);
             let values = parent.and_then(|parent| parent.range.values());
             let allows_all = values.is_some_and(|values| {
-                let mut values = values.iter();
-                values.all(|value| condition.any_of.iter().any(|one| one.is_same(value)))
+                values.iter().all(|value| {
+                    condition
+                        .any_of
+                        .iter()
+                        .any(|allowed| allowed.is_same(value))
+                })
             });
             !allows_all || absent.contains(&condition.parameter.as_str())
         };
-        if parameter.when.iter().any(may_fail) {
+        if parameter.when.iter().any(may_be_false) {
             absent.push(&parameter.name);
         }
     }

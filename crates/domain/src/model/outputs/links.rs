@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 /// The target of each link, by the link's name among the artifacts.
 pub type Links = BTreeMap<String, String>;
 
+/// The most links that are followed for one path. A longer chain counts as a cycle.
 const CHAIN_MAX: usize = 40;
 
-/// The path to which a link leads, in the folder to which `name` is relative. `None` if the link
-/// may leave that folder.
+/// The path to which the link `name` leads. Both `name` and the result are relative to the folder
+/// of the outputs. `None` if the link may leave that folder.
 pub fn link_target(name: &str, target: &str) -> Option<String> {
     let mut path: Vec<&str> = name.split('/').collect();
     path.pop();

@@ -16,8 +16,8 @@ const FORMAT: u16 = 1;
 pub struct FileManifest {
     pub chunks: Vec<BlobRef>,
     pub files: Vec<ManifestFile>,
-    /// If there are links, they are stored after the other fields, where earlier releases do not
-    /// read.
+    /// The symbolic links. If there are any, they are stored after the other fields. Earlier
+    /// releases stop reading before them.
     #[serde(skip)]
     pub links: Links,
 }
@@ -61,9 +61,11 @@ impl FileManifest {
         let mut start = 0_u64;
         let mut spans = Vec::new();
         for chunk in &self.chunks {
-            let within = |at: u64| at.saturating_sub(start).min(chunk.bytes);
+            let within = |position: u64| position.saturating_sub(start).min(chunk.bytes);
             let range = within(offset)..within(offset.saturating_add(bytes));
-            spans.extend((!range.is_empty()).then_some((chunk.digest, range)));
+            if !range.is_empty() {
+                spans.push((chunk.digest, range));
+            }
             start = start.saturating_add(chunk.bytes);
         }
         spans

@@ -1,8 +1,8 @@
-//! Makes the compiler ask, for each new field or variant of a spec, what older versions do with it.
+//! Forces whoever adds a field or variant to a spec to say what older versions do with it.
 //!
 //! The tables name every field, so a new field does not compile until it is listed here. Never add
-//! a new field within the brackets: the fields there are as old as their type, or as version 0.2.0.
-//! Add a line with `+` and two answers:
+//! a new field within the brackets: those are for the fields that a type had in version 0.2.0, or
+//! when the type was introduced. Instead, add a line with `+` and two answers:
 //!
 //! 1. the row of `settings.rs` that keeps the field from older coordinators,
 //! 2. the capability that keeps the field from older workers, or why they may ignore the field.

@@ -196,10 +196,13 @@ fn the_hours_of_a_month_are_those_of_its_deleted_jobs() {
             }
         }
 
-        leader.readings.add_loads(time, &cluster, WORKER, &loads);
+        leader
+            .measurements
+            .add_loads(time, &cluster, WORKER, &loads);
         // Rarely, so that the spans of the meter cross midnight.
         if time.now.0.is_multiple_of(97 * STEP_MS)
-            && let Some(Action::Propose { commands, .. }) = leader.write_readings(time, &cluster)
+            && let Some(Action::Propose { commands, .. }) =
+                leader.write_measurements(time, &cluster)
         {
             for command in commands {
                 apply(&mut cluster, command);

@@ -5,14 +5,14 @@ use crate::cluster::{Cluster, Sweep};
 
 /// The user who gives a selector, and whether the request only reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asker {
+pub struct Requester {
     /// The user's name, which is compared with [`Sweep::owner`].
     pub user: Option<String>,
     /// Whether the request only reads. If so, a user without a sweep gets the fleet's newest sweep.
     pub only_reads: bool,
 }
 
-impl Asker {
+impl Requester {
     /// Replaces `last` by the name of the sweep. Other selectors stay as they are.
     ///
     /// # Errors
@@ -60,8 +60,8 @@ impl Asker {
     }
 }
 
-/// Whether a selector of a sweep, trial or checkpoint begins with `last`, or with `best` for a
-/// trial.
+/// Whether a selector begins with `last` or `best`. In `best/3`, however, `best` is the name of a
+/// sweep, and does not count.
 pub fn depends_on_user(text: &str) -> bool {
     let (word, rest) = split(text);
     word == "last" || (word == "best" && !rest.starts_with('/'))
@@ -116,7 +116,7 @@ mod tests {
             (Some("eve"), false, None),
         ] {
             let user = user.map(str::to_owned);
-            let asker = Asker { user, only_reads };
+            let asker = Requester { user, only_reads };
             let found = asker.trial(&cluster, "last/3@5").ok();
             assert_eq!(found.as_deref(), expected, "{asker:?}");
             assert_eq!(asker.trial(&cluster, "best/3").unwrap(), "best/3");

@@ -1,5 +1,7 @@
 //! Decides which bytes of a folder go into which chunk of its archive.
 //!
+//! A large file gets chunks of its own. Small files and the tar headers go into shared chunks.
+//!
 //! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536
 //! chunks. The limits here keep a checkpoint of 2 TiB below that number.
 
@@ -12,44 +14,51 @@ use bonfire_domain::model::checkpoint::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 
 /// Files below this size share their chunks with the headers of the archive.
 pub(super) const OWN_BYTES_MIN: u64 = 1 << 20;
+/// At most this many files, the largest, get chunks of their own.
 const OWN_FILES_MAX: u64 = 1_024;
 const CHUNKS_PER_FILE: u64 = 16;
 const SHARED_CHUNKS_MAX: u64 = 8_192;
 /// A tar archive consists of blocks of this size, and ends with two empty blocks.
 const BLOCK_BYTES: u64 = 512;
 
+/// A part of a chunk: bytes of the archive itself, or a byte range of a file.
 #[derive(Clone)]
-pub(super) enum Piece {
+pub(super) enum Fragment {
     Bytes(Vec<u8>),
     File(PathBuf, Range<u64>),
 }
 
-pub(super) type Chunk = Vec<Piece>;
+pub(super) type Chunk = Vec<Fragment>;
 
 #[derive(Default)]
 pub(super) struct Layout {
     pub chunks: Vec<Chunk>,
-    /// The name, the path and the size of each file.
-    pub files: Vec<(PathBuf, PathBuf, u64)>,
-    /// The size of a shared chunk. `room` is how many more bytes the last chunk can take.
-    shared_bytes: u64,
-    room: u64,
+    pub files: Vec<FileEntry>,
+    /// The maximum size of a shared chunk.
+    shared_chunk_bytes: u64,
+    /// How many more bytes the last chunk can take.
+    free_bytes: u64,
+}
+
+pub(super) struct FileEntry {
+    /// The file's name in the archive.
+    pub name: PathBuf,
+    pub path: PathBuf,
+    pub bytes: u64,
 }
 
 /// The chunk ranges of a file that has chunks of its own. The ranges depend only on the file's
 /// size. No chunk is smaller than [`CHUNK_BYTES`], unless the whole file is smaller.
 pub(super) fn ranges_of(bytes: u64) -> impl Iterator<Item = Range<u64>> {
-    let least = CHUNK_BYTES as u64;
+    let chunk_bytes_min = CHUNK_BYTES as u64;
     let size = (bytes / CHUNKS_PER_FILE)
         .next_power_of_two()
-        .clamp(least, CHUNK_BYTES_MAX);
-    let count = bytes.saturating_sub(least) / size + 1;
+        .clamp(chunk_bytes_min, CHUNK_BYTES_MAX);
+    let count = bytes.saturating_sub(chunk_bytes_min) / size + 1;
     (0..count).map(move |index| {
-        index * size..if index + 1 == count {
-            bytes
-        } else {
-            (index + 1) * size
-        }
+        let is_last = index + 1 == count;
+        let end = if is_last { bytes } else { (index + 1) * size };
+        index * size..end
     })
 }
 
@@ -67,21 +76,25 @@ impl Layout {
         }
 
         entries.retain(|(entry, path)| path != folder && (entry.is_file() || entry.is_dir()));
-        let mut sizes: Vec<_> = entries.iter().map(|(entry, _)| entry.len()).collect();
-        sizes.sort_unstable();
-        let too_small = sizes
+        let mut sorted_sizes: Vec<_> = entries.iter().map(|(entry, _)| entry.len()).collect();
+        sorted_sizes.sort_unstable();
+        let bytes_min_by_count = sorted_sizes
             .iter()
             .rev()
             .nth(OWN_FILES_MAX as usize)
             .map_or(0, |bytes| bytes + 1);
-        let own_bytes_min = too_small.max(OWN_BYTES_MIN);
-        let total: u64 = sizes.iter().filter(|bytes| **bytes < own_bytes_min).sum();
+        let own_bytes_min = bytes_min_by_count.max(OWN_BYTES_MIN);
+        let shared_total: u64 = sorted_sizes
+            .iter()
+            .filter(|bytes| **bytes < own_bytes_min)
+            .sum();
 
         // A restore recognizes the chunks with headers by their small size, and fetches those
         // chunks first.
-        let shared_bytes = (OWN_BYTES_MIN - BLOCK_BYTES).max(total / SHARED_CHUNKS_MAX);
+        let shared_chunk_bytes =
+            (OWN_BYTES_MIN - BLOCK_BYTES).max(shared_total / SHARED_CHUNKS_MAX);
         let mut layout = Layout {
-            shared_bytes,
+            shared_chunk_bytes,
             ..Layout::default()
         };
 
@@ -97,20 +110,23 @@ impl Layout {
             }
 
             let bytes = entry.len();
-            let piece = |range| Piece::File(path.clone(), range);
+            let fragment = |range| Fragment::File(path.clone(), range);
             if bytes >= own_bytes_min {
                 layout
                     .chunks
-                    .extend(ranges_of(bytes).map(|range| vec![piece(range)]));
-                layout.room = 0;
+                    .extend(ranges_of(bytes).map(|range| vec![fragment(range)]));
+                layout.free_bytes = 0;
             } else {
-                layout.add_shared(bytes, piece);
+                layout.add_shared(bytes, fragment);
             }
-            layout.add_bytes(&vec![
-                0;
-                (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as usize
-            ]);
-            layout.files.push((name.to_owned(), path.clone(), bytes));
+
+            let padding = bytes.next_multiple_of(BLOCK_BYTES) - bytes;
+            layout.add_bytes(&vec![0; padding as usize]);
+            layout.files.push(FileEntry {
+                name: name.to_owned(),
+                path: path.clone(),
+                bytes,
+            });
         }
 
         if is_last {
@@ -122,24 +138,23 @@ impl Layout {
 
     fn add_bytes(&mut self, bytes: &[u8]) {
         self.add_shared(bytes.len() as u64, |range| {
-            Piece::Bytes(bytes[range.start as usize..range.end as usize].to_vec())
+            Fragment::Bytes(bytes[range.start as usize..range.end as usize].to_vec())
         });
     }
 
-    fn add_shared(&mut self, bytes: u64, piece: impl Fn(Range<u64>) -> Piece) {
+    fn add_shared(&mut self, bytes: u64, fragment: impl Fn(Range<u64>) -> Fragment) {
         let mut start = 0;
         while start < bytes {
-            if self.room == 0 {
+            if self.free_bytes == 0 {
                 self.chunks.push(Vec::new());
-                self.room = self.shared_bytes;
+                self.free_bytes = self.shared_chunk_bytes;
             }
-            let count = self.room.min(bytes - start);
-            self.chunks
-                .last_mut()
-                .into_iter()
-                .for_each(|chunk| chunk.push(piece(start..start + count)));
+            let count = self.free_bytes.min(bytes - start);
+            if let Some(chunk) = self.chunks.last_mut() {
+                chunk.push(fragment(start..start + count));
+            }
             start += count;
-            self.room -= count;
+            self.free_bytes -= count;
         }
     }
 }

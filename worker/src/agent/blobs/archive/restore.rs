@@ -19,143 +19,203 @@ use super::{on_disk, read};
 
 /// Creates a progress callback for each blob. The callback takes the offset that the blob's
 /// download has reached.
-pub type Counter<'a> = &'a (dyn Fn() -> Arc<dyn Fn(u64) + Send + Sync> + Sync);
+pub type ProgressFactory<'a> = &'a (dyn Fn() -> Arc<dyn Fn(u64) + Send + Sync> + Sync);
 
 /// What is left to do after the headers are read.
 #[derive(Default)]
-struct Plan {
-    /// The chunks that lie within one file, each with the file's name and the offset in that file.
-    chunks: Vec<(BlobRef, PathBuf, u64)>,
-    /// The mode and the modification time of each large file. Both are set last, because writing
-    /// would change the time.
-    files: BTreeMap<PathBuf, (u32, u64)>,
+struct RestorePlan {
+    /// The large chunks that lie within one file, each with its position in that file.
+    chunks: Vec<(BlobRef, FilePosition)>,
+    /// The attributes of each large file. They are set last, because writing would change the
+    /// modification time.
+    files: BTreeMap<PathBuf, FileAttributes>,
 }
 
-/// Unpacks each part into its folder. `kept`: a folder that may still have the files from which the
-/// parts were uploaded.
+#[derive(Clone, PartialEq)]
+struct FilePosition {
+    path: PathBuf,
+    offset: u64,
+}
+
+struct FileAttributes {
+    mode: u32,
+    /// The modification time, in seconds since the Unix epoch.
+    modified_seconds: u64,
+}
+
+/// A chunk that is yet to be written into a file.
+struct ChunkWrite {
+    blob: BlobRef,
+    /// Local files that may have the chunk.
+    sources: Vec<FilePosition>,
+    target: FilePosition,
+}
+
+/// Unpacks each part into its folder. `local_copy`: a folder that may still have the files from
+/// which the parts were uploaded.
 ///
 /// # Errors
 /// [`FetchError::Gone`] if the fleet has no intact copy of a chunk.
 pub async fn unpack(
     fetcher: &BlobFetcher,
     parts: &[(&CheckpointPart, &Path)],
-    kept: &Path,
-    counter: Counter<'_>,
+    local_copy: &Path,
+    new_progress_callback: ProgressFactory<'_>,
 ) -> Result<(), FetchError> {
     let mut cached: BTreeSet<_> = parts
         .iter()
         .flat_map(|(part, _)| part.chunks.clone())
         .collect();
     let _pin = fetcher.cache.pin(cached.iter().map(|chunk| chunk.digest));
-    let to_cache = |fetcher: BlobFetcher, blob: BlobRef| {
-        let count = counter();
-        async move { fetcher.fetch(blob, true).await.map(|()| count(blob.bytes)) }
+    let fetch_to_cache = |fetcher: BlobFetcher, blob: BlobRef| {
+        let on_progress = new_progress_callback();
+        async move {
+            fetcher
+                .fetch(blob, true)
+                .await
+                .map(|()| on_progress(blob.bytes))
+        }
     };
     cached.retain(|chunk| !is_large(chunk));
     fetcher
-        .transfer_all(cached.iter().copied().collect(), to_cache)
+        .transfer_all(cached.iter().copied().collect(), fetch_to_cache)
         .await?;
 
-    let mut places = BTreeMap::new();
-    let mut rounds = [Vec::new(), Vec::new()];
+    let mut first_targets = BTreeMap::new();
+    let mut first_writes = Vec::new();
+    let mut repeated_writes = Vec::new();
     let mut files = Vec::new();
     for &(part, into) in parts {
-        let (wanted, mut requests) = mpsc::channel(1);
+        let (request_sender, mut requests) = mpsc::channel(1);
         let starts = part.chunks.iter().scan(0, |end, chunk| {
             Some((std::mem::replace(end, *end + chunk.bytes), *chunk))
         });
-        let chunks: BTreeMap<_, _> = starts.into_iter().collect();
+        let chunks: BTreeMap<_, _> = starts.collect();
         let root = into.to_owned();
-        let reading = tokio::spawn(on_disk(move || read_headers(&chunks, &wanted, &root)));
+        let header_task = tokio::spawn(on_disk(move || {
+            read_headers(&chunks, &request_sender, &root)
+        }));
 
         while let Some((blob, answer)) = requests.recv().await {
             if cached.insert(blob) {
-                to_cache(fetcher.clone(), blob).await?;
+                fetch_to_cache(fetcher.clone(), blob).await?;
             }
             // Fails only if the reader has panicked.
             let _ = answer.send(fetcher.cache.path(blob.digest));
         }
 
-        let plan = reading.await.map_err(|_| FetchError::ShuttingDown)??;
+        let plan = header_task.await.map_err(|_| FetchError::ShuttingDown)??;
         files.extend(
             plan.files
                 .into_iter()
                 .map(|(name, file)| (into.join(name), file)),
         );
 
-        for (blob, name, offset) in plan.chunks {
-            let to = (into.join(&name), offset);
+        for (blob, FilePosition { path: name, offset }) in plan.chunks {
+            let target = FilePosition {
+                path: into.join(&name),
+                offset,
+            };
             // Files often have equal content, as `last.pt` and `best.pt` do. A repeated chunk is
             // copied from where it was first written.
-            let first = places.entry(blob).or_insert_with(|| to.clone()).clone();
-            let sources = [
-                (kept.join(&part.name).join(name), offset),
-                (fetcher.cache.path(blob.digest), 0),
-            ];
-            if first == to {
-                rounds[0].push((blob, sources.to_vec(), to));
+            let first_target = first_targets
+                .entry(blob)
+                .or_insert_with(|| target.clone())
+                .clone();
+            if first_target == target {
+                let sources = vec![
+                    FilePosition {
+                        path: local_copy.join(&part.name).join(name),
+                        offset,
+                    },
+                    FilePosition {
+                        path: fetcher.cache.path(blob.digest),
+                        offset: 0,
+                    },
+                ];
+                first_writes.push(ChunkWrite {
+                    blob,
+                    sources,
+                    target,
+                });
             } else {
-                rounds[1].push((blob, vec![first], to));
+                let sources = vec![first_target];
+                repeated_writes.push(ChunkWrite {
+                    blob,
+                    sources,
+                    target,
+                });
             }
         }
     }
 
-    for round in rounds {
+    for writes in [first_writes, repeated_writes] {
         fetcher
-            .transfer_all(round, |fetcher, (blob, from, (to, offset))| {
-                place(fetcher, blob, from, to, offset, counter())
+            .transfer_all(writes, |fetcher, write| {
+                write_chunk(fetcher, write, new_progress_callback())
             })
             .await?;
     }
 
     on_disk(move || {
-        files.into_iter().try_for_each(|(path, (mode, seconds))| {
-            let file = File::open(path)?;
-            file.set_modified(
-                SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.min(u32::MAX.into())),
-            )?;
-            file.set_permissions(Permissions::from_mode(mode & 0o777))
-        })
+        files
+            .into_iter()
+            .try_for_each(|(path, attributes)| set_attributes(&path, &attributes))
     })
     .await
+}
+
+fn set_attributes(path: &Path, attributes: &FileAttributes) -> io::Result<()> {
+    let file = File::open(path)?;
+    let seconds = attributes.modified_seconds.min(u32::MAX.into());
+    file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))?;
+    file.set_permissions(Permissions::from_mode(attributes.mode & 0o777))
 }
 
 fn is_large(chunk: &BlobRef) -> bool {
     chunk.bytes >= OWN_BYTES_MIN
 }
 
-/// Writes a chunk into the file `to` at `offset`. Tries the local `sources` before downloading.
-/// Only the digest of the copied bytes shows whether a source has the chunk.
-async fn place(
+/// Writes a chunk into its file. Tries the local sources before downloading. Only the digest of the
+/// copied bytes shows whether a source has the chunk.
+async fn write_chunk(
     fetcher: BlobFetcher,
-    blob: BlobRef,
-    sources: Vec<(PathBuf, u64)>,
-    to: PathBuf,
-    offset: u64,
-    count: Arc<dyn Fn(u64) + Send + Sync>,
+    write: ChunkWrite,
+    on_progress: Arc<dyn Fn(u64) + Send + Sync>,
 ) -> Result<(), FetchError> {
-    let target = to.clone();
-    let copied = on_disk(move || {
-        let mut file = File::options().write(true).open(target)?;
-        let mut copy = |(from, start): (PathBuf, u64)| {
-            file.seek(SeekFrom::Start(offset))?;
-            read(&from, start..start + blob.bytes, |bytes| {
-                file.write_all(bytes)
-            })
-        };
-        Ok(sources
-            .into_iter()
-            .any(|source| copy(source).ok() == Some(blob.digest)))
-    });
-    if !copied.await? {
-        let count = Arc::clone(&count);
+    let ChunkWrite {
+        blob,
+        sources,
+        target,
+    } = write;
+    let copy_target = target.clone();
+    let is_copied = on_disk(move || copy_chunk(blob, &sources, &copy_target)).await?;
+
+    if !is_copied {
+        let on_progress = Arc::clone(&on_progress);
         fetcher
-            .with_progress(move |position| count(position))
-            .fetch_into(blob, &to, offset)
+            .with_progress(move |position| on_progress(position))
+            .fetch_into(blob, &target.path, target.offset)
             .await?;
     }
-    count(blob.bytes);
+    on_progress(blob.bytes);
     Ok(())
+}
+
+/// Copies a chunk from the first source that has it. Returns whether there was such a source.
+fn copy_chunk(blob: BlobRef, sources: &[FilePosition], target: &FilePosition) -> io::Result<bool> {
+    let mut file = File::options().write(true).open(&target.path)?;
+    let mut copy = |source: &FilePosition| {
+        file.seek(SeekFrom::Start(target.offset))?;
+        read(
+            &source.path,
+            source.offset..source.offset + blob.bytes,
+            |bytes| file.write_all(bytes),
+        )
+    };
+    Ok(sources
+        .iter()
+        .any(|source| copy(source).ok() == Some(blob.digest)))
 }
 
 type ChunkRequests = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
@@ -164,31 +224,30 @@ type ChunkRequests = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
 /// in the archive.
 fn read_headers(
     chunks: &BTreeMap<u64, BlobRef>,
-    wanted: &ChunkRequests,
+    request_sender: &ChunkRequests,
     into: &Path,
-) -> io::Result<Plan> {
-    let reader = || Reader {
+) -> io::Result<RestorePlan> {
+    let reader = || ArchiveReader {
         chunks,
-        wanted,
+        request_sender,
         position: 0,
         open: None,
     };
     let mut archive = tar::Archive::new(reader());
-    let mut rest = reader();
-    let mut plan = Plan::default();
+    let mut content = reader();
+    let mut plan = RestorePlan::default();
     fs::create_dir_all(into)?;
 
     for entry in archive.entries_with_seek()? {
         let mut entry = entry?;
         let name = entry.path()?.into_owned();
         let kind = entry.header().entry_type();
-        // Workers store no links, so no entry may lead out of the folder.
-        if kind.is_symlink()
-            || kind.is_hard_link()
-            || !name
-                .components()
-                .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
-        {
+        // Workers never archive symlinks or hard links. Refuse them, and any name that leads out of
+        // the folder.
+        let stays_inside = name
+            .components()
+            .all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        if kind.is_symlink() || kind.is_hard_link() || !stays_inside {
             return Err(io::Error::other(format!(
                 "{} is no plain file within the checkpoint",
                 name.display()
@@ -200,37 +259,45 @@ fn read_headers(
             fs::create_dir_all(path)?;
         } else if !kind.is_file() || entry.size() < OWN_BYTES_MIN {
             entry.unpack_in(into)?;
-        } else if plan
-            .files
-            .insert(
-                name.clone(),
-                (entry.header().mode()?, entry.header().mtime()?),
-            )
-            .is_none()
-        {
-            // This is the first entry with this name. A name repeats if several ranks have saved
-            // the same file.
-            path.parent().map(fs::create_dir_all).transpose()?;
+        } else {
+            let attributes = FileAttributes {
+                mode: entry.header().mode()?,
+                modified_seconds: entry.header().mtime()?,
+            };
+            // A name repeats if several ranks have saved the same file. The first entry's content
+            // is used.
+            if plan.files.insert(name.clone(), attributes).is_some() {
+                continue;
+            }
+
+            if let Some(parent) = path.parent() {
+                fs::create_dir_all(parent)?;
+            }
             let mut file = File::create(path)?;
             let start = entry.raw_file_position();
             let end = start.saturating_add(entry.size());
-            rest.position = start;
-            while rest.position < end {
-                let (chunk_start, chunk) = rest.chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
-                let offset = rest.position - start;
-                let count = end.min(chunk_start + chunk.bytes) - rest.position;
-                if count == chunk.bytes && is_large(&chunk) {
-                    plan.chunks.push((chunk, name.clone(), offset));
-                    rest.position += count;
+
+            content.position = start;
+            while content.position < end {
+                let (chunk_start, chunk) = content.chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
+                let offset = content.position - start;
+                let byte_count = end.min(chunk_start + chunk.bytes) - content.position;
+                if byte_count == chunk.bytes && is_large(&chunk) {
+                    plan.chunks.push((
+                        chunk,
+                        FilePosition {
+                            path: name.clone(),
+                            offset,
+                        },
+                    ));
+                    content.position += byte_count;
                 } else {
                     file.seek(SeekFrom::Start(offset))?;
-                    io::copy(
-                        &mut io::BufReader::with_capacity(
-                            super::READ_BYTES,
-                            rest.by_ref().take(count),
-                        ),
-                        &mut file,
-                    )?;
+                    let mut bytes = io::BufReader::with_capacity(
+                        super::READ_BYTES,
+                        content.by_ref().take(byte_count),
+                    );
+                    io::copy(&mut bytes, &mut file)?;
                 }
             }
         }
@@ -240,14 +307,14 @@ fn read_headers(
 }
 
 /// Reads an archive from the cache, and requests the download of each chunk that it needs.
-struct Reader<'a> {
+struct ArchiveReader<'a> {
     chunks: &'a BTreeMap<u64, BlobRef>,
-    wanted: &'a ChunkRequests,
+    request_sender: &'a ChunkRequests,
     position: u64,
     open: Option<(BlobRef, File)>,
 }
 
-impl Reader<'_> {
+impl ArchiveReader<'_> {
     /// The offset and the chunk that contains the current position.
     fn chunk(&self) -> Option<(u64, BlobRef)> {
         let (start, chunk) = self.chunks.range(..=self.position).next_back()?;
@@ -255,17 +322,21 @@ impl Reader<'_> {
     }
 }
 
-impl Read for Reader<'_> {
+impl Read for ArchiveReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some((start, chunk)) = self.chunk() else {
             return Ok(0);
         };
-        let file = match self.open.take().filter(|open| open.0 == chunk) {
+        let file = match self
+            .open
+            .take()
+            .filter(|(open_chunk, _)| *open_chunk == chunk)
+        {
             Some((_, file)) => file,
             None => {
                 // Sending and receiving both fail if the attempt has ended.
                 let (answer, path) = oneshot::channel();
-                self.wanted
+                self.request_sender
                     .blocking_send((chunk, answer))
                     .map_err(|_| io::ErrorKind::BrokenPipe)?;
                 File::open(
@@ -275,17 +346,17 @@ impl Read for Reader<'_> {
             }
         };
 
-        let count = buffer
+        let byte_count = buffer
             .len()
             .min((start + chunk.bytes - self.position) as usize);
-        file.read_exact_at(&mut buffer[..count], self.position - start)?;
+        file.read_exact_at(&mut buffer[..byte_count], self.position - start)?;
         self.open = Some((chunk, file));
-        self.position += count as u64;
-        Ok(count)
+        self.position += byte_count as u64;
+        Ok(byte_count)
     }
 }
 
-impl Seek for Reader<'_> {
+impl Seek for ArchiveReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let position = match to {
             SeekFrom::Start(position) => Some(position),

@@ -12,9 +12,10 @@ use bonfire_domain::dataset::BlobRef;
 use super::Cache;
 
 impl Cache {
-    /// Creates a chunk file for each claimed blob that the cache lacks, or marks the existing chunk
-    /// file as used. If that fails, the blob's chunks are not cached.
-    pub fn expect_chunks(&self, blobs: &[BlobRef]) {
+    /// Creates a chunk file for each of these blobs that the cache lacks, or marks the existing
+    /// chunk file as used. If that fails, the blob's chunks are not cached. The caller has reserved
+    /// the space with [`Cache::claim`].
+    pub fn create_chunk_files(&self, blobs: &[BlobRef]) {
         for blob in blobs.iter().filter(|blob| !self.has_intact(**blob, false)) {
             let path = self.path(blob.digest).with_extension(CHUNKS_EXTENSION);
             let mut options = File::options();
@@ -30,7 +31,7 @@ impl Cache {
     }
 
     pub(super) fn delete_chunks(&self, digest: Digest) {
-        // Most blobs have no chunk file.
+        // The error is ignored, because most blobs have no chunk file.
         let _ = fs::remove_file(self.path(digest).with_extension(CHUNKS_EXTENSION));
     }
 }

@@ -32,9 +32,9 @@ impl Cache {
     pub fn create_folder(&self, path: &Path, bytes: u64) -> io::Result<()> {
         if path.exists() {
             // What is left after an error is deleted like any other old entry.
-            let _ = remove_all(&set_aside(path)?);
+            let _ = remove_all(&rename_for_deletion(path)?);
         }
-        self.make_room_for(bytes);
+        self.evict_to_fit(bytes);
         fs::create_dir(path)?;
         fs::write(path.join(SIZE_FILE), bytes.to_string())
     }
@@ -49,7 +49,7 @@ impl Cache {
         fs::rename(from, path)
     }
 
-    /// Deletes the entries that were made from these blobs, except pinned ones.
+    /// Deletes the entries that were made from these blobs, except pinned entries.
     pub fn delete_derived(&self, sources: &[Digest]) {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
         for path in entries.flatten().map(|entry| entry.path()) {
@@ -66,7 +66,10 @@ impl Cache {
         if digest.is_some_and(|digest| state.pins.contains_key(&digest)) {
             return false;
         }
-        digest.map(|digest| state.verified.remove(&digest));
+
+        if let Some(digest) = digest {
+            state.verified.remove(&digest);
+        }
         if !path.is_dir() {
             return fs::remove_file(path).is_ok();
         }
@@ -74,7 +77,7 @@ impl Cache {
         // Deleting many files takes too long to do under the lock, so rename the folder first.
         // After the rename, no attempt can begin to use the folder.
         let moved = match digest {
-            Some(_) => set_aside(path),
+            Some(_) => rename_for_deletion(path),
             None => Ok(path.to_owned()),
         };
         drop(state);
@@ -96,7 +99,7 @@ pub(super) fn size_of_entry(path: &Path, metadata: &Metadata) -> u64 {
     text.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-fn set_aside(folder: &Path) -> io::Result<PathBuf> {
+fn rename_for_deletion(folder: &Path) -> io::Result<PathBuf> {
     let moved = folder.with_file_name(format!("deleted-{:016x}", machine::random()?));
     fs::rename(folder, &moved).map(|()| moved)
 }

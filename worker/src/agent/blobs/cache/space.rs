@@ -1,5 +1,5 @@
-//! Shares the space of the cache among attempts, so that their rows fill neither the cache nor the
-//! disk.
+//! Shares the space of the cache among attempts, so that the rows of their datasets fill neither
+//! the cache nor the disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,6 +17,18 @@ pub fn share_for_rows(available: u64) -> u64 {
     available / 4 * 3
 }
 
+/// The disk space that a cache entry takes.
+fn allocated_bytes(entry: &fs::DirEntry) -> Option<u64> {
+    let metadata = entry.metadata().ok()?;
+    // Chunk files are sparse, so count only their allocated blocks.
+    let limit = if metadata.is_dir() {
+        u64::MAX
+    } else {
+        512 * metadata.blocks()
+    };
+    Some(size_of_entry(&entry.path(), &metadata).min(limit))
+}
+
 impl CacheState {
     fn used(&self) -> u64 {
         self.reserved + self.claimed.values().sum::<u64>()
@@ -27,17 +39,9 @@ impl Cache {
     /// The free space of the disk if the cache were empty.
     pub fn available(&self) -> u64 {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
-        let size = |entry: fs::DirEntry| {
-            let file = entry.metadata().ok()?;
-            // Chunk files are sparse, so count only their allocated blocks.
-            let limit = if file.is_dir() {
-                u64::MAX
-            } else {
-                512 * file.blocks()
-            };
-            Some(size_of_entry(&entry.path(), &file).min(limit))
-        };
-        let sizes = entries.flatten().filter_map(size);
+        let sizes = entries
+            .flatten()
+            .filter_map(|entry| allocated_bytes(&entry));
         free_bytes(&self.inner.dir).saturating_add(sizes.sum())
     }
 
@@ -49,15 +53,17 @@ impl Cache {
     /// Pins blobs and frees space for them. Returns `None` if they do not fit beside the blobs of
     /// other attempts.
     pub fn claim(&self, blobs: &[BlobRef]) -> Option<Pin> {
-        let sizes: BTreeMap<Digest, u64> = blobs.iter().map(|b| (b.digest, b.bytes)).collect();
+        let sizes: BTreeMap<Digest, u64> =
+            blobs.iter().map(|blob| (blob.digest, blob.bytes)).collect();
         let pin = self.pin(sizes.keys().copied());
         let is_missing = |(digest, _): &(&Digest, &u64)| !self.path(**digest).exists();
-        let missing: u64 = sizes.iter().filter(is_missing).map(|(_, size)| size).sum();
+        let missing_bytes: u64 = sizes.iter().filter(is_missing).map(|(_, size)| size).sum();
 
         // Usually there is plenty of space, and the folder need not be read.
-        let for_rows = share_for_rows(free_bytes(&self.inner.dir));
-        let is_tight = missing > 0 && for_rows < self.lock().used().saturating_add(missing);
-        let capacity = if is_tight {
+        let free_for_rows = share_for_rows(free_bytes(&self.inner.dir));
+        let is_disk_tight =
+            missing_bytes > 0 && free_for_rows < self.lock().used().saturating_add(missing_bytes);
+        let capacity = if is_disk_tight {
             self.capacity()
         } else {
             self.inner.bytes_max
@@ -65,39 +71,41 @@ impl Cache {
 
         let mut state = self.lock();
         let is_new = |(digest, _): &(&Digest, &u64)| !state.claimed.contains_key(digest);
-        let new: u64 = sizes.iter().filter(is_new).map(|(_, size)| size).sum();
-        if new > 0 && state.used().saturating_add(new) > capacity {
-            drop(state); // the pin needs the lock
+        let new_bytes: u64 = sizes.iter().filter(is_new).map(|(_, size)| size).sum();
+        if new_bytes > 0 && state.used().saturating_add(new_bytes) > capacity {
+            drop(state); // dropping the pin takes the same lock
             return None;
         }
         state.claimed.extend(sizes);
-        let left = capacity.saturating_sub(state.reserved + missing);
+        let target_bytes = capacity.saturating_sub(state.reserved + missing_bytes);
         drop(state);
 
-        if is_tight {
-            let _ = self.shrink_to(left); // if this fails, a full disk causes another attempt
+        if is_disk_tight {
+            // The error is ignored: a write that finds the disk full evicts blobs and is retried.
+            let _ = self.shrink_to(target_bytes);
         }
         Some(pin)
     }
 
     /// Deletes the least recently used entries until a new entry of this size fits.
-    pub fn make_room_for(&self, bytes: u64) {
+    pub fn evict_to_fit(&self, bytes: u64) {
         let capacity = self.capacity();
-        let left = capacity.saturating_sub(self.lock().reserved.saturating_add(bytes));
-        let _ = self.shrink_to(left); // if this fails, the next cleanup tries again
+        let target_bytes = capacity.saturating_sub(self.lock().reserved.saturating_add(bytes));
+        let _ = self.shrink_to(target_bytes); // if this fails, the next cleanup tries again
     }
 
-    /// Reserves space for temporary files: `wanted` bytes, but at most half of the space that no
+    /// Reserves space for temporary files: `requested` bytes, but at most half of the space that no
     /// attempt uses. Returns the number of reserved bytes, and the pin that holds the reservation.
-    pub fn reserve(&self, wanted: u64) -> (u64, Pin) {
+    pub fn reserve(&self, requested: u64) -> (u64, Pin) {
         let capacity = self.capacity();
         let mut pin = self.pin([]);
         let mut state = self.lock();
-        pin.reserved = wanted.min(capacity.saturating_sub(state.used()) / 2);
+        pin.reserved = requested.min(capacity.saturating_sub(state.used()) / 2);
         state.reserved += pin.reserved;
-        let left = capacity.saturating_sub(state.reserved);
+        let target_bytes = capacity.saturating_sub(state.reserved);
         drop(state);
-        let _ = self.shrink_to(left); // if this fails, the attempt uses memory instead
+
+        let _ = self.shrink_to(target_bytes); // if this fails, the attempt uses memory instead
         (pin.reserved, pin)
     }
 }

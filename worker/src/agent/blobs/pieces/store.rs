@@ -2,9 +2,9 @@
 //! disk.
 //!
 //! Ranges are appended to segments, which are files in the cache. When the cache needs space, it
-//! deletes the oldest segments without notifying the store, so the store forgets any segment that
-//! it cannot read. Oldest first is a good eviction order, because ranges that were downloaded
-//! together are used together.
+//! deletes the oldest segments without notice, so [`RangeStore`] forgets any segment that it cannot
+//! read. Oldest first is a good eviction order, because ranges that were downloaded together are
+//! used together.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,20 +25,20 @@ use crate::agent::blobs::cache::{Cache, Pin};
 const SEGMENTS_MIN: u64 = 16;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// While programs read, the newest segments are pinned, up to this size and at most half of the
-/// cache. A large checkpoint, which is pinned too, would otherwise leave no space for the windows
-/// in which rows are shuffled.
+/// cache. Otherwise a large checkpoint, which is pinned too, would evict the ranges whose rows are
+/// being shuffled together.
 const PINNED_BYTES_MAX: u64 = 2 << 30;
 
-pub(super) struct Store {
+pub(super) struct RangeStore {
     cache: Cache,
-    map: Mutex<Map>,
+    map: Mutex<ExtentMap>,
     /// The segment that is being filled. Code that needs both locks takes `writer` before `map`.
     writer: Mutex<Option<Writer>>,
     pin: Mutex<Weak<Mutex<Pin>>>,
 }
 
 #[derive(Default)]
-struct Map {
+struct ExtentMap {
     /// The known ranges, by blob and start offset. The ranges do not overlap.
     extents: BTreeMap<(Digest, u64), Extent>,
     /// The segments, by their number. Numbers only grow.
@@ -48,16 +48,26 @@ struct Map {
 
 struct Extent {
     end: u64,
-    place: PieceLocation,
+    location: ExtentLocation,
 }
 
-enum PieceLocation {
+enum ExtentLocation {
     Stored {
         segment: u64,
         offset: u64,
     },
     /// The sender is dropped when the download ends for any reason.
     Downloading(watch::Receiver<()>),
+}
+
+impl ExtentLocation {
+    /// The number of the segment that holds the bytes, once they are stored.
+    fn segment(&self) -> Option<u64> {
+        match self {
+            ExtentLocation::Stored { segment, .. } => Some(*segment),
+            ExtentLocation::Downloading(_) => None,
+        }
+    }
 }
 
 struct Segment {
@@ -73,7 +83,7 @@ struct Writer {
 }
 
 /// How to get the first bytes of a range.
-pub(super) enum Next {
+pub(super) enum NextStep {
     /// Read this part of the range from the store.
     Read(Range<u64>),
     /// Wait until this channel closes, and ask again.
@@ -84,10 +94,10 @@ pub(super) enum Next {
 /// The exclusive right to download a range. Once the claim is dropped, another task may download
 /// the range.
 pub(super) struct Claim {
-    store: Arc<Store>,
+    store: Arc<RangeStore>,
     blob: Digest,
     pub(super) range: Range<u64>,
-    place: Option<PieceLocation>,
+    location: Option<ExtentLocation>,
     _downloading: watch::Sender<()>,
 }
 
@@ -95,14 +105,15 @@ pub(super) struct Claim {
 struct SegmentRange {
     segment: u64,
     offset: u64,
-    /// The index of the requested range. `target` is where this part goes in the result.
+    /// The index of the requested range.
     number: usize,
+    /// Where this part goes in the result.
     target: Range<usize>,
 }
 
-impl Store {
-    pub(super) fn new(cache: Cache) -> Store {
-        Store {
+impl RangeStore {
+    pub(super) fn new(cache: Cache) -> RangeStore {
+        RangeStore {
             cache,
             map: Mutex::default(),
             writer: Mutex::default(),
@@ -131,16 +142,16 @@ impl Store {
         let mut total = 0;
         let map = lock(&self.map);
         for (number, (blob, range)) in ranges.enumerate() {
-            let target = |at: u64| total + (at - range.start) as usize;
-            let mut at = range.start;
-            while at < range.end {
+            let target = |position: u64| total + (position - range.start) as usize;
+            let mut position = range.start;
+            while position < range.end {
                 let Some((
                     start,
                     &Extent {
                         end,
-                        place: PieceLocation::Stored { segment, offset },
+                        location: ExtentLocation::Stored { segment, offset },
                     },
-                )) = map.find(blob, at)
+                )) = map.find(blob, position)
                 else {
                     missing.push(number);
                     break;
@@ -148,16 +159,17 @@ impl Store {
                 let end = end.min(range.end);
                 parts.push(SegmentRange {
                     segment,
-                    offset: offset + at - start,
+                    offset: offset + position - start,
                     number,
-                    target: target(at)..target(end),
+                    target: target(position)..target(end),
                 });
-                at = end;
+                position = end;
             }
             total = target(range.end);
         }
 
         drop(map);
+
         let mut bytes = vec![0; total];
         parts.sort_unstable_by_key(|part| part.segment);
         for parts in parts.chunk_by(|a, b| a.segment == b.segment) {
@@ -172,14 +184,17 @@ impl Store {
         (bytes, missing)
     }
 
-    /// - `parts`: must all lie in the same segment.
+    /// Reads parts that all lie in the same segment.
     fn read_parts(&self, parts: &[SegmentRange], into: &mut [u8]) -> io::Result<()> {
-        let path_of = |segment: &Segment| segment.path.clone();
-        let path = lock(&self.map).segments.get(&parts[0].segment).map(path_of);
+        let path = lock(&self.map)
+            .segments
+            .get(&parts[0].segment)
+            .map(|segment| segment.path.clone());
         let file = File::open(path.ok_or(io::ErrorKind::NotFound)?)?;
-        let read =
-            |part: &SegmentRange| file.read_exact_at(&mut into[part.target.clone()], part.offset);
-        parts.iter().try_for_each(read)
+        for part in parts {
+            file.read_exact_at(&mut into[part.target.clone()], part.offset)?;
+        }
+        Ok(())
     }
 
     fn forget(&self, segment: u64) {
@@ -187,49 +202,53 @@ impl Store {
         let Some(forgotten) = map.segments.remove(&segment) else {
             return;
         };
-        let is_in_it = |place: &PieceLocation| matches!(place, PieceLocation::Stored { segment: s, .. } if *s == segment);
-        map.extents.retain(|_, extent| !is_in_it(&extent.place));
+        map.extents
+            .retain(|_, extent| extent.location.segment() != Some(segment));
         drop(map);
         let _ = fs::remove_file(forgotten.path); // usually the cache has done that
     }
 
-    /// - `range`: must not be empty.
-    pub(super) fn next(self: &Arc<Store>, blob: Digest, range: Range<u64>) -> Next {
+    /// Decides how to get the first bytes of `range`, which must not be empty.
+    pub(super) fn next(self: &Arc<RangeStore>, blob: Digest, range: Range<u64>) -> NextStep {
         let mut map = lock(&self.map);
         if let Some((_, extent)) = map.find(blob, range.start) {
-            return match &extent.place {
-                PieceLocation::Stored { .. } => Next::Read(range.start..extent.end.min(range.end)),
-                PieceLocation::Downloading(ended) => Next::Wait(ended.clone()),
+            return match &extent.location {
+                ExtentLocation::Stored { .. } => {
+                    NextStep::Read(range.start..extent.end.min(range.end))
+                }
+                ExtentLocation::Downloading(download_end) => NextStep::Wait(download_end.clone()),
             };
         }
 
-        let mut later = map.extents.range((blob, range.start)..(blob, range.end));
-        let end = later.next().map_or(range.end, |((_, start), _)| *start);
-        let (sender, ended) = watch::channel(());
-        let place = PieceLocation::Downloading(ended);
+        let mut later_extents = map.extents.range((blob, range.start)..(blob, range.end));
+        let end = later_extents
+            .next()
+            .map_or(range.end, |((_, start), _)| *start);
+        let (sender, download_end) = watch::channel(());
+        let location = ExtentLocation::Downloading(download_end);
         map.extents
-            .insert((blob, range.start), Extent { end, place });
-        Next::Download(Claim {
+            .insert((blob, range.start), Extent { end, location });
+        NextStep::Download(Claim {
             store: Arc::clone(self),
             blob,
             range: range.start..end,
-            place: None,
+            location: None,
             _downloading: sender,
         })
     }
 
-    fn append(&self, blob: Digest, bytes: &[u8]) -> io::Result<PieceLocation> {
+    fn append(&self, source: Digest, bytes: &[u8]) -> io::Result<ExtentLocation> {
         let length = bytes.len() as u64;
         let mut current = lock(&self.writer);
         let is_usable = |writer: &mut Writer| {
-            let is_known = lock(&self.map).segments.contains_key(&writer.segment);
-            is_known && writer.free.start + length <= writer.free.end
+            let has_segment = lock(&self.map).segments.contains_key(&writer.segment);
+            has_segment && writer.free.start + length <= writer.free.end
         };
         let mut writer = match current.take_if(is_usable) {
             Some(writer) => writer,
             None => {
                 *current = None;
-                self.add_segment(blob, length)?
+                self.add_segment(source, length)?
             }
         };
 
@@ -238,10 +257,10 @@ impl Store {
         writer.file.write_all_at(bytes, offset)?;
         writer.free.start += length;
         *current = Some(writer);
-        Ok(PieceLocation::Stored { segment, offset })
+        Ok(ExtentLocation::Stored { segment, offset })
     }
 
-    /// - `source`: the segment is deleted with the dataset that has this blob.
+    /// Creates a segment. It is deleted together with the dataset that has the blob `source`.
     fn add_segment(&self, source: Digest, bytes_min: u64) -> io::Result<Writer> {
         let capacity = self.cache.capacity();
         if bytes_min > capacity {
@@ -258,8 +277,8 @@ impl Store {
         if let Some(pin) = lock(&self.pin).upgrade() {
             lock(&pin).replace(pinned.into_iter().chain([name]));
         }
-        self.cache.make_room_for(bytes);
-        self.forget_oldest();
+        self.cache.evict_to_fit(bytes);
+        self.forget_evicted();
 
         let path = self.cache.derived_path(name, source);
         let file = File::create_new(&path)?;
@@ -279,7 +298,7 @@ impl Store {
 
     /// Forgets segments that the cache has deleted. Their ranges might never be read again, so
     /// without this cleanup the map would grow with the dataset.
-    fn forget_oldest(&self) {
+    fn forget_evicted(&self) {
         loop {
             let map = lock(&self.map);
             let oldest = map.segments.first_key_value();
@@ -292,21 +311,23 @@ impl Store {
     }
 }
 
-impl Map {
-    /// The start offset and the extent that contains offset `at` of a blob.
-    fn find(&self, blob: Digest, at: u64) -> Option<(u64, &Extent)> {
-        let ((of, start), extent) = self.extents.range(..=(blob, at)).next_back()?;
-        (*of == blob && at < extent.end).then_some((*start, extent))
+impl ExtentMap {
+    /// The start offset and the extent that contains offset `position` of a blob.
+    fn find(&self, blob: Digest, position: u64) -> Option<(u64, &Extent)> {
+        let ((extent_blob, start), extent) = self.extents.range(..=(blob, position)).next_back()?;
+        (*extent_blob == blob && position < extent.end).then_some((*start, extent))
     }
 
     /// The names of the newest segments whose total size is at most `bytes_max`.
     fn newest(&self, bytes_max: u64) -> Vec<Digest> {
-        let segments = self.segments.values().rev();
-        let fitting = segments.scan(bytes_max, |left, segment| {
-            *left = left.checked_sub(segment.bytes)?;
-            Some(segment.name)
-        });
-        fitting.collect()
+        self.segments
+            .values()
+            .rev()
+            .scan(bytes_max, |remaining, segment| {
+                *remaining = remaining.checked_sub(segment.bytes)?;
+                Some(segment.name)
+            })
+            .collect()
     }
 }
 
@@ -316,7 +337,7 @@ impl Claim {
     ///
     /// - `source`: a stored blob of the dataset to which the bytes belong.
     pub(super) fn store(mut self, source: Digest, bytes: &[u8]) {
-        self.place = self.store.append(source, bytes).ok();
+        self.location = self.store.append(source, bytes).ok();
     }
 }
 
@@ -327,9 +348,13 @@ impl Drop for Claim {
         let mut map = lock(&self.store.map);
         // The segment may have been forgotten since the bytes were written. Then nothing would ever
         // remove the extent.
-        let is_known = |place: &PieceLocation| matches!(place, PieceLocation::Stored { segment, .. } if map.segments.contains_key(segment));
-        match self.place.take().filter(is_known) {
-            Some(place) => map.extents.insert(key, Extent { end, place }),
+        let has_segment = |location: &ExtentLocation| {
+            location
+                .segment()
+                .is_some_and(|segment| map.segments.contains_key(&segment))
+        };
+        match self.location.take().filter(has_segment) {
+            Some(location) => map.extents.insert(key, Extent { end, location }),
             None => map.extents.remove(&key),
         };
     }
@@ -343,8 +368,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn store(dir: &tempfile::TempDir, bytes_max: u64) -> Arc<Store> {
-        Arc::new(Store::new(Cache::open(dir.path(), bytes_max).unwrap()))
+    fn store(dir: &tempfile::TempDir, bytes_max: u64) -> Arc<RangeStore> {
+        Arc::new(RangeStore::new(Cache::open(dir.path(), bytes_max).unwrap()))
     }
 
     fn blob() -> Digest {
@@ -352,25 +377,25 @@ mod tests {
     }
 
     fn content(range: Range<u64>) -> Vec<u8> {
-        range.map(|at| (at % 251) as u8).collect()
+        range.map(|position| (position % 251) as u8).collect()
     }
 
     #[track_caller]
-    fn claim(store: &Arc<Store>, range: Range<u64>) -> Claim {
+    fn claim(store: &Arc<RangeStore>, range: Range<u64>) -> Claim {
         match store.next(blob(), range) {
-            Next::Download(claim) => claim,
+            NextStep::Download(claim) => claim,
             _ => panic!("it is not missing"),
         }
     }
 
     #[track_caller]
-    fn add(store: &Arc<Store>, range: Range<u64>) {
+    fn add(store: &Arc<RangeStore>, range: Range<u64>) {
         let claim = claim(store, range);
         let bytes = content(claim.range.clone());
         claim.store(blob(), &bytes);
     }
 
-    fn missing(store: &Store, ranges: &[Range<u64>]) -> Vec<usize> {
+    fn missing(store: &RangeStore, ranges: &[Range<u64>]) -> Vec<usize> {
         store
             .read(ranges.iter().map(|range| (blob(), range.clone())))
             .1
@@ -382,12 +407,12 @@ mod tests {
         let store = store(&dir, 1_600);
         let first = claim(&store, 100..200);
         assert_eq!(claim(&store, 0..300).range, 0..100);
-        let Next::Wait(ended) = store.next(blob(), 150..300) else {
+        let NextStep::Wait(download_end) = store.next(blob(), 150..300) else {
             panic!("it is on its way");
         };
-        assert!(ended.has_changed().is_ok());
+        assert!(download_end.has_changed().is_ok());
         drop(first);
-        assert!(ended.has_changed().is_err());
+        assert!(download_end.has_changed().is_err());
         assert_eq!(claim(&store, 150..300).range, 150..300);
     }
 
@@ -424,13 +449,13 @@ mod tests {
             assert!(bytes <= 1_600, "{bytes}");
         }
         assert!(lock(&store.map).extents.len() < 50);
-        store.cache.make_room(false);
+        store.cache.evict_unpinned(false);
         assert_eq!(
             missing(&store, &[0..1, 9_200..10_000, 9_100..9_200]),
             [0, 2]
         );
         drop(pin);
-        store.cache.make_room(false);
+        store.cache.evict_unpinned(false);
         assert_eq!(missing(&store, &[0..1, 9_900..10_000]), [0, 1]);
         add(&store, 9_900..10_000);
         assert_eq!(missing(&store, &[0..1, 9_900..10_000]), [0]);

@@ -1,5 +1,5 @@
 //! Unpacks `data.files` or `inputs` into a folder in the cache, which trials share, in sequence or
-//! concurrently.
+//! concurrently. The fleet stores such files in *packs*: blobs that hold the bytes of many files.
 //!
 //! The folder is read-only, and a trial that finds the folder unused first verifies it. But
 //! permissions do not stop root. So if the worker runs as root, each concurrent trial gets its own
@@ -25,23 +25,23 @@ use crate::agent::blobs::on_cache;
 use crate::agent::load::{Loader, Stage, from_data_error};
 use crate::agent::proxy::files::Source;
 
-/// What a file needs on the disk in addition to its bytes, at most: the rest of its last block.
-pub(super) const FILE_BYTES: u64 = 4_096;
+/// The most disk space that a file needs in addition to its content: the rest of its last block.
+pub(super) const FILE_OVERHEAD_BYTES: u64 = 4_096;
 /// The number of packs that are downloaded in one batch, before they are unpacked and can be
 /// deleted.
 pub(super) const PACKS_AT_A_TIME: usize = 8;
 
 /// The folder copies that attempts use, by the key of their sources and the number of the copy.
-pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
+pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<FolderCopy>>>;
 
 /// The lock for creating and verifying the copies of one set of sources. Blocking threads hold a
 /// clone of the lock, because they keep running if the attempt ends.
-pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
+pub(super) type FolderGuard = Arc<OwnedMutexGuard<()>>;
 
 /// Keeps a folder in the cache.
-pub struct FolderUse(Arc<Unpacked>);
+pub struct FolderUse(Arc<FolderCopy>);
 
-pub(super) struct Unpacked {
+pub(super) struct FolderCopy {
     entry: PathBuf,
     /// The first trial that uses this copy.
     trial: TrialId,
@@ -70,7 +70,7 @@ impl Loader {
         &self,
         order: &StartOrder,
         sources: &Sources,
-        turn: Turn,
+        guard: FolderGuard,
     ) -> Result<FolderUse, AttemptEnd> {
         let plan = FolderPlan {
             setting: "data.files",
@@ -79,25 +79,25 @@ impl Loader {
             bytes: sources
                 .trees
                 .iter()
-                .map(|(_, tree, _)| tree.bytes + tree.files * FILE_BYTES)
+                .map(|source| source.tree.bytes + source.tree.files * FILE_OVERHEAD_BYTES)
                 .sum(),
             blobs: &sources.blobs,
         };
 
-        let turn = &turn;
-        self.use_folder(order, plan, turn, |entry, keeps_packs| async move {
-            self.unpack(sources, &entry, keeps_packs, turn).await
+        let guard = &guard;
+        self.use_folder(order, plan, guard, |entry, keeps_packs| async move {
+            self.unpack(sources, &entry, keeps_packs, guard).await
         })
         .await
     }
 
-    /// Reuses or builds a folder in the cache. To build the folder, calls `fill` with the new cache
-    /// entry and with whether the downloaded blobs may stay cached.
+    /// Reuses or builds a folder in the cache. `fill` builds the folder. Its arguments are the new
+    /// cache entry, and whether the downloaded blobs may stay cached.
     pub(super) async fn use_folder<F: Future<Output = Result<(), AttemptEnd>>>(
         &self,
         order: &StartOrder,
         plan: FolderPlan<'_>,
-        turn: &Turn,
+        guard: &FolderGuard,
         fill: impl FnOnce(PathBuf, bool) -> F,
     ) -> Result<FolderUse, AttemptEnd> {
         let FolderPlan {
@@ -115,26 +115,44 @@ impl Loader {
         };
 
         let trial = order.id.trial;
-        let used: BTreeMap<u32, Arc<Unpacked>> = users()
+        let copies_in_use: BTreeMap<u32, Arc<FolderCopy>> = users()
             .range((key, 0)..=(key, u32::MAX))
             .filter_map(|((_, number), copy)| Some((*number, copy.upgrade()?)))
             .collect();
         // The worker has created the spool folder, so the folder's owner is the worker's user.
-        let is_root = self.host.spool.metadata().is_ok_and(|own| own.uid() == 0);
-        if let Some(copy) = used.values().find(|copy| copy.trial == trial || !is_root) {
+        let is_root = self
+            .host
+            .spool
+            .metadata()
+            .is_ok_and(|spool| spool.uid() == 0);
+        if let Some(copy) = copies_in_use
+            .values()
+            .find(|copy| copy.trial == trial || !is_root)
+        {
             return Ok(FolderUse(Arc::clone(copy)));
         }
-        let number = (0..u32::MAX).find(|n| !used.contains_key(n)).unwrap_or(0);
 
-        let own = BlobRef {
+        let number = (0..u32::MAX)
+            .find(|number| !copies_in_use.contains_key(number))
+            .unwrap_or(0);
+        let folder_blob = BlobRef {
             digest: Digest::of(&[&key.0[..], &number.to_le_bytes()].concat()),
             bytes,
         };
-        let mut pins = vec![self.fetcher.cache.pin([own.digest])];
+        let mut pins = vec![self.fetcher.cache.pin([folder_blob.digest])];
         // If the packs fit too, they stay cached, so that another copy needs no download.
-        let folder = DatasetFile { blob: own, rows: 0 };
-        let keeps_packs = self.claim(&[blobs, &[folder]].concat(), &mut pins).await?;
-        if let Some(copy) = used.into_values().next().filter(|_| !keeps_packs) {
+        let folder = DatasetFile {
+            blob: folder_blob,
+            rows: 0,
+        };
+        let keeps_packs = self
+            .try_reserve_cache(&[blobs, &[folder]].concat(), &mut pins)
+            .await?;
+        // The other trials' copies are released here, so that the cache can evict them during the
+        // download below.
+        if let Some(copy) = copies_in_use.into_values().next()
+            && !keeps_packs
+        {
             let text = format!(
                 "trials that run at the same time share the folder of {setting}, and can change its files because their worker runs as root: \
                         start it as another user, raise its cache_bytes_max to make room for copies, or {remedy}"
@@ -143,33 +161,33 @@ impl Loader {
             return Ok(FolderUse(copy));
         }
 
-        let fits = keeps_packs || self.claim(&[folder], &mut pins).await?;
+        let fits = keeps_packs || self.try_reserve_cache(&[folder], &mut pins).await?;
         let source = blobs.first().map_or(key, |file| file.blob.digest);
-        let entry = self.fetcher.cache.derived_path(own.digest, source);
-        if !self
-            .in_turn(turn, &entry, |_, entry| Ok(seal::is_intact(entry)))
-            .await?
-        {
+        let entry = self.fetcher.cache.derived_path(folder_blob.digest, source);
+        let is_intact = self
+            .run_locked(guard, &entry, |_, entry| Ok(seal::is_intact(entry)))
+            .await?;
+        if !is_intact {
             if !fits {
-                self.check_disk(own.bytes, remedy).await?;
+                self.check_disk(folder_blob.bytes, remedy).await?;
                 let text = format!(
                     "{setting} needs {} MiB on each worker, which exceeds the limit of a cache (cache_bytes_max), so other sweeps download it again; \
                      to download only what is read there, {remedy}",
-                    own.bytes.div_ceil(1 << 20)
+                    folder_blob.bytes.div_ceil(1 << 20)
                 );
                 self.warner(order)("data-files-large", text);
             }
 
-            self.in_turn(turn, &entry, move |cache, entry| {
-                cache.create_folder(entry, own.bytes)
+            self.run_locked(guard, &entry, move |cache, entry| {
+                cache.create_folder(entry, folder_blob.bytes)
             })
             .await?;
             fill(entry.clone(), keeps_packs).await?;
-            self.in_turn(turn, &entry, |_, entry| seal::seal(entry))
+            self.run_locked(guard, &entry, |_, entry| seal::seal(entry))
                 .await?;
         }
 
-        let copy = Arc::new(Unpacked {
+        let copy = Arc::new(FolderCopy {
             entry,
             trial,
             _pins: pins,
@@ -180,25 +198,26 @@ impl Loader {
         Ok(FolderUse(copy))
     }
 
-    /// Runs `work` on a cache entry on a blocking thread, which holds `turn` until `work` returns.
-    pub(super) async fn in_turn<T: Send + 'static>(
+    /// Runs `work` on a cache entry on a blocking thread, which holds `guard` until `work` returns.
+    pub(super) async fn run_locked<T: Send + 'static>(
         &self,
-        turn: &Turn,
+        guard: &FolderGuard,
         entry: &Path,
         work: impl FnOnce(&Cache, &Path) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, AttemptEnd> {
-        let turn = Arc::clone(turn);
+        let guard = Arc::clone(guard);
         let entry = entry.to_owned();
-        let done = on_cache(&self.fetcher.cache, move |cache| {
-            let _turn = turn;
+        on_cache(&self.fetcher.cache, move |cache| {
+            let _guard = guard;
             work(cache, &entry)
-        });
-        done.await?.map_err(not_written)
+        })
+        .await?
+        .map_err(unpack_failure)
     }
 
     /// Downloads blobs into the cache concurrently. `verifies`: whether to also check the content
     /// of blobs that are already cached.
-    pub(super) async fn fetch_counted(
+    pub(super) async fn fetch_with_progress(
         &self,
         blobs: Vec<BlobRef>,
         stage: &Arc<Stage>,
@@ -224,7 +243,7 @@ impl Loader {
         sources: &Sources,
         entry: &Path,
         keeps_packs: bool,
-        turn: &Turn,
+        guard: &FolderGuard,
     ) -> Result<(), AttemptEnd> {
         let (in_place, indexes): (Vec<_>, Vec<_>) = self
             .indexes(sources)
@@ -233,7 +252,7 @@ impl Loader {
             .partition(|source| source.place.is_some());
 
         for source in in_place {
-            self.copy_from_place(source, entry, turn).await?;
+            self.copy_from_place(source, entry, guard).await?;
         }
 
         let packs: Vec<BlobRef> = indexes
@@ -245,7 +264,7 @@ impl Loader {
         let stage = Arc::new(self.progress.begin(Activity::DownloadingData, total));
 
         let (sender, mut fetched) = tokio::sync::mpsc::channel(1);
-        let unpacking = self.in_turn(turn, entry, move |cache, entry| {
+        let unpacking = self.run_locked(guard, entry, move |cache, entry| {
             let packs = std::iter::from_fn(|| fetched.blocking_recv());
             unpack_all(cache, &indexes, &seal::files_in(entry), packs, keeps_packs)
         });
@@ -256,8 +275,9 @@ impl Loader {
                     .iter()
                     .map(|pack| self.fetcher.cache.pin([pack.digest]))
                     .collect();
-                let fetched = self.fetch_counted(packs.to_vec(), &stage, false).await;
-                fetched.map_err(from_data_error)?;
+                self.fetch_with_progress(packs.to_vec(), &stage, false)
+                    .await
+                    .map_err(from_data_error)?;
                 for pin in pins {
                     // Sending only fails if unpacking has failed, and that error is the one to
                     // report.
@@ -301,7 +321,7 @@ fn unpack_all(
     Ok(())
 }
 
-fn not_written(error: impl std::fmt::Display) -> AttemptEnd {
+fn unpack_failure(error: impl std::fmt::Display) -> AttemptEnd {
     failed(
         Failure::Io,
         format!("cannot unpack data.files or inputs: {error}"),

@@ -1,5 +1,6 @@
-//! Copies an in-place dataset into the folder of a program that does not stream. The program cannot
-//! change the originals through that folder.
+//! Copies an in-place dataset into the folder of a program that does not stream. An in-place
+//! dataset was never uploaded: its files stay at their source. The program gets copies, so it
+//! cannot change the originals.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,10 +13,10 @@ use bonfire_domain::messages::order::Activity;
 use bonfire_domain::model::fault::AttemptEnd;
 use tokio::task::JoinSet;
 
-use super::folder::Turn;
+use super::folder::FolderGuard;
 use super::seal;
 use crate::agent::blobs::fetcher::FetchError;
-use crate::agent::blobs::in_place::PlacedFile;
+use crate::agent::blobs::in_place::InPlaceFile;
 use crate::agent::load::{Loader, from_data_error};
 use crate::agent::proxy::files::Source;
 
@@ -31,17 +32,18 @@ impl Loader {
             place,
         }: Source,
         entry: &Path,
-        turn: &Turn,
+        guard: &FolderGuard,
     ) -> Result<(), AttemptEnd> {
         let Some(place) = place else { return Ok(()) };
         let folder = seal::files_in(entry).join(folder);
-        let made = self.in_turn(turn, &folder, |_, folder| {
-            fs::create_dir_all(folder)?;
-            // This call creates the subfolders and the empty files.
-            Unpacker::new(&index, folder).map_err(io::Error::other)?;
-            Ok(index)
-        });
-        let index = made.await?;
+        let index = self
+            .run_locked(guard, &folder, |_, folder| {
+                fs::create_dir_all(folder)?;
+                // This call creates the subfolders and the empty files.
+                Unpacker::new(&index, folder).map_err(io::Error::other)?;
+                Ok(index)
+            })
+            .await?;
 
         let stage = Arc::new(self.progress.begin(
             Activity::DownloadingData,
@@ -50,12 +52,10 @@ impl Loader {
 
         let mut ranges = Vec::new();
         for (number, file) in index.files().enumerate() {
-            ranges.extend((0..file.bytes.div_ceil(RANGE_BYTES)).map(|nth| {
-                (
-                    number,
-                    nth * RANGE_BYTES..file.bytes.min((nth + 1) * RANGE_BYTES),
-                )
-            }));
+            for nth in 0..file.bytes.div_ceil(RANGE_BYTES) {
+                let start = nth * RANGE_BYTES;
+                ranges.push((number, start..file.bytes.min(start + RANGE_BYTES)));
+            }
         }
 
         let mut ranges = ranges.into_iter();
@@ -64,7 +64,7 @@ impl Loader {
             for (number, range) in ranges.by_ref().take(RANGES_AT_ONCE - running.len()) {
                 let path = index.file(number).path.to_owned();
                 let pack = index.spans(number, range.clone())[0].pack;
-                let file = PlacedFile {
+                let file = InPlaceFile {
                     place: Arc::clone(&place),
                     path,
                     pack,
@@ -83,7 +83,7 @@ impl Loader {
                 .unwrap_or(Err(FetchError::ShuttingDown))
                 .map_err(from_data_error)?;
             stage.counter()(bytes.len() as u64);
-            self.in_turn(turn, &folder.join(path), move |_, path| {
+            self.run_locked(guard, &folder.join(path), move |_, path| {
                 File::options()
                     .write(true)
                     .create(true)

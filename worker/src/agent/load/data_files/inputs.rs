@@ -17,7 +17,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_runtime::protocol::frames::LocalProgram;
 
-use super::folder::{FILE_BYTES, FolderPlan, PACKS_AT_A_TIME, Turn};
+use super::folder::{FILE_OVERHEAD_BYTES, FolderGuard, FolderPlan, PACKS_AT_A_TIME};
 use super::{DataFiles, seal};
 use crate::agent::blobs::archive::restore::unpack;
 use crate::agent::blobs::fetcher::FetchError;
@@ -25,7 +25,7 @@ use crate::agent::load::{Loader, Stage};
 
 /// A byte range of a blob, with the file and the offset to which the range is copied.
 #[derive(Clone)]
-struct Piece {
+struct RangeCopy {
     range: Range<u64>,
     file: String,
     offset: u64,
@@ -49,9 +49,9 @@ impl Loader {
             .fetcher
             .call(|coordinator| async move { coordinator.blobs.post("/v1/inputs", trial).await })
             .await
-            .map_err(not_fetched)?;
+            .map_err(fetch_failure)?;
         let folder = &Arc::new(listed.map_err(|missing| failed(Failure::Unusable, missing))?);
-        let blobs: Vec<_> = pieces(folder)
+        let blobs: Vec<_> = range_copies(folder)
             .into_keys()
             .map(|blob| DatasetFile { blob, rows: 0 })
             .collect();
@@ -60,25 +60,25 @@ impl Loader {
             setting: "inputs",
             remedy: "name only the needed files, as in SWEEP/PATH",
             key: Digest::of(&postcard::to_stdvec(&**folder).unwrap_or_default()),
-            bytes: folder.bytes(FILE_BYTES),
+            bytes: folder.bytes(FILE_OVERHEAD_BYTES),
             blobs: &blobs,
         };
 
-        let turn = &Arc::new(
+        let guard = &Arc::new(
             self.fetcher
                 .cache
                 .transfer_lock(plan.key)
                 .lock_owned()
                 .await,
         );
-        let used = self
-            .use_folder(order, plan, turn, |entry, keeps_blobs| async move {
-                self.write_inputs(folder, &seal::files_in(&entry), keeps_blobs, turn)
+        let folder_use = self
+            .use_folder(order, plan, guard, |entry, keeps_blobs| async move {
+                self.write_inputs(folder, &seal::files_in(&entry), keeps_blobs, guard)
                     .await
             })
             .await?;
-        local.inputs_folder = Some(used.path());
-        Ok(Some(DataFiles::Folder { _use: used }))
+        local.inputs_folder = Some(folder_use.path());
+        Ok(Some(DataFiles::Folder { _use: folder_use }))
     }
 
     async fn write_inputs(
@@ -86,27 +86,27 @@ impl Loader {
         folder: &Arc<InputFolder>,
         into: &Path,
         keeps_blobs: bool,
-        turn: &Turn,
+        guard: &FolderGuard,
     ) -> Result<(), AttemptEnd> {
         let stage = Arc::new(
             self.progress
                 .begin(Activity::DownloadingData, folder.bytes(0)),
         );
         let listed = Arc::clone(folder);
-        self.in_turn(turn, into, move |_, into| create_files(&listed, into))
+        self.run_locked(guard, into, move |_, into| create_files(&listed, into))
             .await?;
 
-        let all: Vec<_> = pieces(folder).into_iter().collect();
-        for batch in all.chunks(PACKS_AT_A_TIME) {
+        let copies_by_blob: Vec<_> = range_copies(folder).into_iter().collect();
+        for batch in copies_by_blob.chunks(PACKS_AT_A_TIME) {
             let batch = batch.to_vec();
             let digests: Vec<Digest> = batch.iter().map(|(blob, _)| blob.digest).collect();
             let pin = self.fetcher.cache.pin(digests.clone());
-            self.fetch_counted(batch.iter().map(|(blob, _)| *blob).collect(), &stage, true)
+            self.fetch_with_progress(batch.iter().map(|(blob, _)| *blob).collect(), &stage, true)
                 .await
-                .map_err(not_fetched)?;
-            self.in_turn(turn, into, move |cache, into| {
-                for (blob, pieces) in &batch {
-                    copy_pieces(&cache.path(blob.digest), pieces, into)?;
+                .map_err(fetch_failure)?;
+            self.run_locked(guard, into, move |cache, into| {
+                for (blob, copies) in &batch {
+                    copy_ranges(&cache.path(blob.digest), copies, into)?;
                 }
                 drop(pin);
                 if !keeps_blobs {
@@ -118,18 +118,18 @@ impl Loader {
         }
 
         // Checkpoints are written after the outputs, and so replace outputs with the same paths.
-        // Those outputs may be from a later epoch.
+        // That is intended: those outputs may be from a later epoch than the checkpoint.
         for (path, content) in &folder.0 {
             if let Content::Checkpoint(checkpoint) = content
                 && let Some(manifest) = checkpoint.manifest
             {
-                self.write_checkpoint(manifest, &into.join(path), &stage, turn)
+                self.write_checkpoint(manifest, &into.join(path), &stage, guard)
                     .await?;
             }
         }
 
         let listed = Arc::clone(folder);
-        self.in_turn(turn, into, move |_, into| create_links(&listed, into))
+        self.run_locked(guard, into, move |_, into| create_symlinks(&listed, into))
             .await
     }
 
@@ -138,13 +138,13 @@ impl Loader {
         manifest: BlobRef,
         into: &Path,
         stage: &Arc<Stage>,
-        turn: &Turn,
+        guard: &FolderGuard,
     ) -> Result<(), AttemptEnd> {
         let json = self
             .fetcher
             .read(manifest.digest, MANIFEST_BYTES_MAX)
             .await
-            .map_err(not_fetched)?;
+            .map_err(fetch_failure)?;
         let manifest = CheckpointManifest::parse(&json).map_err(|problem| {
             failed(
                 Failure::Unusable,
@@ -155,25 +155,25 @@ impl Loader {
         let parts: Vec<_> = manifest.parts.iter().map(|part| (part, into)).collect();
         unpack(&self.fetcher, &parts, into, &|| Arc::new(stage.counter()))
             .await
-            .map_err(not_fetched)?;
+            .map_err(fetch_failure)?;
 
-        // Only the checkpoints of `checkpoint.files` have this file.
-        self.in_turn(turn, into, |_, into| {
+        // Only the checkpoints of `checkpoint.files` have this file, so an error is ignored.
+        self.run_locked(guard, into, |_, into| {
             fs::remove_file(into.join(ORIGIN_FILE)).or(Ok(()))
         })
         .await
     }
 }
 
-fn pieces(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<Piece>> {
-    let mut pieces: BTreeMap<BlobRef, Vec<Piece>> = BTreeMap::new();
+fn range_copies(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<RangeCopy>> {
+    let mut copies: BTreeMap<BlobRef, Vec<RangeCopy>> = BTreeMap::new();
     for (file, content) in &folder.0 {
         let Content::Spans(spans) = content else {
             continue;
         };
         let mut offset = 0;
         for (blob, range) in spans.iter().filter(|(_, range)| !range.is_empty()) {
-            pieces.entry(*blob).or_default().push(Piece {
+            copies.entry(*blob).or_default().push(RangeCopy {
                 range: range.clone(),
                 file: file.clone(),
                 offset,
@@ -181,7 +181,7 @@ fn pieces(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<Piece>> {
             offset += range.end - range.start;
         }
     }
-    pieces
+    copies
 }
 
 fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
@@ -201,18 +201,18 @@ fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Must be called when all files and folders exist, so that the worker writes nothing through a
-/// link.
-fn create_links(folder: &InputFolder, into: &Path) -> io::Result<()> {
+/// Creates the symlinks. Must be called when all files and folders exist, so that the worker writes
+/// nothing through a symlink.
+fn create_symlinks(folder: &InputFolder, into: &Path) -> io::Result<()> {
     for (name, content) in &folder.0 {
         let path = into.join(name);
-        // A checkpoint may have created a file with this name, or one of the parent folders may be
-        // a link.
+        // Skip the symlink if a checkpoint has created a file with this name, or if one of the
+        // parent folders is a symlink.
         if let Content::Link(target) = content
             && !path.exists()
             && !path
                 .ancestors()
-                .take_while(|above| *above != into)
+                .take_while(|ancestor| *ancestor != into)
                 .any(Path::is_symlink)
         {
             std::os::unix::fs::symlink(target, path)?;
@@ -221,13 +221,13 @@ fn create_links(folder: &InputFolder, into: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn copy_pieces(blob: &Path, pieces: &[Piece], into: &Path) -> io::Result<()> {
+fn copy_ranges(blob: &Path, copies: &[RangeCopy], into: &Path) -> io::Result<()> {
     let mut source = File::open(blob)?;
-    for Piece {
+    for RangeCopy {
         range,
         file,
         offset,
-    } in pieces
+    } in copies
     {
         let mut target = File::options().write(true).open(into.join(file))?;
         source.seek(SeekFrom::Start(range.start))?;
@@ -240,7 +240,7 @@ fn copy_pieces(blob: &Path, pieces: &[Piece], into: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn not_fetched(error: FetchError) -> AttemptEnd {
+fn fetch_failure(error: FetchError) -> AttemptEnd {
     let failure = if matches!(error, FetchError::Gone { .. }) {
         Failure::Unusable
     } else {

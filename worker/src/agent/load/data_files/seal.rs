@@ -1,5 +1,5 @@
 //! Makes unpacked files read-only, and later detects whether they have changed, without reading
-//! their content.
+//! their content. The *seal* is the fingerprint of the files' metadata that is used for this.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -10,7 +10,8 @@ use std::time::SystemTime;
 
 /// The file in a cache entry that holds the [`Seal`]. This file is written last.
 const SEAL_FILE: &str = "seal";
-/// Unpacked files are not synced, so they may be incomplete after a reboot.
+/// Unpacked files are not synced, so they may be incomplete after a reboot. Therefore a seal
+/// includes the boot id, and a reboot makes the seal invalid.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -46,10 +47,10 @@ pub(super) fn is_intact(entry: &Path) -> bool {
     };
     // The modification time only affects the eviction order, so an error does not matter.
     let _ = File::open(entry).and_then(|folder| folder.set_modified(SystemTime::now()));
-    walk(entry, Some(seal.newest)).is_ok_and(|found| found == seal)
+    walk(entry, Some(seal.newest)).is_ok_and(|actual| actual == seal)
 }
 
-/// Makes all files and folders read-only.
+/// Computes the seal, and makes all files and folders read-only.
 ///
 /// - `newest`: files and links that were modified after this time are deleted. Empty folders and
 ///   special files are always deleted.
@@ -63,10 +64,10 @@ fn walk(entry: &Path, newest: Option<(i64, i64)>) -> io::Result<Seal> {
     Ok(seal)
 }
 
-/// Returns whether the folder has any file.
+/// Adds the files below `folder` to `seal`. Returns whether the folder has any file.
 fn add_folder(
     folder: &Path,
-    prefix: usize,
+    prefix_len: usize,
     newest: Option<(i64, i64)>,
     seal: &mut Seal,
 ) -> io::Result<bool> {
@@ -77,7 +78,7 @@ fn add_folder(
         let metadata = item.metadata()?;
         let time = (metadata.mtime(), metadata.mtime_nsec());
         if metadata.is_dir() {
-            if add_folder(&path, prefix, newest, seal)? {
+            if add_folder(&path, prefix_len, newest, seal)? {
                 has_files = true;
             } else {
                 fs::remove_dir(&path)?;
@@ -86,25 +87,25 @@ fn add_folder(
             && newest.is_none_or(|newest| time <= newest)
         {
             let mut hash = blake3::Hasher::new();
-            hash.update(&path.as_os_str().as_bytes()[prefix..]);
+            hash.update(&path.as_os_str().as_bytes()[prefix_len..]);
             hash.update(bytemuck::bytes_of(&[metadata.len() as i64, time.0, time.1]));
             let hash = hash.finalize();
             seal.sum = seal
                 .sum
                 .wrapping_add(u128::from_le_bytes(hash.as_bytes().as_chunks().0[0]));
             seal.newest = seal.newest.max(time);
-            protect(&path, &metadata, 0o444);
+            set_mode(&path, &metadata, 0o444);
             has_files = true;
         } else {
             fs::remove_file(&path)?;
         }
     }
 
-    protect(folder, &fs::metadata(folder)?, 0o555);
+    set_mode(folder, &fs::metadata(folder)?, 0o555);
     Ok(has_files)
 }
 
-fn protect(path: &Path, metadata: &Metadata, mode: u32) {
+fn set_mode(path: &Path, metadata: &Metadata, mode: u32) {
     // For a link, setting permissions would change the link's target.
     if !metadata.is_symlink() && metadata.mode() & 0o777 != mode {
         // Some file systems have no permissions.

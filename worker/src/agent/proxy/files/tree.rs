@@ -1,7 +1,7 @@
 //! The files of `data.files` as a program sees them. No I/O.
 //!
 //! All files, concatenated in the order of their paths, form one sequence of bytes. A position is
-//! an offset in that sequence.
+//! an offset in that sequence. The bytes are stored in packs, which are blobs with file contents.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bonfire_data::files::{File, Index, Pack};
 
-use crate::agent::blobs::in_place::{DatasetLocation, PlacedFile};
-use crate::agent::blobs::pieces::{Packs, WantedRange};
+use crate::agent::blobs::in_place::{DatasetLocation, InPlaceFile};
+use crate::agent::blobs::pieces::{Packs, RangeRequest};
 
 /// An entry of `data.files`.
 pub struct Source {
@@ -18,17 +18,25 @@ pub struct Source {
     /// slash.
     pub folder: String,
     pub index: Index,
+    /// Where the files are, if the dataset was added in place instead of being copied to the fleet.
     pub place: Option<Arc<DatasetLocation>>,
 }
 
 pub struct Tree {
     sources: Vec<Source>,
-    /// The packs, each with the numbers of the first source and file that use it.
-    packs: Vec<(Pack, usize, usize)>,
+    packs: Vec<TreePack>,
     /// The runs, ordered by position. Each run ends where the next begins. Usually there is one run
     /// for each pack.
     runs: Vec<Run>,
     bytes: u64,
+}
+
+/// A pack, with the indices of the first source and of the first file that use the pack.
+#[derive(Clone, Copy)]
+struct TreePack {
+    pack: Pack,
+    source: usize,
+    file: usize,
 }
 
 /// A range of positions whose bytes are contiguous in one pack.
@@ -40,13 +48,13 @@ struct Run {
 
 impl Packs for Tree {
     fn pack(&self, number: usize) -> Pack {
-        self.packs[number].0
+        self.packs[number].pack
     }
 
-    fn in_place(&self, number: usize) -> Option<PlacedFile> {
-        let (pack, source, file) = self.packs[number];
+    fn in_place(&self, number: usize) -> Option<InPlaceFile> {
+        let TreePack { pack, source, file } = self.packs[number];
         let source = &self.sources[source];
-        Some(PlacedFile {
+        Some(InPlaceFile {
             place: source.place.clone()?,
             path: source.index.file(file).path.to_owned(),
             pack,
@@ -64,8 +72,8 @@ impl Tree {
         }
 
         sources.sort_by(|a, b| a.folder.cmp(&b.folder));
-        let mut packs = Vec::<(Pack, usize, usize)>::new();
-        let mut numbers = HashMap::new();
+        let mut packs = Vec::<TreePack>::new();
+        let mut pack_numbers = HashMap::new();
         let mut runs = Vec::<Run>::new();
         let mut position = 0_u64;
 
@@ -77,13 +85,17 @@ impl Tree {
                     .map(move |span| (file, span))
             };
             for (file, span) in (0..index.len()).flat_map(spans_of) {
-                let goes_on = |run: &Run| {
-                    packs[run.pack].0 == span.pack
+                let continues_run = |run: &Run| {
+                    packs[run.pack].pack == span.pack
                         && run.offset + position - run.position == span.offset
                 };
-                if !runs.last().is_some_and(goes_on) {
-                    let pack = *numbers.entry(span.pack).or_insert_with(|| {
-                        packs.push((span.pack, source, file));
+                if !runs.last().is_some_and(continues_run) {
+                    let pack = *pack_numbers.entry(span.pack).or_insert_with(|| {
+                        packs.push(TreePack {
+                            pack: span.pack,
+                            source,
+                            file,
+                        });
                         packs.len() - 1
                     });
                     runs.push(Run {
@@ -111,10 +123,11 @@ impl Tree {
 
     /// The files in order, each with the subfolder that precedes its path.
     pub(super) fn files(&self) -> impl Iterator<Item = (&str, File<'_>)> {
-        let sources = self.sources.iter();
-        sources.flat_map(|Source { folder, index, .. }| {
-            index.files().map(move |file| (folder.as_str(), file))
-        })
+        self.sources
+            .iter()
+            .flat_map(|Source { folder, index, .. }| {
+                index.files().map(move |file| (folder.as_str(), file))
+            })
     }
 
     pub(super) fn file(&self, mut number: usize) -> Option<File<'_>> {
@@ -127,28 +140,28 @@ impl Tree {
         None
     }
 
-    /// Appends to `into` the places in the packs where the bytes of `range` are stored.
+    /// Appends to `requests` the ranges of the packs in which the bytes of `range` are stored.
     ///
-    /// - `piece`: contains `range`, and ends within the tree.
+    /// - `fetch_range`: contains `range`, and ends within the tree.
     pub(super) fn locate(
         &self,
         range: Range<u64>,
-        piece: &Range<u64>,
-        into: &mut Vec<WantedRange>,
+        fetch_range: &Range<u64>,
+        requests: &mut Vec<RangeRequest>,
     ) {
-        let mut at = range.start;
-        let mut next = self.runs.partition_point(|run| run.position <= at);
-        while at < range.end {
+        let mut cursor = range.start;
+        let mut next = self.runs.partition_point(|run| run.position <= cursor);
+        while cursor < range.end {
             let run = &self.runs[next - 1];
             let end = self.runs.get(next).map_or(self.bytes, |run| run.position);
             let in_pack =
                 |position: u64| run.offset + position.clamp(run.position, end) - run.position;
-            into.push(WantedRange {
+            requests.push(RangeRequest {
                 pack: run.pack,
-                range: in_pack(at)..in_pack(range.end),
-                piece: in_pack(piece.start)..in_pack(piece.end),
+                range: in_pack(cursor)..in_pack(range.end),
+                fetch_range: in_pack(fetch_range.start)..in_pack(fetch_range.end),
             });
-            at = end;
+            cursor = end;
             next += 1;
         }
     }
@@ -174,12 +187,12 @@ mod tests {
             bytes: 200,
         };
 
-        let locate = |range, piece| {
-            let mut found = Vec::new();
-            tree.locate(range, &piece, &mut found);
-            found
+        let locate = |range, fetch_range| {
+            let mut requests = Vec::new();
+            tree.locate(range, &fetch_range, &mut requests);
+            requests
                 .into_iter()
-                .map(|one| (one.pack, one.range, one.piece))
+                .map(|request| (request.pack, request.range, request.fetch_range))
                 .collect::<Vec<_>>()
         };
         assert_eq!(locate(10..20, 5..150), [(0, 510..520, 505..600)]);

@@ -12,6 +12,13 @@ use crate::executor::builtin::stopwatch::Activity;
 use crate::executor::builtin::train::from_train_error;
 use crate::executor::builtin::training_group::TrainingGroup;
 
+/// The sum of a metric over the models that report it.
+struct MetricSum {
+    name: MetricName,
+    sum: f64,
+    count: f64,
+}
+
 impl Models {
     /// Computes the metrics on a split of the data, as the mean over all models. Other workers
     /// evaluate some of the rows ([`Models::help_evaluate`]). If another worker fails, this worker
@@ -31,26 +38,27 @@ impl Models {
         }
 
         self.stopwatch.begin(Activity::Evaluation);
-        let mut sums: Vec<(MetricName, f64, f64)> = Vec::new();
+        let mut sums: Vec<MetricSum> = Vec::new();
         for Model { data, trainer, .. } in &mut self.models {
             let workers = training_group.as_ref().map_or(1, |group| group.size());
             let shares = data.divide(split, workers);
-            let others = Predictions::new(trial, data, trainer.predictions_per_row());
+            let predictions = Predictions::new(trial, data, trainer.predictions_per_row());
 
             // This worker evaluates the first share. The other workers send their predictions for
-            // the rest.
-            let rest = Some(shares[0].end..data.rows(split))
-                .filter(|rest| !rest.is_empty())
-                .into_iter()
-                .flat_map(|rest| {
+            // the rest, which are received only after the first share is done.
+            let other_batches = std::iter::once(shares[0].end..data.rows(split))
+                .filter(|rows| !rows.is_empty())
+                .flat_map(|rows| {
                     let received = training_group.as_mut().map(|group| {
-                        group.receive_predictions(step, others.values_per_row(), &shares)
+                        group.receive_predictions(step, predictions.values_per_row(), &shares)
                     });
-                    others.batches(split, rest, received.unwrap_or_default())
+                    predictions.batches(split, rows, received.unwrap_or_default())
                 });
-            let mut batches = data.read(trial, split, shares[0].clone())?.chain(rest);
+            let mut batches = data
+                .read(trial, split, shares[0].clone())?
+                .chain(other_batches);
 
-            let mut continued = Ok(());
+            let mut read_result = Ok(());
             let mut next_batch = |batch: &mut Batch| match trial
                 .continue_evaluation()
                 .and_then(|()| batches.next().transpose())
@@ -61,26 +69,32 @@ impl Models {
                     true
                 }
                 end => {
-                    continued = end.map(drop);
+                    read_result = end.map(drop);
                     false
                 }
             };
             let metrics = trainer.evaluate(&mut next_batch);
 
-            continued?;
+            read_result?;
             for (name, value) in metrics.map_err(from_train_error)? {
-                match sums.iter_mut().find(|(other, ..)| *other == name) {
-                    Some((_, sum, count)) => {
-                        *sum += value;
-                        *count += 1.0;
+                match sums.iter_mut().find(|metric| metric.name == name) {
+                    Some(metric) => {
+                        metric.sum += value;
+                        metric.count += 1.0;
                     }
-                    None => sums.push((name, value, 1.0)),
+                    None => sums.push(MetricSum {
+                        name,
+                        sum: value,
+                        count: 1.0,
+                    }),
                 }
             }
         }
 
-        let mean = |(name, sum, count)| (name, sum / count);
-        Ok(sums.into_iter().map(mean).collect())
+        Ok(sums
+            .into_iter()
+            .map(|metric| (metric.name, metric.sum / metric.count))
+            .collect())
     }
 
     /// Evaluates this worker's share of the rows, and sends the predictions to the first worker.
@@ -101,13 +115,13 @@ impl Models {
         self.stopwatch.begin(Activity::Evaluation);
         for Model { data, trainer, .. } in &mut self.models {
             let share = training_group.own_share(&data.divide(split, training_group.size()));
-            let own = Predictions::new(trial, data, trainer.predictions_per_row());
+            let predictions = Predictions::new(trial, data, trainer.predictions_per_row());
             let mut values = Vec::new();
             for batch in data.read(trial, split, share)? {
                 trial.continue_evaluation()?;
                 self.threads.adjust_for_evaluation(trial);
                 let mut batch = batch?;
-                own.append_labels(&batch, &mut values);
+                predictions.append_labels(&batch, &mut values);
                 values.append(&mut trainer.predict(&mut batch).map_err(from_train_error)?);
             }
             training_group.send_predictions(step, &values);

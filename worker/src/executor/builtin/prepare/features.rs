@@ -16,7 +16,7 @@ use crate::executor::builtin::train::from_train_error;
 use crate::gpus::check::relative_difference;
 
 /// The maximum relative difference between features computed on a GPU and on the CPU. The limit is
-/// far above the rounding error of TF32.
+/// far above the rounding error of TF32, the reduced precision in which GPUs multiply matrices.
 const DIFFERENCE_MAX: f64 = 0.1;
 
 /// Computes the features, and reports each chunk as soon as it is uploaded. Returns the manifest of
@@ -32,40 +32,47 @@ pub(super) fn compute(
 ) -> Result<PreparedManifest, AttemptEnd> {
     let mut network = Network::open(features, order.gpu.as_ref())?;
     let stored: u64 = features.stored.iter().map(|piece| piece.train.rows).sum();
-    let on = order.gpu.as_ref().map_or("the CPU", |gpu| &gpu.numerics);
+    let device_name = order.gpu.as_ref().map_or("the CPU", |gpu| &gpu.numerics);
     let rows = features.dataset.rows;
     let part = order.part.as_ref().map(|(_, number)| *number);
     match part {
-        Some(number) => eprintln!("computes piece {number} of the features on {on}"),
-        None => eprintln!("computes features on {on}; {stored} of {rows} rows are stored already"),
+        Some(number) => eprintln!("computes piece {number} of the features on {device_name}"),
+        None => eprintln!(
+            "computes features on {device_name}; {stored} of {rows} rows are stored already"
+        ),
     }
 
-    let mut end = None;
+    let mut attempt_end = None;
     let mut compute = |input, rows| {
         network.features(&input, rows).map_err(|error| {
-            end = Some(error);
+            attempt_end = Some(error);
             DataError::Cancelled
         })
     };
 
-    let mut pieces = features.stored.len() as u64;
-    let mut store = |piece: &PreparedManifest| {
+    let mut piece_count = features.stored.len() as u64;
+    let mut report_piece = |piece: &PreparedManifest| {
         if let Ok(manifest) = serde_json::to_string(piece) {
             let key = piece.key;
             outbox.send(&ExecutorMessage::PreparedPiece { key, manifest });
         }
-        pieces += 1;
-        wait_while_held(pieces, || false);
+        piece_count += 1;
+        wait_while_held(piece_count, || false);
     };
 
     let out = FleetBlobs(order.socket.clone()).output();
-    let whole = match part {
-        Some(number) => {
-            prepare_feature_piece(features, number, out, &mut compute, &mut store, progress)
-        }
-        None => prepare_features(features, out, &mut compute, &mut store, progress),
+    let result = match part {
+        Some(number) => prepare_feature_piece(
+            features,
+            number,
+            out,
+            &mut compute,
+            &mut report_piece,
+            progress,
+        ),
+        None => prepare_features(features, out, &mut compute, &mut report_piece, progress),
     };
-    whole.map_err(|error| end.unwrap_or_else(|| from_data_error(error)))
+    result.map_err(|error| attempt_end.unwrap_or_else(|| from_data_error(error)))
 }
 
 struct Network {
@@ -79,7 +86,11 @@ impl Network {
     fn open(job: FeatureJob<'_>, gpu: Option<&LocalGpu>) -> Result<Network, AttemptEnd> {
         let encoding = job.preparation.fixed_encoding();
         let input = encoding.and_then(|encoding| encoding.input());
-        let (network, input) = (job.preparation.network.as_ref().zip(input))
+        let (network, input) = job
+            .preparation
+            .network
+            .as_ref()
+            .zip(input)
             .ok_or_else(|| failed(Failure::Unusable, "the network does not fit the data"))?;
         let path = (job.blob)(&network.weights.digest);
         let weights = std::fs::read(&path)
@@ -112,11 +123,11 @@ impl Network {
             return Ok(features);
         };
 
-        let ends = match input {
+        let sample = match input {
             BatchInput::Values(values) => BatchInput::Values(first_and_last(values, rows)),
             BatchInput::Tokens(tokens) => BatchInput::Tokens(first_and_last(tokens, rows)),
         };
-        let expected = reference.features(&ends, 2).map_err(from_train_error)?;
+        let expected = reference.features(&sample, 2).map_err(from_train_error)?;
         let difference = relative_difference(&first_and_last(&features, rows), &expected, 0.0);
         if difference <= DIFFERENCE_MAX {
             return Ok(features);

@@ -7,25 +7,29 @@
 /// A window ends when its steps have computed this long.
 const WINDOW_SECONDS: f64 = 0.03;
 /// The speedup that a probe with more threads must reach to be adopted.
-const GAIN_MIN: f64 = 1.05;
-/// Pauses between probes, in windows. A probe of fewer threads may take twice as long, so it is
-/// rare.
-const FEWER_PAUSE: u32 = 64;
+const SPEEDUP_MIN: f64 = 1.05;
+/// Pauses between probes, in windows. A probe with fewer threads may make steps twice as slow, so
+/// such probes are rare.
+const SCALE_DOWN_PAUSE: u32 = 64;
 const PAUSE_MAX: u32 = 256;
 
 pub(super) struct Tuner {
     /// The fastest thread count so far, which may be above the current limit.
     best: usize,
-    /// The threads of the current window, and the seconds of its steps.
+    /// The number of threads in the current window.
     current: usize,
+    /// The duration in seconds of each step of the current window.
     steps: Vec<f64>,
+    /// The sum of `steps`.
     seconds: f64,
     /// The last window, if the next one may be a probe.
-    finished: Option<Window>,
+    last_window: Option<Window>,
     /// Set during a probe: the window with which the probe is compared.
     baseline: Option<Window>,
-    more: Backoff,
-    fewer: Backoff,
+    /// Delays the next probe with more threads.
+    scale_up: Backoff,
+    /// Delays the next probe with fewer threads.
+    scale_down: Backoff,
 }
 
 #[derive(Clone, Copy)]
@@ -41,7 +45,7 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn of(pause: u32) -> Backoff {
+    fn new(pause: u32) -> Backoff {
         Backoff {
             pause,
             windows_left: pause,
@@ -49,7 +53,7 @@ impl Backoff {
     }
 
     fn lengthen(&mut self) {
-        *self = Backoff::of((2 * self.pause).clamp(2, PAUSE_MAX));
+        *self = Backoff::new((2 * self.pause).clamp(2, PAUSE_MAX));
     }
 }
 
@@ -60,10 +64,10 @@ impl Tuner {
             current: threads,
             steps: Vec::new(),
             seconds: 0.0,
-            finished: None,
+            last_window: None,
             baseline: None,
-            more: Backoff::default(),
-            fewer: Backoff::of(FEWER_PAUSE),
+            scale_up: Backoff::default(),
+            scale_down: Backoff::new(SCALE_DOWN_PAUSE),
         }
     }
 
@@ -74,17 +78,17 @@ impl Tuner {
 
     /// The threads for the next step, at most `limit`.
     pub fn threads(&mut self, limit: usize) -> usize {
-        let usual = self.fastest(limit);
+        let fastest = self.fastest(limit);
         let is_probing = self.baseline.is_some() && self.current <= limit;
-        if !is_probing && self.current != usual {
-            self.begin_window(usual, None);
+        if !is_probing && self.current != fastest {
+            self.begin_window(fastest, None);
         }
 
-        if let Some(window) = self.finished.take() {
-            if usual < limit && self.more.windows_left == 0 {
-                self.begin_window(limit.min(2 * usual), Some(window));
-            } else if usual > 1 && self.fewer.windows_left == 0 {
-                self.begin_window(usual.div_ceil(2), Some(window));
+        if let Some(window) = self.last_window.take() {
+            if fastest < limit && self.scale_up.windows_left == 0 {
+                self.begin_window(limit.min(2 * fastest), Some(window));
+            } else if fastest > 1 && self.scale_down.windows_left == 0 {
+                self.begin_window(fastest.div_ceil(2), Some(window));
             }
         }
         self.current
@@ -98,46 +102,46 @@ impl Tuner {
             return;
         }
 
-        // The median ignores a step that was interrupted, or that has logged its metrics.
+        // The median ignores a step that was slow because it was interrupted or logged its metrics.
         self.steps.sort_by(f64::total_cmp);
         let window = Window {
             threads: self.current,
             step_seconds: self.steps[(self.steps.len() - 1) / 2],
         };
-        for backoff in [&mut self.more, &mut self.fewer] {
+        for backoff in [&mut self.scale_up, &mut self.scale_down] {
             backoff.windows_left = backoff.windows_left.saturating_sub(1);
         }
         if let Some(baseline) = self.baseline {
-            self.judge(window, baseline);
+            self.finish_probe(window, baseline);
         }
 
         self.begin_window(self.current, None);
-        self.finished = Some(window);
+        self.last_window = Some(window);
     }
 
-    fn judge(&mut self, probe: Window, baseline: Window) {
-        let gain = baseline.step_seconds / probe.step_seconds;
-        let has_more = probe.threads > baseline.threads;
-        if has_more && gain >= GAIN_MIN {
+    fn finish_probe(&mut self, probe: Window, baseline: Window) {
+        let speedup = baseline.step_seconds / probe.step_seconds;
+        let has_more_threads = probe.threads > baseline.threads;
+        if has_more_threads && speedup >= SPEEDUP_MIN {
             self.best = probe.threads;
-            self.more = Backoff::default();
-            self.fewer = Backoff::of(FEWER_PAUSE);
-        } else if has_more {
-            self.more.lengthen();
-        } else if gain * GAIN_MIN > 1.0 {
+            self.scale_up = Backoff::default();
+            self.scale_down = Backoff::new(SCALE_DOWN_PAUSE);
+        } else if has_more_threads {
+            self.scale_up.lengthen();
+        } else if speedup * SPEEDUP_MIN > 1.0 {
             self.best = probe.threads;
-            // The probe may have had the short last batch of an epoch, so its result is soon
-            // checked.
-            self.more = Backoff::of(2);
+            // The probe may only have looked fast because it included the short last batch of an
+            // epoch. So a probe with more threads soon checks the result.
+            self.scale_up = Backoff::new(2);
         } else {
-            self.fewer.lengthen();
+            self.scale_down.lengthen();
         }
     }
 
     fn begin_window(&mut self, threads: usize, baseline: Option<Window>) {
         self.current = threads;
         self.baseline = baseline;
-        self.finished = None;
+        self.last_window = None;
         self.steps.clear();
         self.seconds = 0.0;
     }

@@ -1,9 +1,10 @@
-//! Decides whether a trial on several workers would be much faster with fewer workers or shards.
+//! Decides whether a trial on several workers would be much faster with fewer workers, or with
+//! fewer virtual shards (the parts into which each batch is divided).
 
 use crate::executor::builtin::stopwatch::Lap;
 
 /// The smallest speedup that is worth a warning. A smaller speedup may be an error of the estimate.
-const GAIN_MIN: f64 = 1.3;
+const SPEEDUP_MIN: f64 = 1.3;
 
 /// How a batch is divided.
 pub(super) struct Sharding {
@@ -11,24 +12,24 @@ pub(super) struct Sharding {
     pub shards: usize,
     /// The fewest shards that the spec's workers allow.
     pub shards_min: usize,
-    /// The number of this worker's shards, and the number of passes in which the worker computes
-    /// them.
+    /// The number of this worker's shards.
     pub own_shards: usize,
+    /// The number of forward and backward passes in which this worker computes its shards.
     pub passes: usize,
     pub shard_rows: usize,
-    /// See `Spec::overhead_rows`.
+    /// The fixed cost of a pass, as a number of rows. See `Spec::overhead_rows`.
     pub overhead_rows: Option<f64>,
 }
 
 impl Sharding {
-    /// Estimates the time of `lap` with the fewest shards and on one worker, and names the faster
-    /// setting.
+    /// Estimates how long `lap` would have taken with the fewest shards, and on one worker. If
+    /// either is much faster, returns advice to use the faster of the two.
     pub fn advise(&self, lap: &Lap) -> Option<String> {
         let time = &lap.time;
-        let in_passes = time.computing_seconds - lap.update_seconds;
+        let pass_seconds = time.computing_seconds - lap.update_seconds;
         let overhead_rows = self.overhead_rows.unwrap_or(0.0);
         let own_rows = (self.own_shards * self.shard_rows) as f64;
-        let per_row = in_passes / (own_rows + self.passes as f64 * overhead_rows);
+        let per_row = pass_seconds / (own_rows + self.passes as f64 * overhead_rows);
         let per_pass = per_row * overhead_rows;
 
         let saved_passes = self
@@ -36,16 +37,17 @@ impl Sharding {
             .saturating_sub(self.shards_min.div_ceil(self.workers));
         let with_fewest_shards = time.seconds() - saved_passes as f64 * per_pass;
         let batch_factor = self.shards as f64 / self.own_shards as f64;
-        let alone = batch_factor * (own_rows * per_row + time.data_seconds)
+        let on_one_worker = batch_factor * (own_rows * per_row + time.data_seconds)
             + per_pass
             + self.workers as f64 * time.evaluation_seconds
             + lap.update_seconds
             + time.checkpoint_seconds;
-        if time.seconds() < GAIN_MIN * alone.min(with_fewest_shards) {
+
+        if time.seconds() < SPEEDUP_MIN * on_one_worker.min(with_fewest_shards) {
             return None;
         }
 
-        let advice = if alone < with_fewest_shards {
+        let advice = if on_one_worker < with_fewest_shards {
             format!(
                 "one worker would probably be much faster than {}, which spend {:.0} % of their time on the exchange: \
                  set resources.workers: 1 and train.virtual_shards: 1",

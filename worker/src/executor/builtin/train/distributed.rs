@@ -20,7 +20,7 @@ struct SharedState {
     last_report: Option<SharedReport>,
 }
 
-/// A [`StepReport`] without its metrics, which follow from the tally.
+/// A [`StepReport`] without its metrics, which the receiver computes from the counts in `tally`.
 #[derive(Serialize, Deserialize)]
 struct SharedReport {
     loss: Option<f64>,
@@ -31,27 +31,41 @@ struct SharedReport {
     tally: Vec<f64>,
 }
 
+impl SharedReport {
+    fn new(report: &StepReport) -> SharedReport {
+        SharedReport {
+            loss: report.loss,
+            grad_norm: report.grad_norm,
+            lr: report.lr,
+            samples: report.samples,
+            marks: report.marks,
+            tally: report.tally.clone(),
+        }
+    }
+}
+
 impl Training<'_> {
     /// Trains the current step together with the other workers. `None` if the attempt must end, or
     /// if this worker continues at another step.
     pub(super) fn step_together(
         &mut self,
-        report: bool,
-        until: u64,
+        is_reported: bool,
+        target_step: u64,
     ) -> Result<Option<StepReport>, AttemptEnd> {
         let Some(training_group) = &mut self.training_group else {
             return Ok(None);
         };
+
         match self
             .models
-            .step_with(&self.trial, training_group, self.step, report)?
+            .step_in_group(&self.trial, training_group, self.step, is_reported)?
         {
             Ok(step_report) => Ok(Some(step_report)),
             Err(error) => {
                 let was_reporter = self.trial.is_reporter();
-                let step_report = self.connect(Some(error), until)?;
+                let step_report = self.connect(Some(error), target_step)?;
                 if !was_reporter && step_report.is_none() && self.trial.is_reporter() {
-                    self.repeat_evaluation(until)?;
+                    self.repeat_evaluation(target_step)?;
                 }
                 Ok(step_report)
             }
@@ -59,34 +73,36 @@ impl Training<'_> {
     }
 
     /// Periodically compares the speed of the workers, and gives slow workers fewer shards.
-    pub(super) fn balance(&mut self, until: u64) -> Result<(), AttemptEnd> {
-        let saves_memory = self.models.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
-        let training_group = self.training_group.as_mut();
-        if training_group.is_some_and(|group| group.balance(&self.trial, saves_memory)) {
-            self.load(until)?;
+    pub(super) fn balance(&mut self, target_step: u64) -> Result<(), AttemptEnd> {
+        let must_limit_memory = self.models.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
+        if let Some(training_group) = &mut self.training_group
+            && training_group.balance(&self.trial, must_limit_memory)
+        {
+            self.load(target_step)?;
         }
         Ok(())
     }
 
     /// The position after the last completed step.
-    pub(super) fn position(&self, until: u64) -> Position {
+    pub(super) fn position(&self, target_step: u64) -> Position {
         Position {
             step: self.step,
             epoch: self.step / self.steps_per_epoch,
             epoch_ends: self.step.is_multiple_of(self.steps_per_epoch),
-            last: self.step == until,
+            last: self.step == target_step,
         }
     }
 
-    /// Repeats the last evaluation, because the previous attempt or reporter may have ended before
-    /// it sent the result. The coordinator ignores a result that it already has.
-    pub(super) fn repeat_evaluation(&mut self, until: u64) -> Result<(), AttemptEnd> {
-        let at = self.position(until);
-        if at.step > 0 && self.trial.is_reporter() && self.trial.evaluates_at(at) {
-            self.caught_up = true; // the other workers do not help
-            self.evaluate(at)?;
+    /// Repeats the last evaluation, because its result may never have been sent: the previous
+    /// attempt, or the worker that reported results, may have ended first. The coordinator ignores
+    /// a result that it already has.
+    pub(super) fn repeat_evaluation(&mut self, target_step: u64) -> Result<(), AttemptEnd> {
+        let position = self.position(target_step);
+        if position.step > 0 && self.trial.is_reporter() && self.trial.evaluates_at(position) {
+            self.caught_up = true; // makes this worker evaluate all rows without the others
+            self.evaluate(position)?;
         }
-        if at.epoch_ends {
+        if position.epoch_ends {
             self.totals = EpochTotals::default();
         }
         Ok(())
@@ -99,7 +115,7 @@ impl Training<'_> {
     pub(super) fn connect(
         &mut self,
         mut error: Option<GroupError>,
-        until: u64,
+        target_step: u64,
     ) -> Result<Option<StepReport>, AttemptEnd> {
         self.models.stopwatch.begin(Activity::Exchange);
         loop {
@@ -121,10 +137,10 @@ impl Training<'_> {
             match missed_step {
                 Ok(step_report) => {
                     self.caught_up = step_report.is_some();
-                    // The caller counts the missed step, but the batches must already begin after
-                    // it.
+                    // The caller will count the missed step as completed. The batches must already
+                    // begin after that step, so advance the counter only while they are set up.
                     self.step += u64::from(step_report.is_some());
-                    let loaded = self.load(until);
+                    let loaded = self.load(target_step);
                     self.step -= u64::from(step_report.is_some());
                     return loaded.map(|()| step_report);
                 }
@@ -150,14 +166,7 @@ impl Training<'_> {
             let state = SharedState {
                 step: self.step,
                 totals: self.totals.to_manifest(),
-                last_report: training_group.last_report().map(|report| SharedReport {
-                    loss: report.loss,
-                    grad_norm: report.grad_norm,
-                    lr: report.lr,
-                    samples: report.samples,
-                    marks: report.marks,
-                    tally: report.tally.clone(),
-                }),
+                last_report: training_group.last_report().map(SharedReport::new),
             };
             let state = postcard::to_stdvec(&state).map_err(|e| failed(Failure::Io, e))?;
             let snapshots = self.models.snapshots().map_err(from_train_error)?;

@@ -6,7 +6,7 @@ use bonfire_engine::{DeviceError, TrainError};
 /// How an attempt ends after an error of the trainer.
 pub(in crate::executor) fn from_train_error(error: TrainError) -> AttemptEnd {
     let failure = match &error {
-        // The GPU may be back later, or another worker may have one.
+        // An I/O failure is retried. The GPU may be back later, or another worker may have one.
         TrainError::Device(DeviceError::Closed { .. }) => Failure::Io,
         TrainError::Device(DeviceError::OutOfMemory { .. }) => Failure::OutOfGpuMemory,
         TrainError::Unsupported { .. } | TrainError::Device(_) => Failure::Unusable,
@@ -18,8 +18,9 @@ pub(in crate::executor) fn from_train_error(error: TrainError) -> AttemptEnd {
         | TrainError::Saved(_)
         | TrainError::Backend(_) => Failure::Panicked,
     };
+
     let detail = match &error {
-        // The text of `failure` says the rest.
+        // The text of `failure` already says that the value is not finite.
         TrainError::NonFinite { what, .. } if what.ends_with("in f16") => format!(
             "the {what}, which holds numbers up to 65,504; set train.precision to bf16 or f32, or lower the learning rate"
         ),
@@ -31,5 +32,6 @@ pub(in crate::executor) fn from_train_error(error: TrainError) -> AttemptEnd {
         ),
         _ => error.to_string(),
     };
+
     failed(failure, detail)
 }

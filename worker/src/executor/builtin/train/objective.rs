@@ -17,7 +17,8 @@ impl Training<'_> {
             is_better
         };
         improve(&mut self.best);
-        // With requirements for metrics, only the coordinator knows which evaluation is the best.
+        // If the spec has requirements for other metrics, any evaluation may be the best: only the
+        // coordinator knows which one is.
         improve(&mut self.best_of_attempt) || self.trial.begin.order.spec.contains("metrics.")
     }
 
@@ -28,7 +29,10 @@ impl Training<'_> {
         }
         let name = metric.strip_prefix("train.")?;
         let metrics = self.models.metrics_of(self.totals.tally());
-        metrics.into_iter().find(|m| m.0 == name).map(|m| m.1)
+        metrics
+            .into_iter()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
     }
 }
 

@@ -50,15 +50,17 @@ impl Training<'_> {
         let outbox = self.trial.outbox.clone();
         let mut on_full_disk = self.trial.full_disk_handler(step);
         let value = evaluation.value;
-        let waits = (self.trial.spec).waits_for_checkpoints(self.models.parameters() as u64);
+        let parameters = self.models.parameters() as u64;
+        let is_synchronous = self.trial.spec.waits_for_checkpoints(parameters);
 
         let writer = std::thread::Builder::new()
             .name("checkpoint".into())
             .spawn(move || {
                 let _storing = storing;
-                if !waits {
+                if !is_synchronous {
                     lower_priority(WRITER_NICE); // writing must not slow down the training
                 }
+
                 let (manifest, chunks) =
                     checkpoint_files::write(&dir, manifest, snapshots, &mut on_full_disk)?;
                 let manifest = Some(manifest);
@@ -78,7 +80,7 @@ impl Training<'_> {
         self.writer = Some(writer.map_err(|e| failed(Failure::Io, e))?);
 
         self.saved_step = step;
-        if waits {
+        if is_synchronous {
             self.finish_writing()?;
         }
 
@@ -94,7 +96,7 @@ impl Training<'_> {
         self.models.stopwatch.begin(Activity::Checkpoint);
         match self.writer.take().map(JoinHandle::join) {
             None | Some(Ok(Ok(()))) => Ok(()),
-            // An order to stop has interrupted the wait for disk space.
+            // An order to stop without saving has interrupted the wait for disk space.
             Some(Ok(Err(_))) if self.trial.requested_end() == Some(false) => {
                 Err(AttemptEnd::Stopped)
             }

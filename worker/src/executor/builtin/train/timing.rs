@@ -1,4 +1,4 @@
-//! Reports where the time of an attempt goes.
+//! Reports where the time of an attempt goes. A lap is the time between two such reports.
 
 use bonfire_domain::model::time_use::PARALLEL_OVERHEAD;
 use bonfire_domain::validate::outputs_of;
@@ -8,8 +8,8 @@ use super::Training;
 use super::advice::Sharding;
 use crate::executor::builtin::stopwatch::Lap;
 
-/// The seconds between time reports (laps). The last number repeats. A killed attempt never reports
-/// its last lap.
+/// The lengths of the first laps; the last number repeats. Laps are short, because a killed attempt
+/// never reports its last lap.
 const LAP_SECONDS: [f64; 3] = [1.0, 2.0, 4.0];
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Training<'_> {
             return;
         };
 
-        // The first lap includes connecting and compiling kernels.
+        // The first lap gives no advice, because it includes connecting and compiling kernels.
         self.time_reports.laps += 1;
         if self.time_reports.laps == 1 || self.time_reports.has_advised {
             return;
@@ -64,9 +64,13 @@ impl Training<'_> {
     fn sharding(&self) -> Option<Sharding> {
         let spec = &self.trial.spec;
         let workers = self.training_group.as_ref()?.size();
+        if workers <= 1 || spec.train.strategy.is_some() {
+            return None;
+        }
+
         let manifest = self.models.manifest();
         let shard_rows = spec.rows_per_pass() as usize;
-        (workers > 1 && spec.train.strategy.is_none()).then(|| Sharding {
+        Some(Sharding {
             workers,
             shards_min: spec.resources.workers.into(),
             shards: spec.virtual_shards() as usize,

@@ -26,37 +26,41 @@ pub(super) struct Measurement {
 }
 
 impl TrainingGroup {
-    /// Records the `time` that this member spent on its shards. `for_data` is the part spent
+    /// Records the `time` that this member spent on its shards. `data_wait` is the part spent
     /// waiting for data.
-    pub fn count_work(&mut self, time: Duration, for_data: Duration) {
+    pub fn record_work(&mut self, time: Duration, data_wait: Duration) {
         let times = &mut self.measurement.times;
-        times.data += for_data.as_secs_f64();
-        times.computing += time.saturating_sub(for_data).as_secs_f64();
+        times.data += data_wait.as_secs_f64();
+        times.computing += time.saturating_sub(data_wait).as_secs_f64();
     }
 
     /// Records one step, and the time that its exchange of gradients took.
-    pub(super) fn count_waiting(&mut self, time: Duration) {
+    pub(super) fn record_exchange(&mut self, time: Duration) {
         self.measurement.times.waiting += time.as_secs_f64();
         self.measurement.steps += 1;
     }
 
     /// All members must call this before each step. Returns whether the shards were divided anew.
     ///
-    /// `saves_memory`: see [`bonfire_collective::Division::improved`].
-    pub fn balance(&mut self, trial: &Trial<'_>, saves_memory: bool) -> bool {
+    /// `must_limit_memory`: whether the new division must not need more memory than an even one.
+    /// See [`bonfire_collective::Division::improved`].
+    pub fn balance(&mut self, trial: &Trial<'_>, must_limit_memory: bool) -> bool {
         let Measurement {
             times,
             steps,
             planned_steps,
         } = self.measurement;
-        let is_due = steps >= planned_steps.max(STEPS_MIN) && self.size() > 1;
-        let Some(group) = self.group.as_mut().filter(|_| is_due) else {
+        if steps < planned_steps.max(STEPS_MIN) || self.size() <= 1 {
+            return false;
+        }
+        let Some(group) = &mut self.group else {
             return false;
         };
 
         let rank = group.rank();
-        let all = match group.all_gather(TIMES_TAG, &[times.data, times.computing, times.waiting]) {
-            Ok(all) => all,
+        let own_times = [times.data, times.computing, times.waiting];
+        let gathered = match group.all_gather(TIMES_TAG, &own_times) {
+            Ok(gathered) => gathered,
             Err(error) => {
                 eprintln!("{error}");
                 self.group = None; // the step fails, and the members connect again
@@ -64,18 +68,12 @@ impl TrainingGroup {
             }
         };
 
-        let all: Vec<StepTimes> = all
+        let member_times: Vec<StepTimes> =
+            gathered.iter().map(|times| decode_times(times)).collect();
+        let seconds = member_times
             .iter()
-            .map(|times| match times[..] {
-                [data, computing, waiting] => StepTimes {
-                    data,
-                    computing,
-                    waiting,
-                },
-                _ => StepTimes::default(),
-            })
-            .collect();
-        let seconds = all.iter().map(StepTimes::total).fold(1e-6, f64::max);
+            .map(StepTimes::total)
+            .fold(1e-6, f64::max);
         let next_seconds = (2.0 * seconds).clamp(SECONDS_MIN, SECONDS_MAX);
         self.measurement = Measurement {
             planned_steps: (steps as f64 * next_seconds / seconds).ceil() as u64,
@@ -94,7 +92,7 @@ impl TrainingGroup {
             shards: self.division.counts()[rank].into(),
         }));
 
-        let Some(division) = self.division.improved(&all, saves_memory) else {
+        let Some(division) = self.division.improved(&member_times, must_limit_memory) else {
             return false;
         };
 
@@ -116,5 +114,16 @@ impl TrainingGroup {
         }
 
         true
+    }
+}
+
+fn decode_times(values: &[f64]) -> StepTimes {
+    match *values {
+        [data, computing, waiting] => StepTimes {
+            data,
+            computing,
+            waiting,
+        },
+        _ => StepTimes::default(),
     }
 }

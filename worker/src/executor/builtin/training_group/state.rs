@@ -7,7 +7,7 @@ use bonfire_collective::{Group, GroupError};
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_engine::{SavedPart, Sink, Snapshot, TrainError};
 
-use super::{ANNOUNCEMENT_TAG, CHUNK_TAG, Steps, TrainingGroup};
+use super::{ANNOUNCEMENT_TAG, CHUNK_TAG, CompletedSteps, TrainingGroup};
 use crate::executor::builtin::train::from_train_error;
 
 const CHUNK_BYTES: usize = 4 << 20;
@@ -19,7 +19,7 @@ pub(in crate::executor) type Chunks = Vec<Vec<u8>>;
 
 impl TrainingGroup {
     /// Whether this member sends its state. All other members must then receive that state.
-    pub fn is_source(&self, steps: &Steps) -> bool {
+    pub fn is_source(&self, steps: &CompletedSteps) -> bool {
         self.group.as_ref().map(Group::rank) == Some(steps.source)
     }
 
@@ -44,8 +44,9 @@ impl TrainingGroup {
         };
 
         let sent = sender.write(first_part).and_then(|()| {
-            let mut snapshots = snapshots.into_iter();
-            snapshots.try_for_each(|snapshot| snapshot(&mut sender))?;
+            for snapshot in snapshots {
+                snapshot(&mut sender)?;
+            }
             sender.send(true)
         });
 
@@ -56,12 +57,16 @@ impl TrainingGroup {
         }
     }
 
-    /// Receives the parts that [`TrainingGroup::send_state`] sends. The returned parts are empty
-    /// unless `needs` is set.
+    /// Receives the parts that [`TrainingGroup::send_state`] sends. Every member must take part in
+    /// the transfer, but only one with `is_needed` keeps the bytes. The others get empty parts.
     ///
     /// # Errors
     /// The connection to another member has failed.
-    pub fn receive_state(&mut self, steps: &Steps, needs: bool) -> Result<Vec<Chunks>, GroupError> {
+    pub fn receive_state(
+        &mut self,
+        steps: &CompletedSteps,
+        is_needed: bool,
+    ) -> Result<Vec<Chunks>, GroupError> {
         let group = self.group()?;
         let mut words = vec![0f32; CHUNK_BYTES / WORD_BYTES];
         let mut parts = Vec::new();
@@ -69,6 +74,7 @@ impl TrainingGroup {
 
         loop {
             let announced = group.all_gather(ANNOUNCEMENT_TAG, &[])?;
+            // An empty announcement is the sender's final barrier.
             let [bytes, ends_part] = announced[steps.source][..] else {
                 return Ok(parts);
             };
@@ -76,7 +82,7 @@ impl TrainingGroup {
             let bytes = CHUNK_BYTES.min(bytes as usize);
             let chunk = &mut words[..bytes.div_ceil(WORD_BYTES)];
             group.broadcast(CHUNK_TAG, steps.source, chunk)?;
-            if needs {
+            if is_needed {
                 chunks.push(bytemuck::cast_slice::<f32, u8>(chunk)[..bytes].to_vec());
             }
             if ends_part != 0.0 {
@@ -101,6 +107,7 @@ impl Sender<'_> {
         let rank = self.group.rank();
         let announcement = [bytes as f64, f64::from(ends_part)];
         let chunk = &mut self.words[..bytes.div_ceil(WORD_BYTES)];
+
         let announced = self.group.all_gather(ANNOUNCEMENT_TAG, &announcement);
         let sent = announced.and_then(|_| self.group.broadcast(CHUNK_TAG, rank, chunk));
         sent.map_err(|error| {
@@ -117,10 +124,10 @@ impl Sink for Sender<'_> {
 
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let (fitting, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.filled));
+            let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.filled));
             let chunk: &mut [u8] = bytemuck::cast_slice_mut(&mut self.words);
-            chunk[self.filled..][..fitting.len()].copy_from_slice(fitting);
-            self.filled += fitting.len();
+            chunk[self.filled..][..head.len()].copy_from_slice(head);
+            self.filled += head.len();
             bytes = rest;
             if self.filled == CHUNK_BYTES {
                 self.send(false)?;

@@ -1,4 +1,5 @@
-//! Periodically finds the attempts that now count as running well, and ends waits and quarantines.
+//! Periodically finds the attempts that have lasted long enough to count as running well. Also ends
+//! quarantines, and the waits of failed trials for another machine.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,9 @@ impl Leader {
         }
 
         health.reviewed = time.now;
-        health.loaded.retain(|id, _| cluster.current(*id).is_some());
+        health
+            .last_loading
+            .retain(|id, _| cluster.current(*id).is_some());
         if health.ledger.is_empty() {
             return None;
         }
@@ -33,18 +36,21 @@ impl Leader {
         health.ledger.tidy(runs);
 
         let mut commands = Vec::new();
-        for id in self.well_running(time, cluster) {
+        for id in self.attempts_running_well(time, cluster) {
             commands.extend(self.record_success(time, cluster, id));
         }
 
         self.review_waits(time, cluster);
-        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+        if commands.is_empty() {
+            return None;
+        }
+        Some(self.propose(commands, Pending::default()))
     }
 
     /// The attempts that run well and whose worker or trial has incidents.
-    fn well_running(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
+    fn attempts_running_well(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
         let workers = self.health.ledger.workers();
-        let mut found = BTreeSet::new();
+        let mut attempts = BTreeSet::new();
         for worker in cluster.workers() {
             for (_, id) in worker.attempts() {
                 let ledger = &self.health.ledger;
@@ -55,42 +61,46 @@ impl Leader {
                     && self.health.runs_well(time, cluster, sweep, trial)
                 {
                     self.health.proven.insert(worker.id());
-                    found.insert(id.without_member());
+                    attempts.insert(id.without_member());
                 }
             }
         }
-        found
+        attempts
     }
 
     /// Decides which trials still wait for another machine.
     fn review_waits(&mut self, time: Time, cluster: &Cluster) {
         if !self.expects_repair(cluster) {
-            let incidents = self.health.ledger.incidents.values_mut();
-            incidents.for_each(|one| one.awaits_repair = false);
+            for incident in self.health.ledger.incidents.values_mut() {
+                incident.awaits_repair = false;
+            }
         }
 
         let health = &self.health;
-        let mut decided = Vec::new();
-        for (id, one) in &health.ledger.incidents {
-            let sweep = cluster.sweep(id.trial.sweep);
-            if let Some(sweep) = sweep.filter(|_| one.is_excused && one.verdict == Verdict::Open) {
-                let works = health.works(time, sweep, one);
-                let patience_ms = if one.awaits_repair || health.ledger.is_suspect(*id, one, works)
+        let mut wait_limits = Vec::new();
+        for (id, incident) in &health.ledger.incidents {
+            if incident.is_excused
+                && incident.verdict == Verdict::Open
+                && let Some(sweep) = cluster.sweep(id.trial.sweep)
+            {
+                let sweep_works = health.others_get_further(time, sweep, incident);
+                let patience_ms = if incident.awaits_repair
+                    || health.ledger.is_suspect(*id, incident, sweep_works)
                 {
                     REMEMBERED_MS
-                } else if health.proven.contains(&one.site.worker) {
+                } else if health.proven.contains(&incident.site.worker) {
                     PATIENCE_MS
                 } else {
                     NEW_WORKER_PATIENCE_MS
                 };
-                decided.push((*id, patience_ms));
+                wait_limits.push((*id, patience_ms));
             }
         }
 
-        for (id, patience_ms) in decided {
-            if let Some(one) = self.health.ledger.incidents.get_mut(&id) {
-                one.patience_ms = patience_ms;
-                one.keeps_away = time.now.since(one.at) < patience_ms;
+        for (id, patience_ms) in wait_limits {
+            if let Some(incident) = self.health.ledger.incidents.get_mut(&id) {
+                incident.patience_ms = patience_ms;
+                incident.waits_for_other_site = time.now.since(incident.at) < patience_ms;
             }
         }
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster::SWEEPS_READ;
 use crate::id::WorkerId;
-use crate::leader::scheduler::fair_share::{Lines, Running};
+use crate::leader::scheduler::fair_share::{Running, UserQueues};
 use crate::leader::suggester::Suggester;
 use crate::leader::{Action, Input, Leader, LeaderConfig};
 use crate::messages::command::{Command, SweepAction};
@@ -106,7 +106,8 @@ impl Fleet {
             assert_eq!(sweep_queues.entries.len(), open.len());
             for sweep in open {
                 let entry = sweep_queues.remove(sweep.id).unwrap();
-                let fresh = sweep_queues.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.seen);
+                let fresh =
+                    sweep_queues.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.updated);
                 assert_eq!(entry, fresh);
                 sweep_queues.insert(Entry {
                     is_active: true,
@@ -350,11 +351,15 @@ fn a_waiting_sweep_does_not_change_the_order_of_others() {
             is_movable: true,
             size: 1,
         });
-        let (mut lines, _) = Lines::new(&running);
+        let (mut user_queues, _) = UserQueues::new(&running);
         for one in waiting.iter().copied().map(entry) {
-            lines.add(&one.account, one.rank, 0);
+            user_queues.add(&one.account, one.rank, 0);
         }
-        let next = || lines.next().inspect(|next| lines.serve(next, 0));
+        let next = || {
+            user_queues
+                .next()
+                .inspect(|next| user_queues.serve(next, 0))
+        };
         let ids = std::iter::from_fn(next).map(|next| next.sweep().0);
         ids.filter(|id| *id != 2).collect::<Vec<_>>()
     };

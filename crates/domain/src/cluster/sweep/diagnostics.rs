@@ -10,8 +10,9 @@ use crate::id::AttemptId;
 use crate::messages::order::FirstEpoch;
 use crate::model::checkpoint::Checkpoint;
 
-/// Maximum number of warnings for each sweep, and maximum number of trials that a warning lists.
+/// Maximum number of warnings for each sweep.
 const WARNINGS_MAX: usize = 32;
+/// Maximum number of trials that a warning lists.
 const TRIALS_MAX: usize = 10;
 /// The topic of the warning that a program's epoch 0 was an evaluation before any training. After
 /// this warning, later trials use the program's epoch numbers unchanged.
@@ -32,19 +33,19 @@ pub struct Warning {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Findings {
+pub(crate) struct ProgramDiagnostics {
     warnings: Vec<Warning>,
     /// The trials whose programs number their epochs from 0. This is recorded because the reports
     /// of a restarted program no longer reveal where its numbering began.
     from_zero: BTreeSet<u32>,
 }
 
-impl Findings {
+impl ProgramDiagnostics {
     pub(in crate::cluster) fn add_warning(&mut self, number: u32, topic: String, text: String) {
         let warnings = &mut self.warnings;
-        if let Some(known) = warnings.iter_mut().find(|known| known.topic == topic) {
-            if known.trials.len() < TRIALS_MAX && !known.trials.contains(&number) {
-                known.trials.push(number);
+        if let Some(existing) = warnings.iter_mut().find(|existing| existing.topic == topic) {
+            if existing.trials.len() < TRIALS_MAX && !existing.trials.contains(&number) {
+                existing.trials.push(number);
             }
         } else if warnings.len() < WARNINGS_MAX {
             warnings.push(Warning {
@@ -67,36 +68,39 @@ impl Findings {
 impl Sweep {
     /// The warnings of the sweep, oldest first.
     pub fn warnings(&self) -> &[Warning] {
-        &self.findings.warnings
+        &self.diagnostics.warnings
     }
 
     /// Whether the next attempt of a trial numbers its epochs from 0 or from 1, if that is known.
     pub fn first_epoch(&self, trial: &Trial) -> FirstEpoch {
-        let Findings {
+        let ProgramDiagnostics {
             warnings,
             from_zero,
-        } = &self.findings;
+        } = &self.diagnostics;
         if self.spec.program.is_none() {
             return FirstEpoch::One;
         }
 
         // A checkpoint from before the first report does not reveal how the program numbers its
         // epochs.
-        let is_trained = |from: &&Checkpoint| from.epoch > 0 || from.value.is_some();
-        if let Some(from) = trial.last_checkpoint().filter(is_trained) {
-            let author = parent_at(trial, from.step).unwrap_or(trial.number);
-            return if from_zero.contains(&author) {
+        let is_trained =
+            |checkpoint: &&Checkpoint| checkpoint.epoch > 0 || checkpoint.value.is_some();
+        if let Some(checkpoint) = trial.last_checkpoint().filter(is_trained) {
+            let saving_trial = parent_at(trial, checkpoint.step).unwrap_or(trial.number);
+            return if from_zero.contains(&saving_trial) {
                 FirstEpoch::Zero
             } else {
                 FirstEpoch::One
             };
         }
 
-        // Trials must be comparable. If earlier trials used the program's epoch numbers unchanged,
-        // as all trials did up to version 0.2.0, this trial does so too.
+        // Trials must be comparable. If earlier trials used the program's epoch numbers unchanged
+        // (`FirstEpoch::One`), this trial does so too. Up to version 0.2.0, all trials did that.
         let has_values = || self.best.is_some() || self.live().any(|t| !t.observations.is_empty());
-        let is_refuted = warnings.iter().any(|one| one.topic == UNTRAINED_EPOCH);
-        if is_refuted || (from_zero.is_empty() && has_values()) {
+        let is_epoch_zero_untrained = warnings
+            .iter()
+            .any(|warning| warning.topic == UNTRAINED_EPOCH);
+        if is_epoch_zero_untrained || (from_zero.is_empty() && has_values()) {
             FirstEpoch::One
         } else {
             FirstEpoch::Unknown
@@ -106,8 +110,9 @@ impl Sweep {
     /// The parameters in which a fork differs from its parent. Empty once the fork no longer starts
     /// from the parent's checkpoint.
     pub(crate) fn changed_parameters(&self, trial: &Trial) -> Vec<String> {
-        let from = trial.last_checkpoint();
-        let parent = from.and_then(|from| self.trial(parent_at(trial, from.step)?));
+        let parent = trial
+            .last_checkpoint()
+            .and_then(|checkpoint| self.trial(parent_at(trial, checkpoint.step)?));
         let Some(parent) = parent else {
             return Vec::new();
         };
@@ -131,25 +136,29 @@ impl Cluster {
     pub(in crate::cluster) fn add_warning(&mut self, id: AttemptId, topic: String, text: String) {
         let latest = self.trial(id.trial).map(|trial| trial.attempt);
         let is_latest = latest == Some(id.attempt.without_member());
-        let Some(sweep) = self.sweep_mut(id.trial.sweep).ok().filter(|_| is_latest) else {
+        let Ok(sweep) = self.sweep_mut(id.trial.sweep) else {
             return;
         };
+        if !is_latest {
+            return;
+        }
+
         if topic == ROWS_DIFFER
             && let Ok(trial) = sweep.live_mut(id.trial.number)
         {
             trial.exact = false;
         }
-        sweep.findings.add_warning(id.trial.number, topic, text);
+        sweep.diagnostics.add_warning(id.trial.number, topic, text);
     }
 
-    pub(in crate::cluster) fn set_first_epoch(&mut self, id: AttemptId, is_zero: bool) {
+    pub(in crate::cluster) fn record_first_epoch(&mut self, id: AttemptId, counts_from_zero: bool) {
         if self.current(id).is_some()
             && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
         {
-            if is_zero {
-                sweep.findings.from_zero.insert(id.trial.number);
+            if counts_from_zero {
+                sweep.diagnostics.from_zero.insert(id.trial.number);
             } else {
-                sweep.findings.from_zero.remove(&id.trial.number);
+                sweep.diagnostics.from_zero.remove(&id.trial.number);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Collects the load of GPUs and the progress of jobs, and periodically writes both to the log. No
-//! decision depends on these readings.
+//! Collects measurements: the load of GPUs and the progress of jobs. The leader periodically writes
+//! both to the log. No decision depends on them.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +19,24 @@ const PROGRESS_EVERY_MS: u64 = 3_000;
 const READING_MS_MAX: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Readings {
+pub(crate) struct Measurements {
     /// When each worker has last sent the loads of its GPUs.
-    heard: BTreeMap<WorkerId, Now>,
+    last_reports: BTreeMap<WorkerId, Now>,
     /// When each allocated GPU became idle, by the GPU's device and the attempt that holds the GPU.
-    idle: BTreeMap<WorkerId, BTreeMap<(String, AttemptId), Now>>,
+    idle_since: BTreeMap<WorkerId, BTreeMap<(String, AttemptId), Now>>,
+    /// The loads that are not in the log yet, by day and user.
     loads: BTreeMap<(Day, Option<String>), GpuTime>,
-    loads_written: Now,
+    loads_written_at: Now,
     progress: BTreeMap<AttemptId, Progress>,
-    progress_written: Now,
+    progress_written_at: Now,
     /// The epochs that built-in models have trained. These are only displayed, and never written to
     /// the log.
     epochs: BTreeMap<AttemptId, f64>,
     /// The length of `epochs` after ended attempts were last removed.
-    epochs_kept: usize,
+    epochs_len_after_cleanup: usize,
 }
 
-impl Readings {
+impl Measurements {
     pub(crate) fn add_loads(
         &mut self,
         time: Time,
@@ -43,12 +44,15 @@ impl Readings {
         id: WorkerId,
         gpus: &[GpuLoad],
     ) {
-        let earlier = self.idle.remove(&id).unwrap_or_default();
-        let Some(worker) = cluster.worker(id).filter(|_| !gpus.is_empty()) else {
+        let was_idle_since = self.idle_since.remove(&id).unwrap_or_default();
+        if gpus.is_empty() {
+            return;
+        }
+        let Some(worker) = cluster.worker(id) else {
             return;
         };
 
-        let last = self.heard.insert(id, time.now).unwrap_or(time.now);
+        let last = self.last_reports.insert(id, time.now).unwrap_or(time.now);
         let ms = time.now.since(last).min(READING_MS_MAX);
 
         for (attempt, sweep, place) in cluster.running_on(worker) {
@@ -68,16 +72,16 @@ impl Readings {
 
                 if gpu.is_idle() {
                     let key = (gpu.device.clone(), attempt);
-                    let since = earlier.get(&key).copied().unwrap_or(time.now);
-                    self.idle.entry(id).or_default().insert(key, since);
+                    let since = was_idle_since.get(&key).copied().unwrap_or(time.now);
+                    self.idle_since.entry(id).or_default().insert(key, since);
                 }
             }
         }
     }
 
     pub(super) fn forget(&mut self, worker: WorkerId) {
-        self.heard.remove(&worker);
-        self.idle.remove(&worker);
+        self.last_reports.remove(&worker);
+        self.idle_since.remove(&worker);
     }
 
     pub(super) fn add_epochs(&mut self, cluster: &Cluster, id: AttemptId, epochs: f64) {
@@ -88,9 +92,9 @@ impl Readings {
         }
 
         self.epochs.insert(id.without_member(), epochs);
-        if self.epochs.len() > 2 * self.epochs_kept {
+        if self.epochs.len() > 2 * self.epochs_len_after_cleanup {
             self.epochs.retain(|id, _| cluster.current(*id).is_some());
-            self.epochs_kept = self.epochs.len();
+            self.epochs_len_after_cleanup = self.epochs.len();
         }
     }
 
@@ -103,18 +107,22 @@ impl Readings {
 
         let spec = &sweep.spec;
         let is_job = spec.program.is_some() && (spec.search.is_none() || !spec.has_objective());
-        let Some(trial) = is_job.then(|| sweep.trial(id.trial.number)).flatten() else {
+        if !is_job {
+            return;
+        }
+        let Some(trial) = sweep.trial(id.trial.number) else {
             return;
         };
 
         // Steps are only shown before the first epoch, and for a program that counts steps.
         let shows_steps =
             progress.epoch == 0 || spec.program.iter().any(|program| program.by_steps);
-        let is_news =
-            |known: Progress| known < progress && (shows_steps || known.epoch < progress.epoch);
-        if trial.observations.is_empty() && sweep.progress(&trial).is_none_or(is_news) {
-            let known = self.progress.entry(id.without_member()).or_insert(progress);
-            *known = progress.max(*known);
+        let is_newer = |recorded: Progress| {
+            recorded < progress && (shows_steps || recorded.epoch < progress.epoch)
+        };
+        if trial.observations.is_empty() && sweep.progress(&trial).is_none_or(is_newer) {
+            let recorded = self.progress.entry(id.without_member()).or_insert(progress);
+            *recorded = progress.max(*recorded);
         }
     }
 }
@@ -122,7 +130,7 @@ impl Readings {
 impl Leader {
     /// The epochs of each running built-in trial, including the fraction of the current epoch.
     pub fn epochs_trained(&self, cluster: &Cluster) -> BTreeMap<TrialId, f64> {
-        self.readings
+        self.measurements
             .epochs
             .iter()
             .filter(|(id, _)| cluster.current(**id).is_some())
@@ -139,8 +147,8 @@ impl Leader {
         holder: AttemptId,
     ) -> Option<u64> {
         let since = self
-            .readings
-            .idle
+            .measurements
+            .idle_since
             .get(&worker)?
             .get(&(device.to_owned(), holder))?;
         Some(now.since(*since))
@@ -148,8 +156,9 @@ impl Leader {
 
     /// The loads that are not in the log yet.
     pub(crate) fn unwritten_loads(&self) -> Vec<MeasuredLoad> {
-        let loads = self.readings.loads.iter();
-        loads
+        self.measurements
+            .loads
+            .iter()
             .map(|((day, user), time)| MeasuredLoad {
                 day: *day,
                 user: user.clone(),
@@ -158,33 +167,38 @@ impl Leader {
             .collect()
     }
 
-    /// Proposes the readings that are due for the log. The readings of work that has ended are
-    /// written at once, because the coordinator of `bonfire run` exits when that work ends.
-    pub(crate) fn write_readings(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
+    /// Proposes the measurements that are due for the log. Those of work that has ended are written
+    /// at once, because the coordinator of `bonfire run` exits when that work ends.
+    pub(crate) fn write_measurements(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
         let mut commands = Vec::new();
-        let is_due = time.now.since(self.readings.loads_written) >= LOADS_EVERY_MS;
-        if !self.readings.loads.is_empty() && (is_due || !cluster.has_held_gpus()) {
+        let is_due = time.now.since(self.measurements.loads_written_at) >= LOADS_EVERY_MS;
+        if !self.measurements.loads.is_empty() && (is_due || !cluster.has_held_gpus()) {
             commands.push(Command::RecordGpuLoads {
                 loads: self.unwritten_loads(),
                 at: time.wall,
             });
-            self.readings.loads.clear();
-            self.readings.loads_written = time.now;
+            self.measurements.loads.clear();
+            self.measurements.loads_written_at = time.now;
         }
 
-        let readings = &mut self.readings;
-        let is_due = time.now.since(readings.progress_written) >= PROGRESS_EVERY_MS;
-        if readings
+        let measurements = &mut self.measurements;
+        let is_due = time.now.since(measurements.progress_written_at) >= PROGRESS_EVERY_MS;
+        if measurements
             .progress
             .keys()
             .any(|id| is_due || cluster.current(*id).is_none())
         {
             commands.push(Command::RecordProgress(
-                std::mem::take(&mut readings.progress).into_iter().collect(),
+                std::mem::take(&mut measurements.progress)
+                    .into_iter()
+                    .collect(),
             ));
-            readings.progress_written = time.now;
+            measurements.progress_written_at = time.now;
         }
 
-        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+        if commands.is_empty() {
+            return None;
+        }
+        Some(self.propose(commands, Pending::default()))
     }
 }

@@ -7,10 +7,10 @@
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, chown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bonfire_runtime::machine::account::Account;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -20,38 +20,26 @@ const THREADS_MAX: usize = 8;
 /// The permissions with which tasks run; by default, the worker's own. An account's threads end
 /// when the last clone is dropped.
 #[derive(Clone, Default)]
-pub struct Rights(Option<watch::Receiver<Option<Result<Handle, String>>>>);
+pub struct RunAs {
+    /// `None` for the worker's own permissions. For an account, the channel holds `None` while the
+    /// runtime starts, and then the runtime or the reason why it could not start.
+    runtime: Option<watch::Receiver<Option<Result<Handle, String>>>>,
+}
 
-impl Rights {
+impl RunAs {
     /// Starts a runtime for the account `name`, without waiting for it. `folder` is created for the
     /// account. `prepare` runs with the account's permissions, before any task.
-    pub fn of(
+    pub fn account(
         name: String,
         folder: PathBuf,
         prepare: impl FnOnce() -> io::Result<()> + Send + 'static,
-    ) -> Rights {
-        let (ready, rights) = watch::channel(None);
+    ) -> RunAs {
+        let (ready, receiver) = watch::channel(None);
         // If this fails, `ready` is dropped, which `run` reports.
         let _ = std::thread::Builder::new()
             .name("account".into())
             .spawn(move || {
-                let started = Account::find(&name).and_then(|account| {
-                    DirBuilder::new()
-                        .recursive(true)
-                        .mode(0o700)
-                        .create(&folder)?;
-                    chown(
-                        &folder,
-                        Some(account.user.uid.as_raw()),
-                        Some(account.user.gid.as_raw()),
-                    )?;
-                    account.lend_to_thread()?;
-                    prepare()?;
-                    Builder::new_multi_thread()
-                        .worker_threads(bonfire_runtime::machine::cores().min(THREADS_MAX))
-                        .enable_all()
-                        .build()
-                });
+                let started = start_runtime(&name, &folder, prepare);
 
                 let handle = started.as_ref().map(|runtime| runtime.handle().clone());
                 ready.send_replace(Some(
@@ -62,26 +50,30 @@ impl Rights {
                 }
             });
 
-        Rights(Some(rights))
+        RunAs {
+            runtime: Some(receiver),
+        }
     }
 
     pub fn is_of_account(&self) -> bool {
-        self.0.is_some()
+        self.runtime.is_some()
     }
 
     pub fn has_failed(&self) -> bool {
-        self.0
+        self.runtime
             .as_ref()
             .is_some_and(|ready| ready.has_changed().is_err())
     }
 
+    /// Runs `work` with these permissions, and returns its result.
+    ///
     /// # Errors
     /// The account cannot be used. In that case `work` has not started.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, String> {
-        let Some(mut ready) = self.0 else {
+        let Some(mut ready) = self.runtime else {
             return Ok(work.await);
         };
 
@@ -101,4 +93,30 @@ impl Rights {
         let run = self.clone().run(Box::pin(work));
         tokio::spawn(async move { run.await.unwrap_or_else(|error| tracing::debug!("{error}")) })
     }
+}
+
+/// Creates `folder` for the account `name`, switches this thread to the account, runs `prepare`,
+/// and starts a runtime whose threads inherit the account's ids.
+fn start_runtime(
+    name: &str,
+    folder: &Path,
+    prepare: impl FnOnce() -> io::Result<()>,
+) -> io::Result<Runtime> {
+    let account = Account::find(name)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)?;
+    chown(
+        folder,
+        Some(account.user.uid.as_raw()),
+        Some(account.user.gid.as_raw()),
+    )?;
+
+    account.lend_to_thread()?;
+    prepare()?;
+    Builder::new_multi_thread()
+        .worker_threads(bonfire_runtime::machine::cores().min(THREADS_MAX))
+        .enable_all()
+        .build()
 }

@@ -22,29 +22,29 @@ use crate::app::AppError;
 use crate::tracking::tracker::{Points, Series};
 
 /// The number of trials whose metrics are in one chunk.
-const PIECE_TRIALS: u32 = 1_000;
+const TRIALS_PER_CHUNK: u32 = 1_000;
 /// Maximum length of a [`Chain`]: a trial and its ancestors.
 const CHAIN_MAX: usize = 64;
 
-/// A trial, followed by the ancestors from which it was forked. Each ancestor comes with the last
-/// of its steps that counts for the trial.
+/// A trial, followed by the ancestors from which it was forked. Each ancestor comes with the step
+/// of the fork: the ancestor's later metrics do not count for the trial.
 pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
 
 /// The next chunk of a list; `None` at the end of the list.
-type Piece = Result<Option<Bytes>, DocumentError>;
+type NextChunk = Result<Option<Bytes>, DocumentError>;
 
 /// A document that is created while it is read.
 pub(crate) struct StreamedDocument {
     context: Context,
     /// The log index of the state that the document shows.
     pub(crate) revision: u64,
-    rest: Rest,
+    remainder: Remainder,
 }
 
 /// The part of a document that has not been returned yet.
-enum Rest {
+enum Remainder {
     /// A document that is not a long list.
-    SinglePiece(Bytes),
+    SingleChunk(Bytes),
     /// The metrics of a trial, before the first chunk has been read.
     Trial {
         name: String,
@@ -52,7 +52,7 @@ enum Rest {
         keys: Vec<String>,
     },
     /// The metrics of a trial, after the first chunk has been read.
-    Points(mpsc::Receiver<Piece>),
+    Points(mpsc::Receiver<NextChunk>),
     /// The last values of the metrics of these trials.
     Sweep {
         cluster: Box<Cluster>,
@@ -83,8 +83,10 @@ impl StreamedDocument {
         path: &str,
     ) -> Result<StreamedDocument, DocumentError> {
         let mut request = parse(path)?;
-        super::selectors::resolve(context, &mut request, !path.ends_with("?own")).await?;
-        let (rest, revision) = match request {
+        // With `?own`, `last` selects as it does for a change: never the sweep of a colleague.
+        let only_reads = !path.ends_with("?own");
+        super::selectors::resolve(context, &mut request, only_reads).await?;
+        let (remainder, revision) = match request {
             Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
             Request::SweepMetrics(name) => {
                 let cluster = context.app.snapshot_of(&name).await?;
@@ -92,16 +94,16 @@ impl StreamedDocument {
                 let trials = 0..cluster.sweep(sweep).map_or(0, |s| s.next);
                 let revision = cluster.applied().0;
                 let cluster = Box::new(cluster);
-                let rest = Rest::Sweep {
+                let remainder = Remainder::Sweep {
                     cluster,
                     sweep,
                     trials,
                 };
-                (rest, revision)
+                (remainder, revision)
             }
             request => {
                 let document = create_document(context, request).await?;
-                (Rest::SinglePiece(document.json), document.revision)
+                (Remainder::SingleChunk(document.json), document.revision)
             }
         };
 
@@ -109,7 +111,7 @@ impl StreamedDocument {
         Ok(StreamedDocument {
             context,
             revision,
-            rest,
+            remainder,
         })
     }
 
@@ -119,26 +121,29 @@ impl StreamedDocument {
     /// [`DocumentError::InvalidRequest`] for an unknown metric; [`DocumentError::Failed`] if the
     /// disk cannot be read.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, DocumentError> {
-        match std::mem::replace(&mut self.rest, Rest::Nothing) {
-            Rest::Nothing => Ok(None),
-            Rest::SinglePiece(json) => Ok(Some(json)),
-            Rest::Trial { name, chain, keys } => {
+        match std::mem::replace(&mut self.remainder, Remainder::Nothing) {
+            Remainder::Nothing => Ok(None),
+            Remainder::SingleChunk(json) => Ok(Some(json)),
+            Remainder::Trial { name, chain, keys } => {
                 let (trials, last_step): (Vec<TrialId>, Vec<_>) = chain.into_iter().unzip();
-                let series = find(&self.context, trials).await?;
+                let series = find_series(&self.context, trials).await?;
                 let open = move || open_points(series.into_iter().zip(last_step), &name, &keys);
                 self.next_points(read_points(open)?).await
             }
-            Rest::Points(pieces) => self.next_points(pieces).await,
-            Rest::Sweep { trials, .. } if trials.is_empty() => Ok(None),
-            Rest::Sweep {
+            Remainder::Points(chunks) => self.next_points(chunks).await,
+            Remainder::Sweep { trials, .. } if trials.is_empty() => Ok(None),
+            Remainder::Sweep {
                 cluster,
                 sweep,
                 trials,
             } => {
-                let end = trials.end.min(trials.start.saturating_add(PIECE_TRIALS));
-                let in_piece = trials.start..end;
-                let (cluster, json) = last_values(&self.context, cluster, sweep, in_piece).await?;
-                self.rest = Rest::Sweep {
+                let end = trials
+                    .end
+                    .min(trials.start.saturating_add(TRIALS_PER_CHUNK));
+                let chunk_trials = trials.start..end;
+                let (cluster, json) =
+                    last_values(&self.context, cluster, sweep, chunk_trials).await?;
+                self.remainder = Remainder::Sweep {
                     cluster,
                     sweep,
                     trials: end..trials.end,
@@ -149,28 +154,28 @@ impl StreamedDocument {
     }
 
     /// Returns the next chunk of a trial's metrics.
-    async fn next_points(&mut self, mut pieces: mpsc::Receiver<Piece>) -> Piece {
-        let piece = pieces.recv().await;
-        let json = piece.ok_or_else(|| failed("the metrics were not read to their end"))??;
+    async fn next_points(&mut self, mut chunks: mpsc::Receiver<NextChunk>) -> NextChunk {
+        let chunk = chunks.recv().await;
+        let json = chunk.ok_or_else(|| failed("the metrics were not read to their end"))??;
         if json.is_some() {
-            self.rest = Rest::Points(pieces);
+            self.remainder = Remainder::Points(chunks);
         }
         Ok(json)
     }
 
     /// Joins chunks until the document is complete or larger than `bytes_max`. Returns the joined
-    /// bytes, and whether the document is complete.
+    /// bytes, and whether the document is complete. An incomplete list lacks its closing bracket.
     ///
     /// # Errors
     /// As [`StreamedDocument::next`].
     pub(crate) async fn join(&mut self, bytes_max: usize) -> Result<(Bytes, bool), DocumentError> {
-        if let Rest::SinglePiece(_) = self.rest {
+        if let Remainder::SingleChunk(_) = self.remainder {
             return Ok((self.next().await?.unwrap_or_default(), true));
         }
 
         let mut joined = BytesMut::from("[");
-        while let Some(piece) = self.next().await? {
-            let entries = &piece[1..piece.len() - 1];
+        while let Some(chunk) = self.next().await? {
+            let entries = &chunk[1..chunk.len() - 1];
             if joined.len() > 1 && !entries.is_empty() {
                 joined.extend_from_slice(b",");
             }
@@ -186,7 +191,7 @@ impl StreamedDocument {
 
     /// Returns the chunks as a stream, which ends after an error.
     pub(crate) fn stream(mut self) -> ReceiverStream<Result<Bytes, DocumentError>> {
-        let (pieces, stream) = mpsc::channel(1);
+        let (chunks, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let stop = self.context.stop.clone();
             loop {
@@ -194,11 +199,11 @@ impl StreamedDocument {
                     next = self.next() => next,
                     () = stop.cancelled() => Err(AppError::Stopping.into()),
                 };
-                let Some(piece) = next.transpose() else {
+                let Some(chunk) = next.transpose() else {
                     return;
                 };
-                let is_last = piece.is_err();
-                if pieces.send(piece).await.is_err() || is_last {
+                let is_last = chunk.is_err();
+                if chunks.send(chunk).await.is_err() || is_last {
                     return;
                 }
             }
@@ -210,24 +215,24 @@ impl StreamedDocument {
 /// Reads the metrics of a trial, slightly ahead of the receiver, until all metrics are read or the
 /// receiver is dropped.
 ///
-/// A single thread reads all chunks. With a thread pool, the allocator would keep a segment's worth
-/// of memory for each thread of the pool.
+/// One dedicated thread reads all chunks. Reading allocates as much as a segment of metrics, and
+/// the allocator keeps that memory for each thread. With a thread pool, that would add up.
 fn read_points(
     open: impl FnOnce() -> Result<Points, DocumentError> + Send + 'static,
-) -> Result<mpsc::Receiver<Piece>, DocumentError> {
+) -> Result<mpsc::Receiver<NextChunk>, DocumentError> {
     let (sender, receiver) = mpsc::channel(1);
     let read = move || {
         let send_all = || {
             let mut points = open()?;
             loop {
-                let piece = points.next_piece().map_err(failed)?;
-                let entries: Vec<PointEntry<'_>> = piece.iter().map(entry).collect();
-                if piece.is_empty() || sender.blocking_send(Ok(Some(encode(&entries)?))).is_err() {
+                let chunk = points.next_chunk().map_err(failed)?;
+                let entries: Vec<PointEntry<'_>> = chunk.iter().map(entry).collect();
+                if chunk.is_empty() || sender.blocking_send(Ok(Some(encode(&entries)?))).is_err() {
                     return Ok(None);
                 }
             }
         };
-        let end: Piece = send_all();
+        let end: NextChunk = send_all();
         // Sending fails only if the receiver has been dropped.
         let _ = sender.blocking_send(end);
     };
@@ -247,7 +252,7 @@ fn entry(point: &Point) -> PointEntry<'_> {
     }
 }
 
-pub(super) async fn find(
+pub(super) async fn find_series(
     context: &Context,
     trials: Vec<TrialId>,
 ) -> Result<Vec<Series>, DocumentError> {
@@ -261,20 +266,20 @@ async fn trial_metrics(
     context: &Context,
     name: String,
     keys: Vec<String>,
-) -> Result<(Rest, u64), DocumentError> {
+) -> Result<(Remainder, u64), DocumentError> {
     let read = context.app.read(move |view| {
         let cluster = view.cluster;
         let id = selector::trial(cluster, &name)?;
-        let rest = if is_external(cluster, id.sweep) {
+        let remainder = if is_external(cluster, id.sweep) {
             let mut reported = view::reported_values(cluster, id);
             reported
                 .retain(|point| keys.is_empty() || keys.iter().any(|key| point["key"] == **key));
-            Rest::SinglePiece(encode(&reported)?)
+            Remainder::SingleChunk(encode(&reported)?)
         } else {
             let chain = chain(cluster, id);
-            Rest::Trial { name, chain, keys }
+            Remainder::Trial { name, chain, keys }
         };
-        Ok::<_, DocumentError>((rest, cluster.applied().0))
+        Ok::<_, DocumentError>((remainder, cluster.applied().0))
     });
     read.await?
 }
@@ -287,12 +292,14 @@ pub(super) fn is_external(cluster: &Cluster, sweep: SweepId) -> bool {
 /// A trial and its ancestors.
 pub(super) fn chain(cluster: &Cluster, trial: TrialId) -> Chain {
     let mut chain: Chain = vec![(trial, None)];
-    while let Some((at, last_step)) = chain.last().copied().filter(|_| chain.len() < CHAIN_MAX) {
-        let Some((number, step)) = cluster.trial(at).and_then(|t| t.parent) else {
+    while chain.len() < CHAIN_MAX
+        && let Some(&(child, last_step)) = chain.last()
+    {
+        let Some((number, step)) = cluster.trial(child).and_then(|trial| trial.parent) else {
             break;
         };
         let last_step = last_step.map_or(step, |last_step: u64| last_step.min(step));
-        chain.push((TrialId { number, ..at }, Some(last_step)));
+        chain.push((TrialId { number, ..child }, Some(last_step)));
     }
     chain
 }
@@ -306,7 +313,10 @@ fn open_points(
     let mut points = Points::open(chain).map_err(failed)?;
     let available: Vec<&str> = points.keys().collect();
     let unknown = keys.iter().find(|key| !available.contains(&key.as_str()));
-    if let Some(key) = unknown.filter(|_| !available.iter().all(|key| is_system(key))) {
+    // A trial with only `system.` metrics has not reported its own yet, so any key is accepted.
+    if let Some(key) = unknown
+        && !available.iter().all(|key| is_system(key))
+    {
         let text = format!(
             "{name} has no metric {key}; it has {}",
             available.join(", ")
@@ -336,31 +346,21 @@ async fn last_values(
 
     // Forks can have the same ancestors, so each trial is only looked up once.
     let trials: BTreeSet<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
-    let found = if is_external(&cluster, sweep) {
+    let series = if is_external(&cluster, sweep) {
         Vec::new()
     } else {
-        find(context, trials.iter().copied().collect()).await?
+        find_series(context, trials.iter().copied().collect()).await?
     };
-    let series: BTreeMap<TrialId, Series> = trials.into_iter().zip(found).collect();
-    let series_of = move |id: &TrialId| series.get(id).cloned().unwrap_or_default();
+    let series_by_trial: BTreeMap<TrialId, Series> = trials.into_iter().zip(series).collect();
+    let series_of = move |id: &TrialId| series_by_trial.get(id).cloned().unwrap_or_default();
 
     on_blocking_thread(move || {
         let name = cluster.sweep(sweep).map_or("", |sweep| &sweep.name);
         let mut entries = Vec::with_capacity(chains.len());
         for chain in chains {
-            let id = chain[0].0;
+            let (id, _) = chain[0];
             let metrics = if is_external(&cluster, sweep) {
-                let reported = view::reported_values(&cluster, id);
-                let pair = |p: &serde_json::Value| {
-                    Some((p["key"].as_str()?.to_owned(), p["value"].clone()))
-                };
-                json!(
-                    reported
-                        .last()
-                        .and_then(pair)
-                        .into_iter()
-                        .collect::<serde_json::Map<_, _>>()
-                )
+                json!(last_reported_value(&cluster, id))
             } else {
                 let chain = chain
                     .into_iter()
@@ -374,4 +374,18 @@ async fn last_values(
         Ok((cluster, json))
     })
     .await
+}
+
+/// The last value that the client of an external trial has reported, by the name of its metric.
+fn last_reported_value(
+    cluster: &Cluster,
+    id: TrialId,
+) -> serde_json::Map<String, serde_json::Value> {
+    let mut metrics = serde_json::Map::new();
+    if let Some(point) = view::reported_values(cluster, id).last()
+        && let Some(key) = point["key"].as_str()
+    {
+        metrics.insert(key.to_owned(), point["value"].clone());
+    }
+    metrics
 }
