@@ -289,7 +289,7 @@ impl Cluster {
                 at,
             } => self.record_client_report(id, report, metrics, at),
             Command::ReleaseSlot { worker, id, .. } => {
-                Ok(Vec::from_iter(self.fleet.release_slot(worker, id)))
+                Ok(self.fleet.release_slot(worker, id).into_iter().collect())
             }
             Command::Deliver { delivery, at } => self.deliver(*delivery, at),
             Command::AddArtifact {

@@ -175,7 +175,8 @@ pub struct Leader {
     /// The sweep that is first in line for reserved GPUs (key `true`), and for reserved CPU cores
     /// (key `false`).
     reservation_holders: BTreeMap<bool, scheduler::pass::ReservationHolder>,
-    /// The attempts that have just saved a checkpoint. Empty unless `config.allows_fair_share_preemption` is set.
+    /// The attempts that have just saved a checkpoint. Empty unless
+    /// `config.allows_fair_share_preemption` is set.
     saves: BTreeMap<AttemptId, scheduler::preemption::Save>,
     /// The trials that were preempted for fair share and have not started again, each with the
     /// sweep that preempted the trial.

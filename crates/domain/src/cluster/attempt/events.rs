@@ -73,13 +73,15 @@ impl Cluster {
                 metrics,
                 steps,
             } => {
-                let mut effects = Vec::from_iter(self.discard_evaluations(id, &steps, step));
+                let discarded = self.discard_evaluations(id, &steps, step);
+                let mut effects: Vec<Effect> = discarded.into_iter().collect();
                 let observation = observation(step, epoch, value);
                 effects.extend(self.add_evaluation(id, observation, &metrics, at));
                 effects
             }
             WorkerEvent::Withdrawn { id, step, .. } => {
-                Vec::from_iter(self.discard_evaluations(id, &(step..=step), step))
+                let discarded = self.discard_evaluations(id, &(step..=step), step);
+                discarded.into_iter().collect()
             }
             WorkerEvent::KeptLarge {
                 id,

@@ -37,9 +37,8 @@ impl Cluster {
             .preempted
             .insert(number, Preemption { attempt, by });
 
-        Ok(Vec::from_iter(
-            sweep.stop_attempt(number, StopRequest::Yield),
-        ))
+        let stop = sweep.stop_attempt(number, StopRequest::Yield);
+        Ok(stop.into_iter().collect())
     }
 }
 
